@@ -2,8 +2,9 @@
  * workers/frontend/series.py puts the parts together. */
 #include "commands/series_index.h"
 #include "commands/series_rules.h"
+#include "commands/series_table.h"
 
-typedef enum wanted { KEYS, NEWEST, RANGE, LABELS, SAMPLES } wanted;
+typedef enum wanted { KEYS, NEWEST, RANGE, LABELS } wanted;
 
 typedef struct question {
     nd_cmd *c;
@@ -14,9 +15,8 @@ typedef struct question {
     bool with_labels, without_empty;
     const nd_arg *selected; /* labels */
     uint32_t n_selected;
-    const nd_arg *group;  /* the label of GROUPBY */
-    const nd_arg *prefix; /* of keys, for SAMPLES */
-    const nd_arg *of;     /* the label whose values are wanted; NULL: the names of all */
+    const nd_arg *group; /* the label of GROUPBY */
+    const nd_arg *of;    /* the label whose values are wanted; NULL: the names of all */
     nd_reply part;
 } question;
 
@@ -148,43 +148,10 @@ static void put_names(nd_cmd *to, const question *q, const series_extra *x)
         cmd_reply_bulk(to, value);
 }
 
-/* For SQL: the key, samples as series_reduce.h has them, and the values of the selected labels. */
-static void take_samples(question *q, series *s, const series_extra *x)
-{
-    range_rows rows = {0};
-    const nd_arg key = nd_db_name(&s->h.key);
-    if (cmd_stopped(q->c) || key.len < q->prefix->len || memcmp(key.ptr, q->prefix->ptr, q->prefix->len) != 0)
-        return;
-    range_run(q->c, s, &q->o, (sample){.known = false}, &rows);
-    if (rows.n) {
-        q->part.len = 0;
-        for (uint32_t i = 0; i < rows.n; i++) {
-            nd_reply_raw(&q->part, &rows.ts[i], 8);
-            nd_reply_raw(&q->part, &rows.v[i], 8);
-        }
-        cmd_reply_bulk(q->c, &key);
-        cmd_reply_bulk(q->c, &(nd_arg){q->part.buf, (uint32_t)q->part.len});
-        for (uint32_t i = 0; i < q->n_selected; i++) {
-            const nd_arg *value = series_label_of(x, &q->selected[i]);
-            if (value)
-                cmd_reply_bulk(q->c, value);
-            else
-                cmd_reply_nil(q->c);
-        }
-        q->n += 2 + q->n_selected;
-    }
-    range_rows_free(&rows);
-    cmd_reply_fits(q->c, q->at);
-}
-
 /* Three strings: the key, the value of the label to group by, and what the client gets behind the key. */
 static void take_series(void *ctx, series *s, const series_extra *x)
 {
     question *q = ctx;
-    if (q->what == SAMPLES) {
-        take_samples(q, s, x);
-        return;
-    }
     range_rows rows = {0};
     nd_cmd own = *q->c;
     const nd_arg key = nd_db_name(&s->h.key), *value = q->group ? series_label_of(x, q->group) : NULL;
@@ -220,12 +187,10 @@ static wanted wanted_by(const nd_arg *name)
     return cmd_word(name, "ts.mget")          ? NEWEST
            : cmd_word(name, "ts.queryindex")  ? KEYS
            : cmd_word(name, "ts.querylabels") ? LABELS
-           : cmd_word(name, "samples")        ? SAMPLES
                                               : RANGE;
 }
 
-/* nd.series db resp command …: as the client sent it; or … SAMPLES from to prefix label … */
-static void cmd_nd_series(nd_cmd *c)
+static void find(nd_cmd *c)
 {
     question q = {.c = c, .at = c->reply->len, .what = wanted_by(cmd_arg(c, 3)), .o = {.count = UINT64_MAX}};
     const uint32_t db = (uint32_t)cmd_arg_within(c, 1, 0, ND_DATABASES - 1, ERR_SYNTAX);
@@ -233,18 +198,11 @@ static void cmd_nd_series(nd_cmd *c)
     nd_reply_init(&q.part);
     q.part.resp = (uint8_t)cmd_arg_within(c, 2, 2, 3, ERR_SYNTAX);
     q.o.back = cmd_word(cmd_arg(c, 3), "ts.mrevrange");
-    if (q.what == SAMPLES) {
-        q.prefix = cmd_arg(c, 6);
-        q.selected = cmd_arg(c, 7);
-        q.n_selected = c->argc - 7;
-        range_bounds(c, 4, &q.o);
-    } else if (q.what == RANGE && c->argc < 8)
+    if (q.what == RANGE && c->argc < 8)
         cmd_wrong_arity(c, "ts.mrange");
     else if (q.what == RANGE)
         range_bounds(c, 4, &q.o);
-    if (!cmd_stopped(c) && q.what == SAMPLES)
-        f = (series_filters){0};
-    else if (!cmd_stopped(c) && q.what == KEYS)
+    if (!cmd_stopped(c) && q.what == KEYS)
         f = series_filters_of(c, 4, c->argc);
     else if (!cmd_stopped(c) && q.what == LABELS)
         f = parse_labels(c, &q);
@@ -256,6 +214,17 @@ static void cmd_nd_series(nd_cmd *c)
     series_filters_free(&f);
     range_options_free(&q.o);
     nd_reply_free(&q.part);
+}
+
+/* nd.series db resp command …: the command as the client sent it, or one of series_table.h. */
+static void cmd_nd_series(nd_cmd *c)
+{
+    if (cmd_word(cmd_arg(c, 3), "list"))
+        series_table_list(c);
+    else if (cmd_word(cmd_arg(c, 3), "page"))
+        series_table_page(c);
+    else
+        find(c);
 }
 
 const nd_cmd_reg nd_cmds_series_find[] = {{"nd_series", cmd_nd_series}, {NULL, NULL}};

@@ -1,23 +1,30 @@
-"""SQL processes without processes: some shelves with rows, and a query's way to all of them."""
+"""SQL processes without processes: some shelves with rows, whose queries and fragments ask each other by calls."""
 
 import asyncio
 import atexit
-import math
 import struct
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Awaitable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from tempfile import mkdtemp
 from typing import Any
 
 import msgspec
+import pyarrow as pa
 
-from workers.sql.columns import Part
+from nodedb_node.routing.places import VSHARDS
+from tests.clients.command_harness import Harness
+from workers.sql import fragments
 from workers.sql.database import open_database
-from workers.sql.fragments import answered
+from workers.sql.exchange import SCANS_MAX
+from workers.sql.peers import Home
 from workers.sql.running import Query
 from workers.sql.shelf import Shelf
-from workers.sql.table import Table
-from workers.sql.wire import Aggregate, Hold, Piece, Release, Scan, Visible
+from workers.sql.table import Column, Table
+from workers.sql.wire import Fragment, Gather, Question, Scan, Series, Told, Visible
 
-ALL = b"\xff" * 128
+KINDS = {"string": "VARCHAR", "int64": "BIGINT", "int32": "INTEGER", "double": "DOUBLE", "date32[day]": "DATE"}
 DB = open_database(256 << 20)
 LOOP = asyncio.Runner()
 atexit.register(LOOP.close)
@@ -37,63 +44,101 @@ def emptied(vshard: int) -> bytes:
     return struct.pack("<IHHqI", 20, 0xFFFF, vshard, 0, 0)
 
 
-def same(found: Any, wanted: Any) -> bool:
-    """Sums depend on the order of the rows in their last digits."""
-    if isinstance(found, float) and isinstance(wanted, float):
-        return math.isclose(found, wanted, rel_tol=1e-6, abs_tol=1e-6)
-    return bool(found == wanted)
-
-
 class Shards:
-    """Some shelves with the same tables."""
+    """Some shelves with the same tables, and their workers. The first one takes the statements."""
 
     def __init__(self, tables: list[Table], count: int, bytes_max: int = 1 << 30) -> None:
         self.now_ms = 1000
-        self.aggregated = 0  # statements that were split
         self.tables = tables
         self.shelves = [Shelf(bytes_max, bytes(16), DB.cursor(), lambda: self.now_ms) for _ in range(count)]
+        self.homes = [Home((node, 0), DB, shelf, self) for node, shelf in enumerate(self.shelves)]
+        self.stores: Sequence[Harness] = ()  # with time series: each has an equal run of the vShards
+        self.serving = self.homes  # those that answer for vShards
+        self.asked = list[Any]()  # what processes have asked each other, and the stores, for the last statement
+        self.ways = Counter[str]()  # of all statements
         for shelf in self.shelves:
-            shelf.open(dict(enumerate(tables)))
+            shelf.open(dict(enumerate(table for table in tables if table.kept)))
 
     def ask(self, text: str, hidden: list[str] | None = None) -> Any:
         """The answer as a table of Arrow; raises SqlError."""
 
         async def run() -> Any:
-            query = Query(DB, Everything(self), Visible(self.tables, hidden or []), text)
-            return await asyncio.to_thread(query.run)
+            query = Query(self.homes[0], Visible(self.tables, hidden or []), text, 1000)
+            try:
+                return await asyncio.to_thread(query.run)
+            finally:
+                await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()}, return_exceptions=True)
 
-        return LOOP.run(run())
+        self.asked = []
+        found = LOOP.run(run())
+        self.ways[self.way] += 1
+        return found
+
+    @property
+    def way(self) -> str:
+        """How the last statement was answered; "again" if it ran as it was typed after its fragments had failed."""
+        inputs = next((one.inputs for one in self.asked if isinstance(one, Fragment)), None)
+        if inputs is None:
+            return "pulled"
+        if any(isinstance(one, Scan) and one.table and one.scan < SCANS_MAX for one in self.asked):
+            return "again"
+        return "shuffled" if any(one.key for one in inputs) else "broadcast" if len(inputs) > 1 else "split"
+
+    @contextmanager
+    def with_series(self, directory: Path, *labels: str) -> Iterator[None]:
+        """Meanwhile there are stores, and a table `cpu` of their series."""
+        self.tables.append(Table("cpu", 99, "series", "cpu:", [Column(name, "VARCHAR", name) for name in labels]))
+        with ExitStack() as stack:
+            self.stores = [stack.enter_context(Harness(Path(mkdtemp(dir=directory)))) for _ in self.shelves]
+            yield
+
+    def vshards(self, place: int) -> range:
+        """Those that a process answers for while there are stores; without them each answers for all that it has."""
+        return range(VSHARDS * place // len(self.homes), VSHARDS * (place + 1) // len(self.homes))
+
+    def store_of(self, key: bytes) -> Harness:
+        vshard = self.stores[0].slot_of(key) // 16
+        return next(store for place, store in enumerate(self.stores) if vshard in self.vshards(place))
+
+    async def call(self, question: Gather | Series, _: Any) -> Any:
+        """As a worker answers its process."""
+        if isinstance(question, Series):
+            return self._series(question)
+        self.asked.append(msgspec.msgpack.decode(question.question, type=Question))
+        homes = [self.homes[share.node] for share in question.shares] or self.serving
+        return [Told(*home.place, msgspec.msgpack.encode(await self.said(home, question.question))) for home in homes]
+
+    async def said(self, home: Home, question: bytes) -> Any:
+        vshards = self.vshards(home.place[0]) if self.stores else range(VSHARDS)
+        bits = (1 << vshards.stop) - (1 << vshards.start)
+        found = fragments.answer(home, question, bits.to_bytes(VSHARDS // 8, "little"))
+        return await found if isinstance(found, Awaitable) else found
+
+    def _series(self, asked: Series) -> bytes:
+        self.asked.append(asked)
+        place = next(place for place in range(len(self.stores)) if asked.vshard in self.vshards(place))
+        reply = self.stores[place].run(b"nd.series", b"0", b"2", *asked.words)
+        if asked.words[0] != b"list":
+            return reply
+        head, _, behind = reply.rpartition(b":")  # a store takes all vShards for those of its group
+        return b"%s:%d\r\n" % (head, min(int(behind), self.vshards(place).stop))
 
 
-class Everything:
-    """The rows of all shelves, for one query."""
+def columns_of(table: pa.Table) -> list[Column]:
+    """All but the first one, which is `key`."""
+    return [Column(field.name, KINDS[str(field.type)], field.name) for field in [*table.schema][1:]]
 
-    def __init__(self, shards: Shards) -> None:
-        self._shards = shards
-        self._first, *self._others = shards.shelves
-        self._left = dict[int, list[Shelf]]()
 
-    async def hold(self, tables: Sequence[int]) -> int:
-        counts = [shelf.answer(Hold(1, [*tables], 1000), ALL) for shelf in (self._first, *self._others)]
-        return sum(sum(count.rows) for count in counts[1:])
-
-    def own(self, table: int) -> list[Part]:
-        return self._first.moment(1).tables[table].parts
-
-    async def pieces(self, asked: Scan | Aggregate, first: bool) -> list[Piece]:
-        shelves = self._others if first else self._left[asked.scan]
-        question = msgspec.structs.replace(asked, moment=1)
-        if isinstance(question, Aggregate):
-            self._shards.aggregated += 1
-            found = [await answered(DB, shelf.moment(1), question) for shelf in shelves]
-        else:
-            found = [shelf.answer(question, ALL) for shelf in shelves]
-        self._left[asked.scan] = [shelf for shelf, piece in zip(shelves, found, strict=True) if piece.more]
-        return [piece for piece in found if piece.rows]
-
-    async def samples(self, table: Table, first: int | None, last: int | None) -> list[bytes]:
-        return []
-
-    async def release(self) -> None:
-        for shelf in (self._first, *self._others):
-            shelf.answer(Release(1), ALL)
+def holding(whole: dict[str, pa.Table], count: int, choose: Any) -> Shards:
+    """Shelves that have these rows, each row on the one that `choose` picks of their numbers."""
+    declared = [
+        Table(name, number, "hash", f"{name}:", columns_of(table))
+        for number, (name, table) in enumerate(whole.items(), 1)
+    ]
+    shards = Shards(declared, count)
+    for place, table in enumerate(whole.values()):
+        for key, *values in zip(*(column.to_pylist() for column in table.columns), strict=True):
+            fields = {number: str(value) for number, value in enumerate(values) if value is not None}
+            at = choose(range(count))
+            shards.shelves[at].take(record(key, fields, shards.vshards(at).start, place=place))
+    return shards

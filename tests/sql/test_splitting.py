@@ -1,22 +1,23 @@
-"""Statements with aggregates run where the rows are, and answer what they do over rows that were brought together."""
+"""Statements run where the rows are, and answer what they do over rows that were brought together."""
 
 import asyncio
+import random
 from datetime import date
-from types import SimpleNamespace
 from typing import Any
 
 import msgspec
+import pyarrow as pa
 import pytest
 
-from tests.sql import shards as shards_module
-from tests.sql.shards import ALL, DB, Shards, record, same
+from tests.sql.shards import DB, Shards, holding, record
+from tests.sql.statements import agree, rows_of
 from workers.search.link import Refused
-from workers.sql import fragments, running
-from workers.sql.moment import decoded
-from workers.sql.process import Rest
+from workers.sql import exchange, fragments, running
+from workers.sql.database import ENGINE
+from workers.sql.peers import Home
 from workers.sql.table import Column, Table
 from workers.sql.text import SqlError
-from workers.sql.wire import Aggregate, Counted, Gather, Hold, Piece, Question, Release, Scan, Told
+from workers.sql.wire import Counted, Fragment, Hold, Piece, Question, Release, Scan
 
 KINDS = {"plan": "VARCHAR", "age": "BIGINT", "rate": "FLOAT", "price": "DECIMAL(12,2)", "seen": "TIMESTAMP"}
 SPLIT = """
@@ -35,9 +36,18 @@ SELECT current_date > '2026-01-01', count(*) FROM users WHERE seen < now() GROUP
 SELECT CASE WHEN age IN (1, 2) THEN 'a' END AS k, age::hugeint % 2 AS n, count(*) FROM users GROUP BY ALL ORDER BY k, n
 SELECT seen::time AS t, interval (age % 2) day AS d, count(*) FROM users GROUP BY t, d ORDER BY t, d LIMIT 9
 SELECT count(*) AS "a""b", count(*) FROM users LIMIT 1
+SELECT count(DISTINCT plan), sum(DISTINCT age), count(*) FROM users
+SELECT count(DISTINCT plan), count(*) FROM users WHERE age > 100
+SELECT plan, count(DISTINCT plan), count(DISTINCT age % 4) FROM users GROUP BY ROLLUP (plan) ORDER BY 1, 2
+SELECT key FROM users ORDER BY key LIMIT 3
+SELECT * FROM users ORDER BY age DESC NULLS FIRST, key LIMIT '4'::integer OFFSET 2
+SELECT * EXCLUDE (rate), -age AS age FROM users ORDER BY age, 1 LIMIT 40
+SELECT key, age::hugeint << 70 FROM users ORDER BY 2 DESC, key LIMIT 10%
+SELECT DISTINCT plan FROM users ORDER BY plan DESC LIMIT 3
+SELECT key FROM users WHERE key LIKE '%77'
 """
 WHOLE = """
-SELECT count(DISTINCT plan) FROM users
+SELECT count(DISTINCT plan) FILTER (age > 3) FROM users
 SELECT median(age), string_agg(plan ORDER BY key) FROM users
 SELECT plan, count(*) FROM users WHERE age < (SELECT avg(age) FROM users) GROUP BY plan ORDER BY plan
 SELECT DISTINCT count(*) FROM users GROUP BY plan ORDER BY 1
@@ -46,7 +56,10 @@ SELECT random() < 2, count(*) FROM users GROUP BY 1
 SELECT age AS plan, count(*) FROM users GROUP BY age HAVING plan > 7 ORDER BY 1
 WITH old AS (SELECT * FROM users WHERE age > 9) SELECT count(*) FROM old
 SELECT count(*) FROM users UNION ALL SELECT 1 ORDER BY 1
-SELECT key FROM users ORDER BY key LIMIT 3
+SELECT key FROM users WHERE age = 7
+SELECT DISTINCT ON (plan) plan, key FROM users ORDER BY plan, key
+SELECT DISTINCT age % 2 FROM users WHERE age < 2 ORDER BY age
+SELECT * REPLACE (random() < 2 AS age) FROM users ORDER BY key LIMIT 3
 SELECT count(*) FROM users GROUP BY plan COLLATE nocase ORDER BY 1
 SELECT (age % 3)::bit AS b, count(*) FROM users GROUP BY b ORDER BY b
 """
@@ -67,79 +80,181 @@ def users() -> Shards:
     return shards
 
 
-def answers(users: Shards, text: str, rows: int, monkeypatch: pytest.MonkeyPatch) -> Any:
-    monkeypatch.setattr(running, "SPLIT_ROWS", rows)
-    return users.ask(text)
+def answers(shards: Shards, text: str, split: bool, monkeypatch: pytest.MonkeyPatch) -> Any:
+    monkeypatch.setattr(running, "SPLIT_ROWS", 0 if split else 1 << 30)
+    return shards.ask(text)
+
+
+def check(shards: Shards, text: str, way: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The statement takes this way, and answers what it does as it was typed."""
+    whole, split = (answers(shards, text, split, monkeypatch) for split in (False, True))
+    assert shards.way == way
+    assert split.schema == whole.schema and agree(text, rows_of(split), rows_of(whole))
 
 
 @pytest.mark.parametrize("text", [*lines(SPLIT), *lines(WHOLE)])
 def test_split_statements_answer_the_same(users: Shards, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    whole, before = answers(users, text, 1000, monkeypatch), users.aggregated
-    split = answers(users, text, 0, monkeypatch)
-    assert users.aggregated - before == (text in lines(SPLIT))
-    assert split.schema == whole.schema
-    for found, wanted in zip(split.to_pylist(), whole.to_pylist(), strict=True):
-        assert all(map(same, found.values(), wanted.values()))
+    check(users, text, "split" if text in lines(SPLIT) else "pulled", monkeypatch)
+
+
+JOINS = """
+broadcast: SELECT kind, count(*) FROM big JOIN small USING (n) GROUP BY kind
+broadcast: SELECT small.name, sum(big.n) FROM small, big WHERE big.n < small.n GROUP BY small.name ORDER BY name
+broadcast: SELECT count(*), count(kind) FROM small RIGHT JOIN big ON big.n = small.n
+broadcast: SELECT count(key) FROM big ANTI JOIN small USING (n)
+broadcast: SELECT count(*) FROM big NATURAL LEFT JOIN small
+broadcast: SELECT * FROM big JOIN small USING (n) ORDER BY big.key LIMIT 20
+shuffled: SELECT kind, count(*), count(big.n) FROM small LEFT JOIN big USING (n) GROUP BY kind
+shuffled: SELECT n, count(*) FROM big FULL JOIN small USING (n) GROUP BY n ORDER BY n
+shuffled: SELECT count(*) FROM small SEMI JOIN big ON small.n = big.n + 1
+shuffled: SELECT count(*) FROM big, other WHERE other.n = big.n AND big.name < other.name
+shuffled: SELECT a.key, b.key FROM big a JOIN big b ON a.key = 'big:' || b.n
+shuffled: SELECT count(*) FROM big JOIN other USING (n) JOIN big AS third USING (n) JOIN small USING (n)
+shuffled: SELECT b.n FROM big a LEFT JOIN other b USING (n) ORDER BY n DESC NULLS FIRST LIMIT 150
+shuffled: SELECT count(*), count(a.key), count(b.key) FROM big a FULL JOIN other b ON a.zero = b.zero AND a.n < 5
+pulled: SELECT count(*) FROM big FULL JOIN small ON big.n < small.n
+pulled: SELECT count(*) FROM big FULL JOIN other ON big.n = other.n::double
+pulled: SELECT count(*) FROM big FULL JOIN other ON big.n IS NOT DISTINCT FROM other.n
+pulled: SELECT count(*) FROM big FULL JOIN other ON big.name = other.name COLLATE nocase
+pulled: SELECT count(*) FROM big a FULL JOIN other b USING (n) FULL JOIN big c ON coalesce(a.n, 3) = c.n
+pulled: SELECT sum(small.n) FROM big ASOF JOIN small ON big.n >= small.n
+pulled: SELECT count(*) FROM big POSITIONAL JOIN small
+pulled: SELECT count(*) FROM big JOIN range(5) ON n = range
+again: SELECT count(*) FROM big a JOIN other b ON a.name::int = b.n WHERE a.name = '3'
+"""
+
+
+@pytest.fixture(scope="module")
+def joined() -> Shards:
+    """Two large tables and a small one on four shelves. Numbers have different types, and zeros different signs."""
+    rng = random.Random(1)
+
+    def table(name: str, rows: int, of: pa.DataType, **more: list[Any]) -> pa.Table:
+        numbers = pa.array([None if n % 9 == 4 else n * 7 % 300 for n in range(rows)], of)
+        names = [rng.choice(("a", "A", "3")) for _ in range(rows)]
+        return pa.table({"key": [f"{name}:{n}" for n in range(rows)], "n": numbers, "name": names, **more})
+
+    whole = {"big": table("big", 400, pa.int64(), zero=[0.0] * 400)}
+    whole["other"] = table("other", 350, pa.int32(), zero=[-0.0] * 350)
+    whole["small"] = table("small", 20, pa.int64(), kind=[n % 3 for n in range(20)])
+    return holding(whole, 4, rng.choice)
+
+
+@pytest.mark.parametrize("line", lines(JOINS))
+def test_joins_meet_where_the_fewest_rows_move(joined: Shards, line: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    way, _, text = line.partition(": ")
+    check(joined, text, way, monkeypatch)
+
+
+def test_a_process_without_vshards_has_the_others_join(joined: Shards, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(joined, "serving", joined.homes[1:])
+    check(joined, "SELECT count(*) FROM big JOIN other USING (n)", "shuffled", monkeypatch)
+    check(joined, "SELECT big.n FROM big JOIN small USING (n) WHERE big.n > 1000", "broadcast", monkeypatch)
+
+
+def test_a_join_may_have_more_rows_than_one_process_takes(joined: Shards, monkeypatch: pytest.MonkeyPatch) -> None:
+    text = "SELECT max(a.key || b.key || a.name || b.name), sum(a.zero + b.zero) FROM big a JOIN other b USING (n)"
+    whole = answers(joined, text, False, monkeypatch)
+    monkeypatch.setattr(exchange, "MOVED_BYTES_MAX", 15_000)
+    assert answers(joined, text, True, monkeypatch) == whole
+    with pytest.raises(SqlError, match="other processes' rows"):
+        answers(joined, text, False, monkeypatch)
+
+
+@pytest.mark.parametrize("split", [False, True])
+def test_the_smaller_side_of_a_join_is_read_first(joined: Shards, split: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """duckdb keeps the side that it reads first in memory."""
+    for text in ("SELECT count(*) FROM small JOIN big USING (n)", "SELECT count(*) FROM big JOIN small USING (n)"):
+        read, scan = list[str](), exchange.Exchange._kept
+        with monkeypatch.context() as patch:
+            noting = lambda self, one, *rest: read.append(one.table.name) or scan(self, one, *rest)  # noqa: B023, E731
+            patch.setattr(exchange.Exchange, "_kept", noting)
+            answers(joined, text, split, monkeypatch)
+        assert read[0] == "small"
+    assert not DB.cursor().sql("SELECT * FROM duckdb_views() WHERE NOT internal").fetchall(), "others would see them"
+
+
+def test_explain_tells_how_the_rows_meet(joined: Shards, monkeypatch: pytest.MonkeyPatch) -> None:
+    text = "SELECT count(*) FROM big JOIN other USING (n) JOIN small ON small.n = other.n + 1"
+    steps = dict(rows_of(answers(joined, f"explain {text}", True, monkeypatch)))
+    assert [steps[f"input{n}"].split(" by ")[0] for n in range(3)] == [
+        "big is shuffled",
+        "other is shuffled",
+        "small is broadcast",
+    ]
+    assert joined.way == "pulled" and "analyzed" not in steps, "nothing has run"
+    assert dict(rows_of(joined.ask(f"EXPLAIN ANALYZE {text}")))["analyzed"].startswith("1 rows")
+    assert "Hash Join" in rows_of(answers(joined, f"EXPLAIN {text}", False, monkeypatch))[0][1]
 
 
 def test_an_error_is_that_of_the_whole_statement(users: Shards, monkeypatch: pytest.MonkeyPatch) -> None:
     for text in ("SELECT sum(plan::int) FROM users", "SELECT plan, sum(nothing) FROM users GROUP BY plan"):
         errors = set()
-        for rows in (0, 1000):
+        for split in (False, True):
             with pytest.raises(SqlError) as refused:
-                answers(users, text, rows, monkeypatch)
+                answers(users, text, split, monkeypatch)
             errors.add((refused.value.code, refused.value.message))
         assert len(errors) == 1
 
 
 def test_groups_that_are_larger_than_their_rows_do_no_harm(users: Shards, monkeypatch: pytest.MonkeyPatch) -> None:
     text = "SELECT key, count(*), sum(age), avg(age), min(age), max(age) FROM users GROUP BY key ORDER BY key LIMIT 3"
-    whole = answers(users, text, 1000, monkeypatch)
-    monkeypatch.setattr(running, "MOVED_BYTES_MAX", 10_000)
-    assert answers(users, text, 0, monkeypatch) == whole
+    monkeypatch.setattr(exchange, "MOVED_BYTES_MAX", 10_000)
+    check(users, text, "again", monkeypatch)
 
 
-def test_without_one_process_there_is_no_answer(users: Shards, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def gone(*_: Any) -> None:
-        raise Refused("TRYAGAIN the process has ended")
+@pytest.mark.parametrize("lost", [Fragment, Scan])
+def test_without_one_process_there_is_no_answer(joined: Shards, lost: type, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The process that took the statement may hear of it, or one that wants its bucket."""
 
-    monkeypatch.setattr(shards_module, "answered", gone)
+    async def said(home: Home, question: bytes) -> Any:
+        if home is joined.homes[2] and isinstance(msgspec.msgpack.decode(question, type=Question), lost):
+            raise Refused("TRYAGAIN the process has ended")
+        return await Shards.said(joined, home, question)
+
+    monkeypatch.setattr(joined, "said", said)
     with pytest.raises(SqlError, match="ended") as refused:
-        answers(users, "SELECT count(*) FROM users", 0, monkeypatch)
-    assert refused.value.code == "40001"
+        answers(joined, "SELECT count(*) FROM big JOIN other USING (n)", True, monkeypatch)
+    assert refused.value.code == "40001" and joined.way == "shuffled"
 
 
-def test_long_work_on_rows_lets_others_know_that_it_goes_on(users: Shards, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("older", [[400], Counted([400])])
+def test_processes_of_other_versions_get_no_fragments(
+    users: Shards, older: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def said(home: Home, question: bytes) -> Any:
+        found = await Shards.said(users, home, question)
+        return older if home is users.homes[1] and isinstance(found, Counted) else found
+
+    monkeypatch.setattr(users, "said", said)
+    check(users, "SELECT count(*) FROM users", "pulled", monkeypatch)
+    assert users.shelves[2].answer(Hold(1, [1], 0), bytes(128)) == [0], "and they are told to send none"
+
+
+def test_a_query_asks_again_until_there_are_rows(joined: Shards, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whoever waits for an answer for longer than a few seconds takes the other side for dead."""
     monkeypatch.setattr(fragments, "WAIT_S", 0)
-    shelf, text = users.shelves[0], "SELECT sum(a.range * b.range) AS s FROM range(3000) a, range(3000) b"
-
-    async def work() -> Any:
-        shelf.answer(Hold(1, [1], 1000), ALL)
-        empty, answers = Piece(b"", True), [await fragments.answered(DB, shelf.moment(1), Aggregate(1, 1, 1, text))]
-        while answers[-1] == empty:
-            answers.append(await fragments.worked_on(shelf.moment(1), 1))
-        shelf.answer(Release(1), ALL)
-        return answers
-
-    first, *_, last = asyncio.run(work())
-    assert first == Piece(b"", True) and decoded(last.rows)["s"].to_pylist() == [sum(range(3000)) ** 2]
+    check(joined, "SELECT count(*) FROM big JOIN other USING (n)", "shuffled", monkeypatch)
+    assert any(isinstance(one, Scan) and not one.table for one in joined.asked)
 
 
-def test_a_query_asks_again_until_there_are_rows() -> None:
-    asked, answers = list[Any](), [Counted([1]), Piece(b"", True), Piece(b"", True), Piece(b"rows", False)]
+@pytest.mark.parametrize("released", [True, False])
+def test_a_fragment_ends_with_its_query(users: Shards, released: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It is told so, or is asked no more, as the query's process has died."""
+    monkeypatch.setattr(fragments, "WAIT_S", 0.01)
+    monkeypatch.setattr(fragments, "FORGOTTEN_S", 3600 if released else 0.01)
+    home, endless = users.homes[0], "SELECT sum(a.range % 7 * b.range) FROM range(10000000000) a, range(1000) b"
 
-    async def call(gather: Gather, _: Any) -> list[Told]:
-        asked.append(msgspec.msgpack.decode(gather.question, type=Question))
-        return [Told(2, 0, msgspec.msgpack.encode(answers.pop(0)))]
+    async def ask(question: Any) -> Any:
+        return await users.said(home, msgspec.msgpack.encode(question))
 
-    process = SimpleNamespace(link=SimpleNamespace(call=call), begin=SimpleNamespace(node=1, worker=0))
+    async def work() -> None:
+        await ask(Hold(1, [1], 1000, ENGINE))
+        assert await ask(Fragment(1, 1, endless, [], [home.place])) == Piece(b"", True)
+        rows = home.shelf.moment(1).working[1].rows
+        if released:
+            await ask(Release(1))
+        await asyncio.wait_for(rows, 60)
 
-    async def query() -> Any:
-        rest = Rest(process, 1000)
-        assert await rest.hold([7]) == 1
-        found = await rest.pieces(Aggregate(0, 3, 7, "SELECT"), True)
-        return found, await rest.pieces(Scan(0, 3, 7), False)
-
-    assert asyncio.run(query()) == ([Piece(b"rows", False)], [])
-    assert [type(one) for one in asked] == [Hold, Aggregate, Scan, Scan]
+    with pytest.raises(SqlError, match="canceling"):
+        asyncio.run(work())

@@ -1,27 +1,22 @@
-"""The rows of tables follow what changes, and random queries over several processes answer what duckdb answers on all
-rows."""
+"""The rows of tables follow what changes, and statements about them have the errors and limits that they should."""
 
 import asyncio
 import random
 import threading
-from datetime import date, timedelta
-from typing import Any
 from unittest.mock import Mock
 
 import duckdb
-import pyarrow as pa
 import pytest
 
 from tests.seeds import run_seed
-from tests.sql.shards import Shards, emptied, record, same
+from tests.sql.shards import Shards, emptied, record
 from workers.frontend import resp
-from workers.sql import columns, reply, running, series, stopping
+from workers.sql import columns, reply, stopping
 from workers.sql.answering import Answer
-from workers.sql.database import named, open_database
+from workers.sql.database import open_database
 from workers.sql.table import Column, Table
 from workers.sql.text import SqlError
 
-DAY = 1_767_225_600_000  # when 2026 began, in ms
 PEOPLE = [Column("name", "VARCHAR", "name"), Column("age", "BIGINT", "age"), Column("seen", "DATE", "seen")]
 
 
@@ -152,106 +147,3 @@ def test_a_question_that_hears_nothing_ends_its_process(monkeypatch: pytest.Monk
 
     asyncio.run(stop())
     assert ended.is_set() and cursor.interrupt.call_count > 10 and cursor.close.called
-
-
-@pytest.mark.parametrize(
-    ("condition", "found"),
-    [
-        ("(ts > 2026-01-01 00:00:00.000000)", (DAY, None)),
-        ("((ts >= 2026-01-01 00:00:00.500000) and (ts <= 2026-01-01 00:00:10.000000))", (DAY, DAY + 11_000)),
-        ("(ts == 2026-01-01 00:00:00.000000)", (DAY, DAY + 1000)),
-        ('((ts > 2026-01-01 00:00:00.000000) or (host == "a"))', (None, None)),
-        ("invert((ts > 2026-01-01 00:00:00.000000))", (None, None)),
-        ('(host == "(ts > 2026-01-01 00:00:00.000000) or \\"")', (None, None)),
-    ],
-)
-def test_only_samples_of_the_times_that_may_count_are_read(
-    condition: str, found: tuple[int | None, int | None]
-) -> None:
-    assert series.bounds(condition) == found
-
-
-# ---- random queries ----
-
-AGGREGATES = (
-    "count(*)|count({x})|sum({x})|avg({x})|min({x})|max({x})|stddev({x})|var_pop({x})|count(DISTINCT {x})|median({x})|"
-    "sum({x}) / count(*) AS r|count(*) FILTER ({x} > 7)|max(plan)|min(seen)"
-)
-KINDS = {"VARCHAR": pa.string(), "BIGINT": pa.int64(), "DOUBLE": pa.float64(), "DATE": pa.date32()}
-
-
-def tables(rng: random.Random) -> dict[str, pa.Table]:
-    """With NULLs in all columns but keys, and one value that two fifths of the rows have."""
-
-    def table(n: int, **columns: Any) -> pa.Table:
-        found = {name: [None if rng.random() < 0.1 else value(i) for i in range(n)] for name, value in columns.items()}
-        return pa.table({"key": [f"{i}" for i in range(n)], **found})
-
-    def skewed(n: int) -> int:
-        return 1 if rng.random() < 0.4 else rng.randrange(n)
-
-    users = {"name": "u{}".format, "city": lambda _: skewed(60), "age": lambda _: rng.randrange(90)}
-    users |= {"score": lambda _: rng.gauss(1e6, 3), "plan": lambda _: rng.choice("abc")}
-    users |= {"seen": lambda _: date(2026, 1, 1) + timedelta(rng.randrange(100))}
-    cities = {"id": lambda i: i + 5, "country": lambda i: f"c{i % 7}", "area": lambda _: rng.random()}
-    orders = {"buyer": lambda _: f"u{skewed(800)}", "kind": lambda _: rng.randrange(9), "price": lambda _: rng.random()}
-    return {"users": table(600, **users), "cities": table(65, **cities), "orders": table(500, **orders)}
-
-
-def make(rng: random.Random) -> str:
-    join = rng.choice(("JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN"))
-    sources = [
-        ("users", ["age", "score", "city"], ["plan", "city", "age % 3", "upper(plan)"]),
-        ("users AS u", ["age", "u.score", "city + 1"], ["u.plan", "score > 1e6", "seen", "date_trunc('month', seen)"]),
-        (f"users {join} cities ON city = id", ["age", "score", "area"], ["country", "plan", "id"]),
-        (f"users u {join} orders o ON u.name = o.buyer", ["price", "age", "kind"], ["kind", "plan"]),
-        ("(SELECT * FROM users WHERE age < 50) JOIN cities ON city = id", ["age", "area"], ["country"]),
-    ]
-    source, numbers, keys = rng.choice(sources)
-    chosen = rng.sample(keys, rng.randrange(min(3, len(keys) + 1)))
-    made = [rng.choice(AGGREGATES.split("|")).format(x=rng.choice(numbers)) for _ in range(rng.randrange(1, 4))]
-    where = rng.choice(
-        ("", f" WHERE {numbers[0]} > {rng.random() * 40:.3f}", f" WHERE {keys[0]} IS NOT NULL", " WHERE 1 > 2")
-    )
-    if rng.random() < 0.2:
-        return f"SELECT {', '.join(dict.fromkeys(chosen + numbers))} FROM {source}{where}"
-    group = rng.choice((f" GROUP BY {', '.join(chosen)}", f" GROUP BY ROLLUP ({', '.join(chosen)})")) if chosen else ""
-    having = " HAVING count(*) > 3" if rng.random() < 0.2 else ""
-    order = f" ORDER BY {', '.join(chosen)} LIMIT 5" if chosen and "ROLLUP" not in group and rng.random() < 0.3 else ""
-    return f"SELECT {', '.join(chosen + made)} FROM {source}{where}{group}{having}{order}"
-
-
-def rows_of(table: pa.Table) -> list[tuple[Any, ...]]:
-    """The rows in an order that does not depend on how sums of fractions are rounded."""
-
-    def place(row: tuple[Any, ...]) -> Any:
-        fractions = [value for value in row if isinstance(value, float)]
-        return repr([value for value in row if not isinstance(value, float)]), fractions
-
-    return sorted(zip(*(column.to_pylist() for column in table.columns), strict=True), key=place)
-
-
-def test_random_queries_answer_what_duckdb_does_on_all_rows(monkeypatch: pytest.MonkeyPatch) -> None:
-    rng = random.Random(run_seed())
-    whole, names = tables(rng), {kind: name for name, kind in KINDS.items()}
-    declared = [
-        Table(name, number, "hash", f"{name}:", [Column(f.name, names[f.type], f.name) for f in list(table.schema)[1:]])
-        for number, (name, table) in enumerate(whole.items(), 1)
-    ]
-    shards, plain = Shards(declared, 3), duckdb.connect(config={"threads": 1})
-    for place, (name, table) in enumerate(whole.items()):
-        rows = [row for row in table.to_pylist() if any(value is not None for value in [*row.values()][1:])]
-        plain.register(name, pa.Table.from_pylist(rows, schema=table.schema))  # a hash without fields is none
-        for row in rows:
-            values = enumerate([*row.values()][1:])
-            fields = {number: str(value) for number, value in values if value is not None}
-            rng.choice(shards.shelves).take(record(row["key"], fields, place=place))
-    for _ in range(300):
-        text = make(rng)
-        monkeypatch.setattr(running, "SPLIT_ROWS", rng.choice((0, 0, 10_000)))
-        found, wanted = shards.ask(text), plain.sql(text).to_arrow_table()
-        assert found.schema.equals(wanted.rename_columns(named(wanted.schema)).schema), text
-        assert found.num_rows == wanted.num_rows, text
-        pairs = zip(rows_of(found), rows_of(wanted), strict=True)
-        assert all(all(map(same, *rows)) for rows in pairs), text
-    assert shards.aggregated > 30, "aggregates over one table are made where the rows are"

@@ -13,12 +13,12 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Protocol
 
-import duckdb
 import pyarrow as pa
 
 from workers.search.beside import MOVED_S, PATIENCE
 from workers.sql.database import PASSING
-from workers.sql.running import QUERIES_MAX, Query, Source
+from workers.sql.peers import Home
+from workers.sql.running import QUERIES_MAX, Query
 from workers.sql.shelf import schema_of
 from workers.sql.stopping import CANCELLED
 from workers.sql.text import Pieces, SqlError, filled, unqualified
@@ -54,15 +54,12 @@ class Listed:
 class Node(Protocol):
     """The process that sessions are in."""
 
-    db: duckdb.DuckDBPyConnection
+    home: Home
     timeout_ms: int  # of a statement, unless the client sets another
 
     async def visible(self, user: bytes) -> Visible: ...
     async def declare(self, user: bytes, text: str) -> None:
         """CREATE TABLE, DROP TABLE; raises SqlError."""
-
-    def source(self, keep_ms: int) -> Source:
-        """For one query."""
 
 
 class Session:
@@ -106,7 +103,7 @@ class Session:
             return (await self._show(pieces)).schema
         if pieces.peek() not in READS:
             return None
-        query = Query(self._node.db, self._node.source(0), await self._node.visible(self._user), unqualified(text))
+        query = Query(self._node.home, await self._node.visible(self._user), unqualified(text), 0)
         return await self._run(query, query.describe)
 
     def cancel(self) -> None:
@@ -165,7 +162,7 @@ class Session:
             try:
                 async with asyncio.timeout(left):
                     visible = await self._node.visible(self._user)
-                    query = Query(self._node.db, self._node.source(int(left * 1000)), visible, text)
+                    query = Query(self._node.home, visible, text, int(left * 1000))
                     return await self._run(query, query.run)
             except TimeoutError:
                 raise SqlError("57014", "canceling statement due to statement timeout", "ask for less") from None

@@ -19,6 +19,8 @@ from workers.sql.text import SqlError
 ROWS_MAX = 1_000_000  # of an answer
 ANSWER_BYTES_MAX = 256 << 20
 BATCH_ROWS = 10_000
+# Processes run each other's fragments only if this is equal: hashes and the states of aggregates change with duckdb.
+ENGINE = f"fragments 2, duckdb {duckdb.__version__}"
 CLOSED: dict[str, str | bool | int | float | list[str]] = {
     "threads": 1,  # or one query would take the workers' cores
     "enable_external_access": "false",
@@ -47,6 +49,13 @@ REFUSALS = {
     "TRYAGAIN": "40001",
     "CLUSTERDOWN": "57P03",
     "NOPERM": "42501",
+}
+WORDS = {  # by SQLSTATE; all others are ERR
+    "42501": "NOPERM",
+    "57014": "DEADLINE",
+    "53200": "OVERLOAD",
+    "40001": "TRYAGAIN",
+    "57P03": "CLUSTERDOWN",
 }
 PASSING = ("40001", "57P03")  # to be asked again in a moment
 CALL = re.compile(r'"?([a-z_]\w*)"?\(.*\)$', re.DOTALL)
@@ -79,6 +88,11 @@ def explained(error: Exception) -> SqlError:
             code, "the query needs more memory than it may have: ask for less, or raise [index] memory_bytes_max"
         )
     return SqlError(code, message or kind, hint)
+
+
+def refusal(error: SqlError) -> str:
+    """The error as the Redis protocol has it, and as another process is told."""
+    return f"{WORDS.get(error.code, 'ERR')} {error.message}" + (f" ({error.hint})" if error.hint else "")
 
 
 def named(schema: pa.Schema) -> list[str]:

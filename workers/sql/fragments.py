@@ -1,73 +1,96 @@
-"""Halves of queries that other processes coordinate: each works on the rows that this process holds for the query.
+"""A process's part in all queries: it holds its rows for them, sends those that others ask for, and runs fragments.
 
-Invariant: a fragment ends soon after the query that wants it, whether that has an answer or not; until it has rows, its
-query hears in time that there are more to come. World file: fragments run in threads of their own, so that none waits
-for queries that wait for fragments elsewhere.
+Invariant: a fragment ends soon after the query that wants it, also when that one's process has died; until it has rows,
+its query hears in time that there are more to come. World file: fragments run in threads of their own, so that none
+waits for queries that wait for fragments elsewhere.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
+from typing import Any
 
-import duckdb
+import msgspec
 import pyarrow as pa
 
 from workers.search.link import Refused
+from workers.sql import shuffling
 from workers.sql.columns import scanned
-from workers.sql.database import BATCH_ROWS, collected, explained
-from workers.sql.dataset import Dataset
-from workers.sql.moment import Moment, Rows
-from workers.sql.shelf import schema_of
-from workers.sql.stopping import Stoppable
+from workers.sql.database import BATCH_ROWS, collected, refusal
+from workers.sql.exchange import Exchange
+from workers.sql.moment import Moment, condition_of
+from workers.sql.peers import Home, Peers
+from workers.sql.stopping import unheard
 from workers.sql.text import SqlError
-from workers.sql.wire import Aggregate, Piece
+from workers.sql.wire import Bucket, Fragment, Piece, Question, Scan
 
-THREADS = ThreadPoolExecutor(4, "fragment")
+THREADS = ThreadPoolExecutor(16, "fragment")  # a few long statements, of any node, hold up no short ones
 WAIT_S = 0.5  # for rows: processes stop waiting for each other's answers after some seconds
+FORGOTTEN_S = 5.0  # a query asks again at once: after so long it has ended, and its fragment is stopped
 
 
-def worked(cursor: duckdb.DuckDBPyConnection, rows: Rows, text: str) -> pa.Table:
-    """What the statement makes of the rows."""
-    cursor.register(rows.table.name, Dataset(schema_of(rows.table), partial(scanned, rows.parts)))
-    return collected(cursor.sql(text).to_arrow_reader(BATCH_ROWS))
+def answer(home: Home, raw: bytes, vshards: bytes) -> Any:
+    """The answer to the question of a query, at once or later. Raises Refused."""
+    asked = msgspec.msgpack.decode(raw, type=Question)
+    if not isinstance(asked, Scan | Fragment):
+        return home.shelf.answer(asked, vshards)
+    moment = home.shelf.moment(asked.moment)
+    if isinstance(asked, Fragment):
+        moment.working[asked.scan] = _fragment(home, moment, asked)
+    elif asked.bucket is not None:
+        moment.working[asked.scan] = Work(_bucket(home, moment, asked, asked.bucket), lambda: None)
+    elif asked.scan not in moment.working:
+        return moment.scan(asked)
+    return _first(moment, asked.scan)
 
 
-class Fragment(Stoppable):
-    """One statement over the rows of one process."""
+class Work:
+    """Rows that are being made, for as long as somebody asks for them."""
 
-    def __init__(self, db: duckdb.DuckDBPyConnection, rows: Rows, text: str) -> None:
-        super().__init__()
-        self._db, self._rows, self._text = db, rows, text
+    def __init__(self, rows: Awaitable[Iterable[pa.Table]], stop: Callable[[], None]) -> None:
+        self.rows, self._stop = unheard(asyncio.ensure_future(rows)), stop
+        self._forgotten: asyncio.TimerHandle | None = None
 
-    def run(self) -> pa.Table:
-        """For a thread; raises SqlError."""
-        try:
-            with self.running(self._db.cursor()) as cursor:
-                return worked(cursor, self._rows, self._text)
-        except duckdb.Error as error:
-            raise explained(error) from None
-
-
-async def answered(db: duckdb.DuckDBPyConnection, moment: Moment, asked: Aggregate) -> Piece:
-    """The first piece of what another process asks for. Raises Refused."""
-    fragment = Fragment(db, moment.tables[asked.table], asked.text)
-    moment.fragments.append(fragment.stop)
-    work = moment.working[asked.scan] = asyncio.get_running_loop().run_in_executor(THREADS, fragment.run)
-    work.add_done_callback(lambda done: done.cancelled() or done.exception())  # nobody may ask for it any more
-    return await worked_on(moment, asked.scan)
+    async def is_done(self) -> bool:
+        """Waits for the rows a little."""
+        if self._forgotten is not None:
+            self._forgotten.cancel()
+        done, _ = await asyncio.wait([self.rows], timeout=WAIT_S)
+        if not done:
+            self._forgotten = asyncio.get_running_loop().call_later(FORGOTTEN_S, self._stop)
+        return bool(done)
 
 
-async def worked_on(moment: Moment, scan: int) -> Piece:
+async def _first(moment: Moment, scan: int) -> Piece:
     """The first piece, or an empty one behind which there are more. Raises Refused."""
     work = moment.working[scan]
-    done, _ = await asyncio.wait([work], timeout=WAIT_S)
-    if not done:
+    if not await work.is_done():
         return Piece(b"", True)
     del moment.working[scan]
     try:
-        moment.begin(scan, [work.result()])
+        moment.begin(scan, work.rows.result())
     except SqlError as error:
-        raise Refused(f"ERR {error.message}") from None
+        raise Refused(refusal(error)) from None
     return moment.next(scan)
+
+
+async def _bucket(home: Home, moment: Moment, asked: Scan, bucket: Bucket) -> Iterable[pa.Table]:
+    parts = await shuffling.share(home.db, moment, asked.table, bucket, False)
+    return scanned(parts, asked.columns, condition_of(asked))
+
+
+def _fragment(home: Home, moment: Moment, asked: Fragment) -> Work:
+    exchange = Exchange(Peers(home, asked.moment, asked.places), 1 + asked.places.index(home.place))
+
+    def run() -> Iterable[pa.Table]:
+        try:
+            with exchange.running(home.db.cursor()) as cursor:
+                exchange.register(cursor, asked.inputs)
+                return [collected(cursor.sql(asked.text).to_arrow_reader(BATCH_ROWS))]
+        except Exception as error:  # noqa: BLE001 - the query gets it, whatever it is
+            raise exchange.why(error) from None
+
+    moment.stops.append(exchange.stop)
+    return Work(asyncio.get_running_loop().run_in_executor(THREADS, run), exchange.stop)

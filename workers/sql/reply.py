@@ -11,19 +11,7 @@ from workers.frontend import resp
 from workers.sql.answering import Answer
 from workers.sql.text import SqlError
 
-WORDS = {  # by SQLSTATE; all others are ERR
-    "42501": "NOPERM",
-    "57014": "DEADLINE",
-    "53200": "OVERLOAD",
-    "40001": "TRYAGAIN",
-    "57P03": "CLUSTERDOWN",
-}
 INTEGERS = 1 << 63
-
-
-def refusal(error: SqlError) -> bytes:
-    hint = f" ({error.hint})" if error.hint else ""
-    return resp.error(f"{WORDS.get(error.code, 'ERR')} {error.message}{hint}")
 
 
 def value(found: Any, version: int) -> bytes:

@@ -6,86 +6,51 @@ World file: queries run in threads.
 
 from __future__ import annotations
 
-import asyncio
-import concurrent.futures
-from collections.abc import Coroutine, Iterator, Sequence
+import time
 from datetime import UTC, datetime
-from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import NamedTuple
 
 import duckdb
 import pyarrow as pa
 
 from workers.search.link import Refused
-from workers.sql import series
-from workers.sql.columns import Part, scanned
 from workers.sql.database import BATCH_ROWS, PASSING, bound, collected, explained, named
-from workers.sql.dataset import Dataset
-from workers.sql.fragments import worked
-from workers.sql.moment import Rows, decoded
+from workers.sql.exchange import Exchange
+from workers.sql.joins import Shown, input_name
+from workers.sql.names import CLOCKS
+from workers.sql.peers import Held, Home, Peers
+from workers.sql.placement import placed
 from workers.sql.shelf import schema_of
-from workers.sql.splitting import CLOCKS, PARTIALS, Shown, split
-from workers.sql.stopping import CANCELLED, Stoppable
+from workers.sql.splitting import PARTIALS, Halves, split
 from workers.sql.table import Table
-from workers.sql.text import SqlError, pieces
-from workers.sql.wire import Aggregate, Piece, Scan, Visible
+from workers.sql.text import SqlError, explaining, pieces
+from workers.sql.wire import Fragment, Input, Visible
+from workers.sql.zones import without_zones
 
-MOVED_BYTES_MAX = 256 << 20  # from other processes, for one query
 QUERIES_MAX = 8  # at once: others wait
 SPLIT_ROWS = 10_000  # of other processes: fewer come sooner than a question is split
-T = TypeVar("T")
+SERIES_ROWS = 10_000_000  # a table of series is taken to have so many, as nobody counts its samples
+KEPT_MS = 5_000  # longer than a query may take: what it needs is there until it has heard that it is late
 
 
-class Source(Protocol):
-    """The rows of all processes, for one query; its methods are called on the loop."""
+class Split(NamedTuple):
+    """A statement in halves, and how the inputs get to its fragments."""
 
-    async def hold(self, tables: Sequence[int]) -> int:
-        """Each process keeps their rows as they are now. Returns how many others have; 0 if one cannot aggregate."""
-
-    def own(self, table: int) -> list[Part]:
-        """Those of this process."""
-
-    async def pieces(self, asked: Scan | Aggregate, first: bool) -> list[Piece]:
-        """The next rows of each other process that has more."""
-
-    async def samples(self, table: Table, first: int | None, last: int | None) -> list[bytes]:
-        """Those of time series, as each group's leader answers; between these times in ms."""
-
-    async def release(self) -> None: ...
+    halves: Halves
+    inputs: list[Input]
 
 
-class Query(Stoppable):
+class Query:
     """One statement with rows. It runs in a thread, and may be stopped from the loop."""
 
-    def __init__(self, db: duckdb.DuckDBPyConnection, source: Source, visible: Visible, text: str) -> None:
-        super().__init__()
-        self._db, self._source, self._visible, self._text = db, source, visible, text
-        self._loop = asyncio.get_running_loop()
-        self._waits: concurrent.futures.Future[Any] | None = None
-        self._scans = self._moved = 0
+    def __init__(self, home: Home, visible: Visible, text: str, timeout_ms: int) -> None:
+        self._db, self._visible, self._text, self._keep_ms = home.db, visible, text, timeout_ms + KEPT_MS
+        self._peers = Peers(home)
+        self._exchange = Exchange(self._peers, 0)
 
     def stop(self) -> None:
         """It ends with CANCELLED soon."""
-        super().stop()
-        with self.lock:
-            if self._waits is not None:
-                self._waits.cancel()
-
-    def _begin(self, work: Coroutine[Any, Any, T]) -> concurrent.futures.Future[T]:
-        """Has the loop do something."""
-        return asyncio.run_coroutine_threadsafe(work, self._loop)
-
-    def _end(self, waits: concurrent.futures.Future[T]) -> T:
-        """Waits for it."""
-        with self.lock:
-            if self.stopped:
-                waits.cancel()
-                raise SqlError(*CANCELLED)
-            self._waits = waits
-        try:
-            return waits.result()
-        except concurrent.futures.CancelledError:
-            raise SqlError(*CANCELLED) from None
+        self._exchange.stop()
 
     def tables(self) -> list[Table]:
         """Those that the statement names, and sometimes one that is called like a column."""
@@ -95,33 +60,28 @@ class Query(Stoppable):
 
     def run(self) -> pa.Table:
         """The whole answer; raises SqlError."""
-        held = False
+        exchange, tables = self._exchange, self.tables()
         try:
-            tables, found = self.tables(), None
-            kept = [table for table in tables if table.kept]
-            if kept:
-                held = True
-                if self._end(self._begin(self._source.hold([table.number for table in kept]))) >= SPLIT_ROWS:
-                    found = self._aggregated(kept)
-            return self._pulled(tables) if found is None else found
+            if not tables:
+                return self._pulled(self._text, [])
+            kept = [table.number for table in tables if table.kept]
+            return self._answer(tables, exchange.end(exchange.begin(self._peers.hold(kept, self._keep_ms))))
         except Exception as error:  # noqa: BLE001 - the client gets it, whatever it is
             raise self._why(error) from None
         finally:
-            if held:
-                self._begin(self._source.release())
+            if tables:
+                exchange.begin(self._peers.release())
 
     def _why(self, error: Exception) -> SqlError:
-        why = SqlError(*CANCELLED) if self.stopped else self._failed or explained(error)
+        why = self._exchange.why(error)
         if why.code == "42P01" and (name := why.message.split('"')[1]) in self._visible.hidden:
             return SqlError("42501", f"permission denied for table {name}")
         return why
 
-    _failed: SqlError | None = None  # why rows did not come: duckdb tells only that they did not
-
     def describe(self) -> pa.Schema:
         """The columns of the answer, without running it."""
         try:
-            with self.running(self._db.cursor()) as cursor:
+            with self._exchange.running(self._db.cursor()) as cursor:
                 for table in self.tables():
                     cursor.register(table.name, schema_of(table).empty_table())
                 found = bound(cursor, self._text).limit(0).to_arrow_table()
@@ -129,72 +89,74 @@ class Query(Stoppable):
         except Exception as error:  # noqa: BLE001 - the client gets it, whatever it is
             raise self._why(error) from None
 
+    def _answer(self, tables: list[Table], held: Held) -> pa.Table:
+        explain, text = explaining(self._text)
+        inputs = [Input(table.name, table, held.rows.get(table.number, SERIES_ROWS)) for table in tables]
+        samples = not all(table.kept for table in tables)
+        if samples:
+            text = without_zones(self._db, text)
+        if held.alike and self._peers.others and (samples or held.elsewhere >= SPLIT_ROWS):
+            plan = self._split(text, inputs)
+            found = None if plan is None else self._explained(plan, explain) if explain else self._merged(plan)
+            if found is not None:
+                return found
+        return self._pulled(f"{explain} {text}" if explain else text, inputs)
+
+    def _pulled(self, text: str, inputs: list[Input]) -> pa.Table:
+        """The answer to the statement as it was typed."""
+        with self._exchange.running(self._db.cursor()) as cursor:
+            self._exchange.register(cursor, inputs)
+            return collected(bound(cursor, text).to_arrow_reader(BATCH_ROWS))
+
     # ---- split ----
 
-    def _aggregated(self, tables: list[Table]) -> pa.Table | None:
-        """The answer, made of what each process makes of its rows. None: the statement has to run as it was typed."""
-        asks_time = any(clock in self._text.lower() for clock in CLOCKS)
+    def _split(self, text: str, whole: list[Input]) -> Split | None:
+        """None: the statement has to run as it was typed."""
+        asks_time = any(clock in text.lower() for clock in CLOCKS)
         now = datetime.now(UTC).strftime("%Y-%m-%d %H:%M:%S.%f") if asks_time else ""
-        halves = split(self._db, self._text, tuple(Shown(table.name, schema_of(table)) for table in tables), now)
+        shown = tuple(Shown(one.name, schema_of(one.table), one.table.kept) for one in whole)
+        halves = split(self._db, text, shown, now)
         if halves is None:
             return None
-        table = next(table for table in tables if table.name == halves.table)
-        self._scans += 1
-        first, rest = Aggregate(0, self._scans, table.number, halves.fragment), Scan(0, self._scans, table.number)
+        used = [next(one for one in whole if one.name == name) for name in halves.tables]
+        staying, processes = {at for at, one in enumerate(used) if not one.table.kept}, len(self._peers.places)
+        plan = placed(halves.shape, [one.rows for one in used], staying, processes)
+        if plan is None:
+            return None
+        inputs = list[Input]()
+        for at, one in enumerate(used):
+            key, rows = plan.get(at), one.rows // processes if at in plan else one.rows
+            inputs.append(Input(input_name(at), one.table, rows, at in plan and key is None, key.text if key else ""))
+        return Split(halves, inputs)
+
+    def _merged(self, plan: Split) -> pa.Table | None:
+        """The answer, made of what each process makes of its share. None: the statement has to run as it was typed."""
+        exchange, peers, halves = self._exchange, self._peers, plan.halves
+        asked = Fragment(peers.moment, next(exchange.scans), halves.fragment, plan.inputs, peers.places)
         try:
-            with self.running(self._db.cursor()) as cursor:
-                others = self._elsewhere(rest, self._begin(self._source.pieces(first, True)))
-                own = worked(cursor, Rows(table, self._source.own(table.number)), halves.fragment)
-                cursor.register(PARTIALS, pa.concat_tables([own, *others]))
+            partials = [*exchange.received(asked, exchange.begin(peers.begin(asked, peers.places)))]
+            with exchange.running(self._db.cursor()) as cursor:
+                cursor.register(PARTIALS, pa.concat_tables(partials or [halves.partials.empty_table()]))
                 return collected(cursor.sql(halves.merged).to_arrow_reader(BATCH_ROWS))
         except (duckdb.Error, SqlError, Refused) as error:
-            if self.stopped or explained(error).code in PASSING:
+            if exchange.stopped or explained(error).code in PASSING:
                 raise
-            self._moved = 0  # groups may need more than the rows that they are made of
+            exchange.moved = 0  # groups may need more than the rows that they are made of
             return None  # as it was typed it works, or its error is the one to tell
 
-    # ---- as it was typed ----
+    def _explained(self, plan: Split, explain: str) -> pa.Table | None:
+        """The answer to EXPLAIN, in duckdb's columns. None: ANALYZE has found that the statement runs as it was
+        typed."""
+        steps = [(one.name, f"{one.table.name} {_way(one)}") for one in plan.inputs]
+        steps += [(f"{len(self._peers.places)} processes", plan.halves.fragment), ("merge", plan.halves.merged)]
+        if explain != "EXPLAIN":
+            begun, found = time.monotonic(), self._merged(plan)
+            if found is None:
+                return None
+            took_ms, moved = (time.monotonic() - begun) * 1000, self._exchange.moved
+            steps.append(("analyzed", f"{found.num_rows} rows of {moved} bytes of partials in {took_ms:.0f} ms"))
+        return pa.table([*zip(*steps, strict=True)], ["explain_key", "explain_value"])
 
-    def _pulled(self, tables: list[Table]) -> pa.Table:
-        with self.running(self._db.cursor()) as cursor:
-            for table in tables:
-                scan = partial(self._scan if table.kept else self._samples, table)
-                cursor.register(table.name, Dataset(schema_of(table), scan))
-            return collected(bound(cursor, self._text).to_arrow_reader(BATCH_ROWS))
 
-    def _scan(self, table: Table, columns: list[str] | None, condition: Any) -> Iterator[pa.Table]:
-        """The rows of all processes, as duckdb wants them."""
-        self._scans += 1
-        raw = b"" if condition is None else condition.__reduce__()[1][0].to_pybytes()
-        asked = Scan(0, self._scans, table.number, columns, raw)
-        try:
-            others = self._elsewhere(asked, self._begin(self._source.pieces(asked, True)))
-            yield from scanned(self._source.own(table.number), columns, condition)
-            yield from others
-        except (SqlError, Refused) as error:
-            self._failed = explained(error)
-            raise
-
-    def _elsewhere(self, asked: Scan, waits: concurrent.futures.Future[list[Piece]]) -> Iterator[pa.Table]:
-        """The answers of all other processes, the first of which are on their way."""
-        while pieces := self._end(waits):
-            self._moved += sum(len(piece.rows) for piece in pieces)
-            if self._moved > MOVED_BYTES_MAX:
-                raise SqlError(
-                    "54000",
-                    f"the query needs more than {MOVED_BYTES_MAX >> 20} MiB of other processes' rows",
-                    "read fewer columns, or add conditions that compare a column with a value",
-                )
-            waits = self._begin(self._source.pieces(asked, False))
-            yield from (decoded(piece.rows) for piece in pieces)
-
-    def _samples(self, table: Table, columns: list[str] | None, condition: Any) -> Iterator[pa.Table]:
-        """The samples of time series."""
-        first, last = (None, None) if condition is None else series.bounds(str(condition))
-        try:
-            for reply in self._end(self._begin(self._source.samples(table, first, last))):
-                found = (Part(rows, None) for rows in series.rows(reply, schema_of(table)))
-                yield from scanned(found, columns, condition)
-        except (SqlError, Refused) as error:
-            self._failed = explained(error)
-            raise
+def _way(one: Input) -> str:
+    return "stays" if one.stays else f"is shuffled by {one.key}" if one.key else "is broadcast"

@@ -13,10 +13,9 @@ import msgspec
 from nodedb_node import log
 from nodedb_node.native.feed import FeedEngine
 from nodedb_node.native.metrics import IndexRow, show_tables
-from nodedb_node.routing.places import VSHARDS, vshards_of_group, worker_of_group
+from nodedb_node.routing.places import VSHARDS, worker_of_vshard
 from workers.frontend.questions import AskTables, Share
 from workers.search.beside import Beside, Host, Program
-from workers.search.link import Refused
 from workers.search.measuring import Measuring, row_of, state_of
 from workers.search.needs import SQL, lacking
 from workers.search.schema import Schemas
@@ -35,14 +34,12 @@ from workers.sql.wire import (
     Measure,
     Open,
     Part,
-    Samples,
+    Series,
     Told,
     ToWorker,
     Visible,
 )
 
-SAMPLES_BYTES_MAX = 256 << 20
-TOO_MANY = "OVERLOAD these are too many samples for one statement: name a shorter time by ts > '...'"
 UNKNOWN = "TRYAGAIN the table has just been made or dropped: try again in a moment"
 
 
@@ -75,6 +72,8 @@ class Sql:
         """The tables of all nodes."""
         self._tables = [table for table in schemas.tables if table.kept]
         self.beside.follow(self._tables)
+        if len(self._tables) < len(schemas.tables):  # other processes have this one read its share of the series
+            self.beside.spawn(self.beside.ready())
 
     async def command(self, user: bytes, text: str, version: int, bytes_max: int) -> bytes:
         """The reply to a client's statement; raises Refused."""
@@ -108,8 +107,9 @@ class Sql:
                 return self._declared(user, text)
             case Gather(tables, question, shares):
                 return self._gathered(tables, question, shares or self._shares())
-            case Samples() as asked:
-                return self._samples(asked)
+            case Series(vshard, words):
+                worker = worker_of_vshard(vshard, self._host.boot.groups, self._host.boot.workers)
+                return self._call(worker, vshard, [b"nd.series", b"0", b"2", *words])
             case Listen():
                 return self._door()
             case Enter() as client:
@@ -143,19 +143,6 @@ class Sql:
         except SqlError as error:
             return [error.code, error.message, error.hint]
         return []
-
-    async def _samples(self, asked: Samples) -> list[bytes]:
-        """One group after the other: other clients are served between them."""
-        texts = ["nd.series", "0", "2", "samples", asked.first, asked.last, asked.prefix, *asked.labels]
-        argv = [text.encode() for text in texts]
-        groups, workers, found, size = self._host.boot.groups, self._host.boot.workers, list[bytes](), 0
-        for group in range(groups):
-            worker, vshard = worker_of_group(group, groups, workers), vshards_of_group(group, groups)[0]
-            found.append(await self._call(worker, vshard, argv))
-            size += len(found[-1])
-            if size > SAMPLES_BYTES_MAX:
-                raise Refused(TOO_MANY)
-        return found
 
     async def _gathered(self, tables: list[int], question: bytes, shares: list[Share]) -> list[Told]:
         asked = (self._ask(share.worker, AskTables(tables, question, share)) for share in shares)

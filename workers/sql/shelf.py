@@ -18,9 +18,10 @@ from nodedb_node.native.columns import Batch, ColumnReader
 from nodedb_node.routing.places import VSHARDS
 from workers.search.link import Refused
 from workers.sql.columns import Columns
+from workers.sql.database import ENGINE
 from workers.sql.moment import GONE, Moment, Rows
 from workers.sql.table import Table
-from workers.sql.wire import Counted, Figure, Hold, Question, Release, Scan
+from workers.sql.wire import Counted, Figure, Hold, Release
 
 WAITING_BYTES = 1 << 18  # of records, until they are taken in without a question
 MOMENTS_MAX = 256
@@ -121,21 +122,20 @@ class Shelf:
             held.take(place, records)
         self.full = sum(held.columns.bytes for held in self._held.values()) > self._bytes_max
 
-    def answer(self, question: Question, vshards: bytes) -> Any:
+    def answer(self, question: Hold | Release, vshards: bytes) -> Counted | list[int] | None:
         """Raises Refused."""
         match question:
-            case Hold(moment, tables, keep_ms):
-                return self._hold(moment, tables, keep_ms, vshards)
-            case Scan():
-                return self.moment(question.moment).scan(question)
+            case Hold(moment, tables, keep_ms, engine):
+                rows = self._hold(moment, tables, keep_ms, vshards)
+                return Counted(rows, ENGINE) if engine == ENGINE else rows
             case Release(moment):
                 if held := self._moments.pop(moment, None):
                     held.end()
                 return None
 
-    def _hold(self, moment: int, tables: list[int], keep_ms: int, vshards: bytes) -> Counted:
+    def _hold(self, moment: int, tables: list[int], keep_ms: int, vshards: bytes) -> list[int]:
         self._take_in()
-        if self.full:
+        if self.full and tables:
             raise Refused(ANEW if self.stale else FULL)
         now_ms = self._now_ms()
         for old in [number for number, one in self._moments.items() if one.until_ms < now_ms]:
@@ -148,8 +148,8 @@ class Shelf:
         if not set(tables) <= set(numbers):
             raise Refused(UNKNOWN)
         found = {n: Rows(numbers[n].table, numbers[n].columns.moment(served, now_ms)) for n in tables}
-        self._moments[moment] = Moment(found, now_ms + keep_ms)
-        return Counted([sum(part.size for part in found[number].parts) for number in tables])
+        self._moments[moment] = Moment(found, vshards, now_ms + keep_ms)
+        return [sum(part.size for part in found[number].parts) for number in tables]
 
     def figure(self, table: int) -> Figure:
         """Raises Refused."""

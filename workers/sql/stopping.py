@@ -11,7 +11,7 @@ import os
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, NoReturn
+from typing import Any, NoReturn, TypeVar
 
 import duckdb
 
@@ -22,6 +22,7 @@ from workers.sql.text import SqlError
 AGAIN_S = 0.1
 TOLD_MAX = 100  # times: a process that was asleep does not count them
 CANCELLED = "57014", "canceling statement due to user request"
+T = TypeVar("T")
 
 
 def begin_anew(why: str) -> NoReturn:
@@ -30,6 +31,12 @@ def begin_anew(why: str) -> NoReturn:
         log.error("this process ends, and another one takes its place", why=why)
     finally:
         os._exit(Exit.TEMPORARY.value)
+
+
+def unheard(work: asyncio.Future[T]) -> asyncio.Future[T]:
+    """The same work, whose error is not logged if nobody asks for its end any more."""
+    work.add_done_callback(lambda done: done.cancelled() or done.exception())
+    return work
 
 
 class Stoppable:

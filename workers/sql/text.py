@@ -65,6 +65,17 @@ def unqualified(text: str) -> str:
     return "".join(piece for _, piece in found)
 
 
+def explaining(text: str) -> tuple[str, str]:
+    """EXPLAIN, EXPLAIN ANALYZE or nothing, and the statement behind it."""
+    words, at = list[str](), 0
+    found = (piece for piece in PIECE.finditer(text) if piece.lastgroup != "space")
+    for word, piece in zip(("EXPLAIN", "ANALYZE"), found, strict=False):
+        if piece[0].upper() != word:
+            break
+        words, at = [*words, word], piece.end()
+    return " ".join(words), text[at:]
+
+
 class Pieces:
     """The pieces of a statement, taken one after the other."""
 

@@ -119,54 +119,77 @@ class Entered(Struct, frozen=True, array_like=True):
     refused: list[str] = []
 
 
-class Samples(Struct, frozen=True, tag="samples"):
-    """Read the time series whose keys begin so, between two times as TS.RANGE has them. Answer: each group's reply to
-    nd.series."""
+class Series(Struct, frozen=True, tag="series"):
+    """Have the leader of a vShard answer a form of nd.series (csrc/commands/series_table.h). Answer: its reply."""
 
-    prefix: str
-    labels: list[str]
-    first: str
-    last: str
+    vshard: int
+    words: list[bytes]
 
 
-ToWorker = Look | Declare | Gather | Samples | Listen | Enter
+ToWorker = Look | Declare | Gather | Series | Listen | Enter
 
 # ---- between SQL processes ----
 
 
+Place = tuple[int, int]  # of a process: its node and its worker
+
+
 class Hold(Struct, frozen=True, tag="hold"):
-    """Keep the rows of these tables as they are now, for one query. Answer: Counted; of older versions, which know no
-    Aggregate, only its list."""
+    """Keep the rows of these tables as they are now, for one query. Answer: Counted; for a process of another engine
+    only its list, which makes every version do without fragments."""
 
     moment: int
     tables: list[int]
     keep_ms: int
+    engine: str = ""
 
 
 class Counted(Struct, frozen=True):
     """How many rows there are, of each table."""
 
     rows: list[int]
+    engine: str = ""  # workers/sql/database.py
+
+
+class Bucket(Struct, frozen=True, array_like=True):
+    """One process's share of an input that is shuffled."""
+
+    name: str  # of the input
+    key: str  # a SELECT of the value over the input
+    count: int  # of all buckets
+    number: int
 
 
 class Scan(Struct, frozen=True, tag="scan"):
-    """The next rows of a table; the first question says which. Answer: Piece."""
+    """The next rows of a table or a fragment; the first question says which. Answer: Piece, empty while there are no
+    rows yet."""
 
     moment: int
     scan: int  # its number in the query
-    table: int
+    table: int = 0
     columns: list[str] | None = None  # None: all
     condition: bytes = b""  # as Arrow writes it; empty: all rows
+    bucket: Bucket | None = None
 
 
-class Aggregate(Struct, frozen=True, tag="aggregate"):
-    """Run a statement over the rows of a table. Answer: the first Piece, empty while there are no rows yet; the next
-    ones are asked for as a Scan's."""
+class Input(Struct, frozen=True, array_like=True):
+    """A table as a statement reads it: with the rows of all processes, unless it stays or has a key."""
+
+    name: str  # in the statement
+    table: Table
+    rows: int  # that it is expected to have
+    stays: bool = False  # only the process's own rows
+    key: str = ""  # only the rows of the process's Bucket by this key
+
+
+class Fragment(Struct, frozen=True, tag="fragment"):
+    """Run a statement over a share of the rows. Answer: the first Piece; the next ones are asked for as a Scan's."""
 
     moment: int
     scan: int
-    table: int
     text: str
+    inputs: list[Input]
+    places: list[Place]  # all processes that run it, in the order of their buckets
 
 
 class Piece(Struct, frozen=True, array_like=True):
@@ -182,4 +205,4 @@ class Release(Struct, frozen=True, tag="release"):
     moment: int
 
 
-Question = Hold | Scan | Aggregate | Release
+Question = Hold | Scan | Fragment | Release

@@ -1,0 +1,46 @@
+"""Conditions such as `ts > now() - INTERVAL 1 HOUR`, so that they bound the samples that are read. Pure.
+
+duckdb compares a time without a zone and one with a zone by converting the column, and then hands the condition to no
+scan. All times are in UTC here, so the value may be converted instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+
+import duckdb
+
+from workers.sql.table import SAMPLE
+from workers.sql.trees import TEXT_MAX, UNREAD, Node, cast, conjuncts, nodes, parsed, types_of, written
+
+ORDERING = {f"COMPARE_{sign}THAN{equal}" for sign in ("LESS", "GREATER") for equal in ("", "OREQUALTO")}
+SIDES = ("left", "right"), ("right", "left")
+ZONED = ["TIMESTAMP WITH TIME ZONE"]
+
+
+def _is_time(node: Node) -> bool:
+    return bool(node["class"] == "COLUMN_REF" and node["column_names"][-1].lower() == SAMPLE[0])
+
+
+def _bounds(tree: Node) -> Iterator[tuple[Node, str]]:
+    """The conditions that bound a column `ts`, each with the name of a part that is a bound."""
+    for node in nodes(tree):
+        for one in conjuncts(node.get("where_clause") or node.get("condition")):
+            if one["type"] == "COMPARE_BETWEEN" and _is_time(one["input"]):
+                yield from ((one, "lower"), (one, "upper"))
+            elif one["type"] in ORDERING:
+                yield from ((one, side) for side, other in SIDES if _is_time(one[other]))
+
+
+def without_zones(db: duckdb.DuckDBPyConnection, text: str) -> str:
+    """A statement that means the same; the text itself unless it bounds `ts` by a value with a zone."""
+    with db.cursor() as cursor, suppress(*UNREAD):
+        tree, changed = parsed(cursor, text) if len(text) <= TEXT_MAX else {}, False
+        for condition, side in [*_bounds(tree)]:
+            with suppress(duckdb.Error):  # it has no type by itself, as it names a column
+                if condition[side]["class"] != "CONSTANT" and types_of(cursor, [condition[side]]) == ZONED:
+                    condition[side], changed = cast(condition[side], "TIMESTAMP"), True
+        if changed:
+            return written(cursor, tree)
+    return text
