@@ -13,11 +13,13 @@
     tools/drill replace                     a node leaves for good, a new one joins: of four nodes it is drained, of
                                             three it is killed and removed
     tools/drill mixed --minutes 10          all of these, in random order
+    tools/drill kill-worker --queries 10000 any of them, until so many random SQL statements are answered
 
 Clients set and read registers, count, append to lists, move money between accounts of several groups, run other
 transactions and scripts on keys of all groups, and search for what they wrote. Checked are: every key's history is
 linearizable, that of transactions is strictly serializable, the accounts have the same sum at any moment, an answer of
-a search is whole, every key can be read at the end, and all replicas hold the same rows (`nodedb-node hash compare`).
+a search is whole, that of a statement is duckdb's on all rows, every key can be read at the end, and all replicas hold
+the same rows (`nodedb-node hash compare`).
 Told is the longest time in which a group acknowledged no write. Exit code 1 with the shortest history that shows what
 is wrong; the nodes' directory stays.
 As root the drill has a network of its own: nobody outside reaches its nodes, and its packets are the only ones dropped.
@@ -28,6 +30,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import ctypes
+import math
 import os
 import random
 import shutil
@@ -46,6 +49,7 @@ from nodedb_node.membership.cluster import REPLICAS
 from tools.bench.servers import free_ports
 from tools.cluster import Failed, Local, down, run_verb, wait_for
 from tools.histories import Clients, Finding, judge, now_us
+from tools.queries import Queries
 from tools.searches import Searches
 from tools.transfers import Transfers
 
@@ -55,7 +59,7 @@ TRANSFERS, TRANSFER_S_MAX = 50, 0.2
 WHOLE_S = 90.0
 FIGURES_S = 1.0  # as old may be what a node tells of its groups
 FINDINGS_SHOWN = 3
-TRANSFERRING = SEARCHING = 3  # clients
+TRANSFERRING = SEARCHING = QUERYING = 3  # clients
 CLONE_NEWNET = 0x40000000
 
 
@@ -210,11 +214,10 @@ class Drill:
         time.sleep(FIGURES_S)
         wait_for(lambda: not lacking(), lambda: "not whole again: " + "; ".join(lacking()), time.monotonic() + WHOLE_S)
 
-    def run(self, fault: Callable[[Drill], str], clients: Clients, times: int, seconds: float) -> list[float]:
-        """The longest silence around each fault."""
+    def run(self, fault: Callable[[Drill], str], clients: Clients, times: int, over: Callable[[], bool]) -> list[float]:
+        """The longest silence around each fault; there is at least one."""
         silences: list[float] = []
-        deadline = time.monotonic() + seconds if seconds else float("inf")
-        while len(silences) < times and time.monotonic() < deadline:
+        while len(silences) < times and not (silences and over()):
             time.sleep(self.rng.uniform(0, CALM_S_MAX))
             begun = now_us()
             done = fault(self)
@@ -273,16 +276,24 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
     clients = Clients(shared, direct, len(cluster.document(1).replicas), options.clients, options.keys, seed)
     transfers = Transfers(shared, len(cluster.document(1).replicas), TRANSFERRING, seed)
     searches = Searches(shared, SEARCHING, seed)
+    queries = Queries(shared, QUERYING if options.queries else 0, seed)
     run = Drill(cluster, seed)
+    queries.start()
+    deadline = time.monotonic() + 60 * (options.minutes or math.inf)
+
+    def over() -> bool:
+        return time.monotonic() > deadline or 0 < options.queries <= queries.done
+
     transfers.start()
     searches.start()
     clients.start()
     try:
-        silences = run.run(FAULTS[options.fault], clients, options.times, 60 * options.minutes)
+        silences = run.run(FAULTS[options.fault], clients, options.times, over)
     finally:
         clients.stop()
         transfers.stop()
         searches.stop()
+        queries.stop()
     clients.read_all()
     findings, undecided = judge(clients.histories)
     operations = sum(map(len, clients.histories.values()))
@@ -291,9 +302,11 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
     became = ", ".join(f"{count} {what}" for what, count in sorted(transfers.done.items()))
     print(f"transactions over several groups: {became}; {tangled} sets of keys too tangled to judge")
     print(f"{searches.done} searches were answered")
+    if options.queries:
+        print(f"{queries.done} SQL statements were answered; asked again after {dict(queries.refused)}")
     print(f"longest time without an acknowledged write in a group: {max(silences):.2f} s")
     wrong = [told(finding) for finding in findings[:FINDINGS_SHOWN]] + clients.strange[:FINDINGS_SHOWN]
-    wrong += transfers.strange[:FINDINGS_SHOWN] + searches.strange[:FINDINGS_SHOWN]
+    wrong += transfers.strange[:FINDINGS_SHOWN] + searches.strange[:FINDINGS_SHOWN] + queries.strange[:FINDINGS_SHOWN]
     try:
         print(run_verb("hash", "compare", "--data-dir", str(cluster.data_dir(1)), "--peers", cluster.peers), end="")
     except Failed as error:
@@ -307,6 +320,7 @@ def main() -> int:
     parser.add_argument("fault", choices=FAULTS)
     parser.add_argument("--times", type=int, default=20, help="faults")
     parser.add_argument("--minutes", type=float, default=0, help="end after so long, if that is sooner")
+    parser.add_argument("--queries", type=int, default=0, help="clients also ask SQL; end after so many answers")
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--workers", type=int, default=1, help="of each node")
     parser.add_argument("--clients", type=int, default=32)
@@ -317,7 +331,7 @@ def main() -> int:
     )
     parser.add_argument("--base-port", type=int, default=0, help="default: free ports")
     options = parser.parse_args()
-    if options.minutes and options.times == parser.get_default("times"):
+    if (options.minutes or options.queries) and options.times == parser.get_default("times"):
         options.times = sys.maxsize
     seed = options.seed or random.SystemRandom().randrange(1, 1 << 31)
     directory = Path(options.dir or tempfile.mkdtemp(prefix="drill-")).resolve()

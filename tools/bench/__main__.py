@@ -25,6 +25,7 @@ from tools.bench import memory as memory_run
 from tools.bench import profile as profile_run
 from tools.bench import ratios as ratio_run
 from tools.bench import report, resp
+from tools.bench import sql as sql_run
 from tools.bench import startup as start_run
 from tools.bench.cells import Cell, Load, Measurement
 from tools.bench.servers import NodeServer, RedisServer, Server
@@ -303,6 +304,21 @@ def memory(directory: Path, json_path: Path | None, workers: int, keys: int) -> 
             facts = report.machine_facts() | {"node": node.describe(), "redis": redis.describe()}
             found = memory_run.measure(node, redis, Load(keys=keys))
             finish(facts | {"steady ratio": found.steady_ratio, "peak ratio": found.peak_ratio}, found, json_path)
+
+
+@main.command()
+@directory_option
+@click.option("--nodes", default=1, show_default=True)
+@click.option("--workers", default=2, show_default=True, help="Of each node.")
+@click.option("--rows", default=1_000_000, show_default=True, help="Of each of the two large tables.")
+@click.option("--samples", default=10_000_000, show_default=True, help="Of a thousand series together.")
+@click.option("--rounds", default=9, show_default=True)
+def sql(directory: Path, nodes: int, workers: int, rows: int, samples: int, rounds: int) -> None:
+    """Aggregates and joins of hashes and time series, and the p99 of GET beside them."""
+    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
+        for one in sql_run.measure(Path(base), nodes, workers, rows, samples, rounds):
+            told = f"{one.ms:6.0f} ms {one.cpu_ms:6.0f} ms of CPU, p99 of GET {one.p99:4.1f} ×"
+            console.print(f"{one.name:12} {one.error or told}  {sql_run.STATEMENTS[one.name]}", highlight=False)
 
 
 @main.command()

@@ -1,0 +1,122 @@
+"""Clients that ask a cluster random SQL statements, and compare each answer with that of duckdb on all rows.
+
+Invariant: whatever happens to the nodes, an answer is right, or it is an error that says to ask again. The tables are
+large enough that statements are split, and do not change.
+"""
+
+from __future__ import annotations
+
+import random
+import threading
+import time
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+import pyarrow as pa
+
+from tests.process.wire import Connection, ErrorReply, Reply
+from tests.sql import statements
+from tools.cluster import Failed
+from tools.histories import RECONNECT_S, REPLY_S_MAX
+from workers.frontend import resp
+from workers.sql import reply
+from workers.sql.answering import Answer
+
+USERS = 18_000
+FIRST_S_MAX = 120.0
+PIPELINE = 500
+AGAIN = ("TRYAGAIN", "CLUSTERDOWN", "DEADLINE", "UNKNOWN")
+TYPES = {"string": "text", "int64": "bigint", "int32": "integer", "double": "double precision", "date32[day]": "date"}
+
+Command = tuple[bytes | str, ...]
+
+
+def filling(whole: dict[str, pa.Table]) -> Iterator[Command]:
+    """The commands that write the rows and declare the tables; each may be sent again."""
+    for name, table in whole.items():
+        if name == statements.SERIES:
+            yield from map(tuple, statements.adding(table))
+            columns, more = "host text, rack text", ", type = 'series'"
+        else:
+            for key, *values in statements.rows_of(table):
+                fields = zip(table.column_names[1:], values, strict=True)
+                yield ("HSET", key, *(str(word) for field in fields if field[1] is not None for word in field))
+            columns, more = ", ".join(f"{one.name} {TYPES[str(one.type)]}" for one in [*table.schema][1:]), ""
+        yield ("SQL", f"CREATE TABLE IF NOT EXISTS {name} ({columns}) WITH (prefix = '{name}:'{more})")
+
+
+def fill(port: int, commands: Iterable[Command]) -> None:
+    """Sends them until each is done; raises Failed."""
+    left, deadline = [*commands], time.monotonic() + FIRST_S_MAX
+    with Connection(port, FIRST_S_MAX) as link:
+        while left:
+            some, left = left[:PIPELINE], left[PIPELINE:]
+            refused = [pair for pair in zip(some, link.pipeline(some), strict=True) if isinstance(pair[1], ErrorReply)]
+            if refused and time.monotonic() > deadline:
+                raise Failed(f"the tables cannot be filled: {refused[0][1]}")
+            left += [command for command, _ in refused]
+
+
+def is_right(text: str, answer: Reply, wanted: pa.Table) -> bool:
+    """Whether the reply to SQL has these rows."""
+    fractions = [pa.types.is_floating(field.type) for field in wanted.schema]
+
+    def rows(found: Any) -> list[list[Any]]:
+        pairs = (zip(row, fractions, strict=True) for row in found[1:])
+        return [[float(value) if fraction and value is not None else value for value, fraction in row] for row in pairs]
+
+    return statements.agree(text, rows(answer), rows(resp.decode(reply.encoded(Answer("", wanted), 2, 1 << 30))))
+
+
+class Queries:
+    """Threads that run until stop; answers that were wrong are in `strange`."""
+
+    def __init__(self, ports: Sequence[int], count: int, seed: int) -> None:
+        self.strange: list[str] = []
+        self.done = 0  # answers that were checked
+        self.refused = Counter[str]()
+        self._ports, self._seed = ports, seed
+        self._stopping = threading.Event()
+        self._threads = [threading.Thread(target=self._client, args=(i,), daemon=True) for i in range(count)]
+
+    def start(self) -> None:
+        """Raises Failed."""
+        if self._threads:
+            whole = statements.tables(random.Random(self._seed), USERS)
+            self._plain = statements.plain(whole)
+            fill(self._ports[0], filling(whole))
+        for thread in self._threads:
+            thread.start()
+
+    def stop(self) -> None:
+        self._stopping.set()
+        for thread in self._threads:
+            if thread.ident is not None:
+                thread.join()
+
+    def _client(self, number: int) -> None:
+        rng, plain = random.Random(self._seed * 1000 + number), self._plain.cursor()
+        while not self._stopping.is_set():
+            text = statements.statement(rng)
+            answer = self._answer(rng, text)
+            if isinstance(answer, ErrorReply):
+                self.strange.append(f"{text}: {answer}")
+            elif answer is not None:
+                self.done += 1
+                if not is_right(text, answer, plain.sql(text).to_arrow_table()):
+                    self.strange.append(f"{text}: the answer is not that of duckdb: {str(answer)[:300]}")
+
+    def _answer(self, rng: random.Random, text: str) -> Reply:
+        """Asks any node until there are rows, or an error that does not pass; None if the drill ends before."""
+        while not self._stopping.is_set():
+            try:
+                with Connection(rng.choice(self._ports), REPLY_S_MAX) as link:
+                    answer = link.call("SQL", text)
+                if not isinstance(answer, ErrorReply) or answer.kind not in AGAIN:
+                    return answer
+                self.refused[answer.kind] += 1
+            except OSError:
+                self.refused["no connection"] += 1
+            self._stopping.wait(RECONNECT_S)
+        return None
