@@ -234,7 +234,13 @@ typedef struct search {
     const series_filters *f;
     series_fn fn;
     void *ctx;
+    uint64_t entries;
 } search;
+
+static bool begins_with(const nd_arg *text, const nd_arg *begin)
+{
+    return !begin->len || (text->len >= begin->len && memcmp(text->ptr, begin->ptr, begin->len) == 0);
+}
 
 /* The entries from the place on that begin so; of a series that several of them name only the first counts. */
 static void walk(search *w, nd_coll *h, const nd_arg *begin, bool once)
@@ -246,14 +252,15 @@ static void walk(search *w, nd_coll *h, const nd_arg *begin, bool once)
     nd_coll_find(h, ND_TREE_MAIN, begin, &p);
     nd_walker_begin(&entries, h, ND_TREE_MAIN, p.rank, UINT64_MAX, false);
     while (!cmd_stopped(w->c) && nd_walker_next(&entries, &e)) {
-        if (e.key.len < begin->len || memcmp(e.key.ptr, begin->ptr, begin->len) != 0)
+        if (!begins_with(&e.key, begin))
             break;
         if (e.key.len < 4)
             continue;
-        const nd_arg key = take_entry(&e.key, &label);
+        const nd_arg key = take_entry(&e.key, &label), shown = nd_db_name(&key);
         series s;
         series_extra x;
-        if (nd_db_of(&key) != w->db || !look(w->c, w->vshard, &key, &s, &x))
+        w->entries++;
+        if (nd_db_of(&key) != w->db || !begins_with(&shown, &w->f->prefix) || !look(w->c, w->vshard, &key, &s, &x))
             continue;
         const nd_arg *value = series_label_of(&x, &label.name);
         if (value && nd_same(value, &label.value) && (!once || nd_same(&x.labels[0].name, &label.name)) &&
@@ -264,14 +271,14 @@ static void walk(search *w, nd_coll *h, const nd_arg *begin, bool once)
     nd_walker_end(&entries);
 }
 
-void series_find(nd_cmd *c, uint32_t vshard, uint32_t db, const series_filters *f, series_fn fn, void *ctx)
+uint64_t series_find(nd_cmd *c, uint32_t vshard, uint32_t db, const series_filters *f, series_fn fn, void *ctx)
 {
-    search w = {c, vshard, db, f, fn, ctx};
+    search w = {c, vshard, db, f, fn, ctx, 0};
     nd_coll h;
     nd_reply begin;
     const series_filter *by = NULL;
     if (c->fatal || !open_index(c, vshard, &h))
-        return;
+        return 0;
     for (uint32_t i = 0; i < f->n; i++)
         by = !by && f->v[i].n && !f->v[i].not ? &f->v[i] : by;
     nd_reply_init(&begin);
@@ -286,4 +293,5 @@ void series_find(nd_cmd *c, uint32_t vshard, uint32_t db, const series_filters *
             walk(&w, &h, &entries, false);
     }
     nd_reply_free(&begin);
+    return w.entries;
 }

@@ -21,13 +21,15 @@ typedef struct series_filter {
 typedef struct series_filters {
     series_filter *v;
     uint32_t n;
+    nd_arg prefix; /* of the keys */
 } series_filters;
 
 /* The expressions argv[from, end); an error unless one of them names values that a label has. */
 series_filters series_filters_of(nd_cmd *c, uint32_t from, uint32_t end);
 void series_filters_free(series_filters *f);
 
-/* Calls fn for each series of the vShard and the database that passes all filters. No filters: for each that has labels. */
+/* Calls fn for each series of the vShard and the database that passes all filters. No filters: for each that has labels. Returns how
+ * many entries of the index it has looked at. */
 typedef void (*series_fn)(void *ctx, series *s, const series_extra *x);
-void series_find(nd_cmd *c, uint32_t vshard, uint32_t db, const series_filters *f, series_fn fn, void *ctx);
+uint64_t series_find(nd_cmd *c, uint32_t vshard, uint32_t db, const series_filters *f, series_fn fn, void *ctx);
 #endif

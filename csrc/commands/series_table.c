@@ -6,7 +6,8 @@
 #include "commands/series_index.h"
 #include "commands/series_range.h"
 
-#define LISTED_MAX 1024    /* series that are looked at, behind which no other vShard is begun */
+#define LISTED_MAX 1024    /* series, behind which a list begins no other vShard */
+#define ENTRIES_MAX 32768  /* the same of entries of the index, also those of series with other keys */
 #define PAGE_MAX (1 << 20) /* samples */
 #define COLD_SHARE 8       /* a page begins no other series once it needs this fraction of the memory for old samples */
 
@@ -15,18 +16,15 @@ enum { PAGE_SAMPLES = 4, PAGE_RESUME, PAGE_FIRST, PAGE_LAST, PAGE_KEYS };
 
 typedef struct listing {
     nd_cmd *c;
-    uint64_t strings;
-    uint32_t seen;
+    uint32_t listed;
 } listing;
 
 static void list_one(void *ctx, series *s, const series_extra *x)
 {
     listing *l = ctx;
     nd_cmd *c = l->c;
-    const nd_arg key = nd_db_name(&s->h.key), *prefix = cmd_arg(c, LIST_PREFIX);
-    l->seen++;
-    if (key.len < prefix->len || (prefix->len && memcmp(key.ptr, prefix->ptr, prefix->len) != 0))
-        return;
+    const nd_arg key = nd_db_name(&s->h.key);
+    l->listed++;
     cmd_reply_bulk(c, &key);
     for (uint32_t i = LIST_LABELS; i < c->argc; i++) {
         const nd_arg *value = series_label_of(x, cmd_arg(c, i));
@@ -35,7 +33,6 @@ static void list_one(void *ctx, series *s, const series_extra *x)
         else
             cmd_reply_nil(c);
     }
-    l->strings += 1 + c->argc - LIST_LABELS;
 }
 
 void series_table_list(nd_cmd *c)
@@ -47,11 +44,13 @@ void series_table_list(nd_cmd *c)
         return;
     }
     uint32_t vshard = (uint32_t)cmd_arg_within(c, LIST_VSHARD, c->vshard_first, c->vshard_last, ERR_SYNTAX);
-    for (; vshard <= c->vshard_last && l.seen < LISTED_MAX && !cmd_stopped(c); vshard++)
-        series_find(c, vshard, 0, &(series_filters){0}, list_one, &l);
+    const series_filters filters = {.prefix = *cmd_arg(c, LIST_PREFIX)};
+    uint64_t entries = 0;
+    for (; vshard <= c->vshard_last && l.listed < LISTED_MAX && entries < ENTRIES_MAX && !cmd_stopped(c); vshard++)
+        entries += series_find(c, vshard, 0, &filters, list_one, &l);
     cmd_reply_int(c, vshard);
     if (cmd_reply_fits(c, at))
-        cmd_reply_array_at(c, at, l.strings + 1);
+        cmd_reply_array_at(c, at, (uint64_t)l.listed * (1 + c->argc - LIST_LABELS) + 1);
 }
 
 static bool cold_is_full(const nd_cmd *c) { return c->cold && c->parts_bytes > c->cold->cache.bytes_max / COLD_SHARE; }
