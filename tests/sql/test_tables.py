@@ -90,6 +90,12 @@ def test_errors_have_the_codes_of_postgresql() -> None:
         assert refused.value.code == code, text
 
 
+def test_an_error_is_short_whatever_duckdb_says() -> None:
+    with pytest.raises(SqlError) as refused:
+        Shards([people()], 1).ask("SELECT repeat('x', 100000)::int")
+    assert len(refused.value.message) < 2000
+
+
 def test_tables_are_known_by_names_of_any_case_and_joined_by_their_keys() -> None:
     shards = Shards([people()], 2)
     for shelf, key in zip(shards.shelves, "ab", strict=True):

@@ -19,6 +19,7 @@ from workers.sql.text import SqlError
 ROWS_MAX = 1_000_000  # of an answer
 ANSWER_BYTES_MAX = 256 << 20
 BATCH_ROWS = 10_000
+MESSAGE_MAX = 1_000  # letters of an error, in which duckdb may quote any value
 # Processes run each other's fragments only if this is equal: hashes and the states of aggregates change with duckdb.
 ENGINE = f"fragments 2, duckdb {duckdb.__version__}"
 CLOSED: dict[str, str | bool | int | float | list[str]] = {
@@ -76,7 +77,7 @@ def explained(error: Exception) -> SqlError:
         word, _, rest = str(error).partition(" ")
         return SqlError(REFUSALS.get(word, "58000"), rest)
     first, *others = str(error).split("\n")
-    kind, _, message = first.partition(": ")
+    kind, _, message = first[:MESSAGE_MAX].partition(": ")
     hint = next((line for line in others if line.startswith("Did you mean")), "")
     code = next((code for kind_, code in STATES.items() if isinstance(error, kind_)), "XX000")
     if code == "42883" and message.startswith("Table with name"):
