@@ -81,11 +81,15 @@ class Queries:
         self._threads = [threading.Thread(target=self._client, args=(i,), daemon=True) for i in range(count)]
 
     def start(self) -> None:
-        """Raises Failed."""
+        """Fills the tables and begins to ask, if there are any clients; raises Failed."""
         if self._threads:
             whole = statements.tables(random.Random(self._seed), USERS)
-            self._plain = statements.plain(whole)
             fill(self._ports[0], filling(whole))
+            self.ask_about(whole)
+
+    def ask_about(self, whole: dict[str, pa.Table]) -> None:
+        """Begins to ask about tables that have these rows."""
+        self._plain = statements.plain(whole)
         for thread in self._threads:
             thread.start()
 

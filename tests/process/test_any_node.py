@@ -1,9 +1,13 @@
 """A plain client gets from any node of a cluster, all the time, what it would get from one redis-server."""
 
+import os
+import random
+import signal
 import threading
 import time
 from collections.abc import Iterator
 from functools import partial
+from pathlib import Path
 
 import pytest
 import redis
@@ -11,9 +15,12 @@ import redis
 from tests.clients import hunt, reference
 from tests.process.node import wait_for
 from tests.process.test_members_faults import EQUAL
-from tests.process.test_sql import sql
+from tests.process.test_sql import children, sql
 from tests.process.test_three_nodes import three_nodes
 from tests.process.test_tracking import cached, seen, written
+from tests.seeds import run_seed
+from tests.sql import statements
+from tools import queries
 from tools.cluster import Local, run_verb
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
@@ -270,6 +277,34 @@ def test_sql_at_any_node_sees_what_was_written_at_others(cluster: Local) -> None
         ]
     sql(clients[1], "DROP TABLE IF EXISTS goods")
     assert [b"goods"] not in sql(clients[2], "SHOW TABLES")
+
+
+# Proves: M15
+def test_joins_are_made_at_all_nodes_also_while_their_processes_die(cluster: Local) -> None:
+    rng, client = random.Random(run_seed()), redis.Redis(port=cluster.port(1), protocol=2)
+    whole = statements.tables(rng, queries.USERS)
+    queries.fill(cluster.port(1), queries.filling(whole))
+    joins = {
+        "users JOIN cities USING (city)": [b"users stays", b"cities is broadcast"],
+        "users FULL JOIN orders ON name = buyer": [b"users is shuffled", b"orders is shuffled"],
+        "cpu JOIN users ON host = name": [b"cpu stays", b"users is broadcast"],
+    }
+    for join, ways in joins.items():
+        steps = dict(sql(client, f"EXPLAIN ANALYZE SELECT count(*) FROM {join}"))
+        assert [steps[name].split(b" by ")[0] for name in (b"input0", b"input1")] == ways and b"analyzed" in steps
+    asking = queries.Queries([cluster.port(node) for node in cluster.numbers], 2, run_seed())
+    asking.ask_about(whole)
+    try:
+        for turn, node in enumerate(cluster.numbers, 1):
+            wait_for(lambda turn=turn: asking.done >= 10 * turn or asking.strange, "some more answers", 120)
+            beside = (pid for worker in cluster.pids(node) for pid in children(worker))
+            os.kill(next(pid for pid in beside if "sql" in Path(f"/proc/{pid}/comm").read_text()), signal.SIGKILL)
+        wait_for(lambda: asking.done >= 40 or asking.strange, "the last answers", 120)
+    finally:
+        asking.stop()
+    assert not asking.strange
+    sql(client, f"DROP TABLE IF EXISTS {', '.join(whole)}")
+    client.flushall()
 
 
 def test_the_death_of_a_node_is_noticed_by_who_waits_counts_and_keeps_values(cluster: Local) -> None:

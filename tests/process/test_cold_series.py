@@ -15,6 +15,7 @@ import pytest
 import redis
 
 from tests.process.node import Node, free_ports, wait_for
+from tests.process.test_sql import sql
 from tests.seeds import chosen
 
 pytestmark = pytest.mark.process
@@ -58,6 +59,20 @@ def check(link: redis.Redis, model: Model) -> None:
     for key, times in model.items():
         found = patient(lambda key=key: link.execute_command("TS.RANGE", key, "-", "+"))
         assert [(ts, float(value)) for ts, value in found] == sorted(times.items())
+
+
+def check_sql(node: Node, model: Model) -> None:
+    """The workers are new, so that they have fetched nothing."""
+    sql(node.client(), "CREATE TABLE IF NOT EXISTS samples (kind text) WITH (prefix = 'series', type = 'series')")
+    for worker in range(2):
+        os.kill(node.pids()[f"worker-{worker}"], signal.SIGKILL)
+    totals = (
+        "SELECT key, count(*), sum(epoch_ms(ts)), sum(round(value * 100)::bigint) FROM samples GROUP BY 1 ORDER BY 1"
+    )
+    assert sql(node.client(socket_timeout=60), totals) == [
+        [key.encode(), len(times), sum(times), sum(round(value * 100) for value in times.values())]
+        for key, times in sorted(model.items())
+    ]
 
 
 def memory(link: redis.Redis) -> int:
@@ -130,6 +145,7 @@ def test_samples_move_and_all_answers_stay_while_workers_die(node: Node) -> None
         os.kill(node.pids()[f"worker-{turn % 2}"], signal.SIGKILL)
         check(link, model)
     wait_for(lambda: memory(link) < LEFT_BYTES, "most samples to leave", 120)
+    check_sql(node, model)
     check(link, model)
     check_order(link, model)
     asked = ("TS.MRANGE", "-", "+", "AGGREGATION", "count", 10**12, "FILTER", "kind=test", "GROUPBY", "kind", "REDUCE")
