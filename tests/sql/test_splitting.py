@@ -12,7 +12,7 @@ import pytest
 from tests.sql.shards import DB, Shards, holding, record
 from tests.sql.statements import agree, rows_of
 from workers.search.link import Refused
-from workers.sql import exchange, fragments, running
+from workers.sql import exchange, fragments, running, shelf
 from workers.sql.database import ENGINE
 from workers.sql.peers import Home
 from workers.sql.table import Column, Table
@@ -218,6 +218,21 @@ def test_without_one_process_there_is_no_answer(joined: Shards, lost: type, monk
     assert refused.value.code == "40001" and joined.way == "shuffled"
 
 
+def test_rows_are_let_go_although_not_all_processes_held_theirs(users: Shards, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Such a statement is tried many times a second, and a process holds rows for only so many."""
+    monkeypatch.setattr(shelf, "MOMENTS_MAX", 2)
+
+    async def said(home: Home, question: bytes) -> Any:
+        if home is users.homes[2]:
+            raise Refused("TRYAGAIN the process starts")
+        return await Shards.said(users, home, question)
+
+    monkeypatch.setattr(users, "said", said)
+    for _ in range(5):
+        with pytest.raises(SqlError, match="starts"):
+            users.ask("SELECT count(*) FROM users")
+
+
 @pytest.mark.parametrize("older", [[400], Counted([400])])
 def test_processes_of_other_versions_get_no_fragments(
     users: Shards, older: Any, monkeypatch: pytest.MonkeyPatch
@@ -229,6 +244,7 @@ def test_processes_of_other_versions_get_no_fragments(
     monkeypatch.setattr(users, "said", said)
     check(users, "SELECT count(*) FROM users", "pulled", monkeypatch)
     assert users.shelves[2].answer(Hold(1, [1], 0), bytes(128)) == [0], "and they are told to send none"
+    users.shelves[2].answer(Release(1), bytes(128))
 
 
 def test_a_query_asks_again_until_there_are_rows(joined: Shards, monkeypatch: pytest.MonkeyPatch) -> None:

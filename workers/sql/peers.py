@@ -117,6 +117,6 @@ class Peers:
         """The query has ended."""
         asked = Release(self.moment)
         self.home.shelf.answer(asked, NO_VSHARDS)
-        if self.others:
+        if self.others or not self.places:  # without places `hold` has failed, and all are told: some may hold rows
             with suppress(Refused):  # it forgets by itself, later
                 await self._gather(asked, self.others)

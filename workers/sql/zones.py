@@ -12,7 +12,7 @@ from contextlib import suppress
 import duckdb
 
 from workers.sql.table import SAMPLE
-from workers.sql.trees import TEXT_MAX, UNREAD, Node, cast, conjuncts, nodes, parsed, types_of, written
+from workers.sql.trees import TEXT_MAX, UNREAD, Node, cast, conjuncts, expressions, nodes, parsed, types_of, written
 
 ORDERING = {f"COMPARE_{sign}THAN{equal}" for sign in ("LESS", "GREATER") for equal in ("", "OREQUALTO")}
 SIDES = ("left", "right"), ("right", "left")
@@ -33,14 +33,22 @@ def _bounds(tree: Node) -> Iterator[tuple[Node, str]]:
                 yield from ((one, side) for side, other in SIDES if _is_time(one[other]))
 
 
+def _is_zoned(cursor: duckdb.DuckDBPyConnection, value: Node) -> bool:
+    if value["class"] == "CONSTANT" or expressions(value, "SUBQUERY"):
+        return False
+    try:
+        return types_of(cursor, [value]) == ZONED
+    except duckdb.Error:  # it has no type by itself, as it names a column
+        return False
+
+
 def without_zones(db: duckdb.DuckDBPyConnection, text: str) -> str:
     """A statement that means the same; the text itself unless it bounds `ts` by a value with a zone."""
     with db.cursor() as cursor, suppress(*UNREAD):
         tree, changed = parsed(cursor, text) if len(text) <= TEXT_MAX else {}, False
         for condition, side in [*_bounds(tree)]:
-            with suppress(duckdb.Error):  # it has no type by itself, as it names a column
-                if condition[side]["class"] != "CONSTANT" and types_of(cursor, [condition[side]]) == ZONED:
-                    condition[side], changed = cast(condition[side], "TIMESTAMP"), True
+            if _is_zoned(cursor, condition[side]):
+                condition[side], changed = cast(condition[side], "TIMESTAMP"), True
         if changed:
             return written(cursor, tree)
     return text
