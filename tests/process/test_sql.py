@@ -106,11 +106,12 @@ def test_totals_are_those_of_all_rows_while_a_process_dies(node: Node) -> None:
     """There are enough rows that each process adds up its own."""
     client, pipe = node.client(), node.client().pipeline(transaction=False)
     for number in range(24_000):
-        pipe.hset(f"many:{number}", "n", number)
+        pipe.hset(f"many:{number}", mapping={"n": number, "note": "x" * 500})
     pipe.execute()
-    sql(client, "CREATE TABLE IF NOT EXISTS many (n bigint) WITH (prefix = 'many:')")
+    sql(client, "CREATE TABLE IF NOT EXISTS many (n bigint, note text) WITH (prefix = 'many:')")
     wait_for(lambda: shown(node, "many").get("rows") == 24_000, "the table in the status")
     assert shown(node, "many")["state"] == "ready"
+    assert [b"input0", b"many stays"] in sql(client, "EXPLAIN SELECT count(*) FROM many")
     for turn in range(6):
         found = sql(client, "SELECT n % 2, count(*), sum(n), max(key) FROM many GROUP BY 1 ORDER BY 1")
         assert found == [[0, 12_000, 143_988_000, b"many:9998"], [1, 12_000, 144_000_000, b"many:9999"]]

@@ -25,7 +25,7 @@ def test_random_statements_answer_what_duckdb_does_on_all_rows(tmp_path: Path, m
             shards.store_of(words[1]).run(*words)
         for _ in range(300):
             text = statements.statement(rng)
-            monkeypatch.setattr(running, "SPLIT_ROWS", rng.choice((0, 0, 0, 0, 10_000)))
+            monkeypatch.setattr(running, "SPLIT_BYTES", rng.choice((0, 0, 0, 0, 1 << 30)))
             found, wanted = shards.ask(text), plain.sql(text).to_arrow_table()
             assert found.schema.equals(wanted.rename_columns(named(wanted.schema)).schema), text
             assert statements.agree(text, statements.rows_of(found), statements.rows_of(wanted)), text

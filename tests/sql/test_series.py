@@ -68,7 +68,7 @@ def test_each_sample_is_read_once_wherever_a_page_ends(cpu: Shards, page: int, m
 
 
 def test_samples_are_added_up_where_they_are(cpu: Shards, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(running, "SPLIT_ROWS", 1 << 30)
+    monkeypatch.setattr(running, "SPLIT_BYTES", 1 << 30)
     monkeypatch.setattr(exchange, "MOVED_BYTES_MAX", 5000)
     assert rows_of(cpu.ask("SELECT avg(value) FROM cpu")) == [(49.5,)]
     with pytest.raises(SqlError, match="other processes' rows"):

@@ -81,7 +81,7 @@ def users() -> Shards:
 
 
 def answers(shards: Shards, text: str, split: bool, monkeypatch: pytest.MonkeyPatch) -> Any:
-    monkeypatch.setattr(running, "SPLIT_ROWS", 0 if split else 1 << 30)
+    monkeypatch.setattr(running, "SPLIT_BYTES", 0 if split else 1 << 30)
     return shards.ask(text)
 
 

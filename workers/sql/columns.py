@@ -74,6 +74,11 @@ class Columns:
     def rows(self) -> int:
         return int(self._alive.sum()) + sum(int(segment.alive.sum()) for segment in self._segments)
 
+    @property
+    def row_bytes(self) -> int:
+        """The average size of a row."""
+        return self.bytes // max(1, len(self._alive) + sum(len(segment.alive) for segment in self._segments))
+
     def apply(self, batch: Batch, rows: pa.Table, refused: Any) -> None:
         """rows: those of the batch, with the table's types; refused: how many values of each did not fit."""
         hashes = np.frombuffer(batch.hashes, np.uint64)

@@ -44,7 +44,7 @@ class Held(NamedTuple):
     """The rows that all processes hold for a query."""
 
     rows: dict[int, int]  # of each table, by its number
-    elsewhere: int  # of all tables, in other processes
+    bytes_elsewhere: int  # of all tables, in other processes
     alike: bool  # all processes understand each other's fragments
 
 
@@ -76,11 +76,11 @@ class Peers:
         told = await self._gather(Hold(self.moment, [*tables], keep_ms, ENGINE), [], tables)
         self.places = [(one.node, one.worker) for one in told]
         answers = [msgspec.msgpack.decode(one.answer, type=Counted | list[int]) for one in told]
-        counts = [one.rows if isinstance(one, Counted) else one for one in answers]
+        counts = [one if isinstance(one, Counted) else Counted(one) for one in answers]
         return Held(
-            {table: sum(rows[at] for rows in counts) for at, table in enumerate(tables)},
-            sum(sum(rows) for rows, place in zip(counts, self.places, strict=True) if place != self.home.place),
-            all(isinstance(one, Counted) and one.engine == ENGINE for one in answers),
+            {table: sum(one.rows[at] for one in counts) for at, table in enumerate(tables)},
+            sum(one.bytes for one, place in zip(counts, self.places, strict=True) if place != self.home.place),
+            all(one.engine == ENGINE for one in counts),
         )
 
     async def begin(self, asked: Scan | Fragment, places: Sequence[Place]) -> list[Piece]:

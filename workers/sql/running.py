@@ -28,7 +28,7 @@ from workers.sql.wire import Fragment, Input, Visible
 from workers.sql.zones import without_zones
 
 QUERIES_MAX = 8  # at once: others wait
-SPLIT_ROWS = 10_000  # of other processes: fewer come sooner than a question is split
+SPLIT_BYTES = 4 << 20  # of other processes' rows: fewer come sooner than a statement is split
 SERIES_ROWS = 10_000_000  # a table of series is taken to have so many, as nobody counts its samples
 KEPT_MS = 5_000  # longer than a query may take: what it needs is there until it has heard that it is late
 
@@ -95,7 +95,7 @@ class Query:
         samples = not all(table.kept for table in tables)
         if samples:
             text = without_zones(self._db, text)
-        if held.alike and self._peers.others and (samples or held.elsewhere >= SPLIT_ROWS):
+        if held.alike and self._peers.others and (samples or held.bytes_elsewhere >= SPLIT_BYTES):
             plan = self._split(text, inputs)
             found = None if plan is None else self._explained(plan, explain) if explain else self._merged(plan)
             if found is not None:

@@ -126,14 +126,14 @@ class Shelf:
         """Raises Refused."""
         match question:
             case Hold(moment, tables, keep_ms, engine):
-                rows = self._hold(moment, tables, keep_ms, vshards)
-                return Counted(rows, ENGINE) if engine == ENGINE else rows
+                counted = self._hold(moment, tables, keep_ms, vshards)
+                return counted if engine == ENGINE else counted.rows
             case Release(moment):
                 if held := self._moments.pop(moment, None):
                     held.end()
                 return None
 
-    def _hold(self, moment: int, tables: list[int], keep_ms: int, vshards: bytes) -> list[int]:
+    def _hold(self, moment: int, tables: list[int], keep_ms: int, vshards: bytes) -> Counted:
         self._take_in()
         if self.full and tables:
             raise Refused(ANEW if self.stale else FULL)
@@ -149,7 +149,9 @@ class Shelf:
             raise Refused(UNKNOWN)
         found = {n: Rows(numbers[n].table, numbers[n].columns.moment(served, now_ms)) for n in tables}
         self._moments[moment] = Moment(found, vshards, now_ms + keep_ms)
-        return [sum(part.size for part in found[number].parts) for number in tables]
+        rows = [sum(part.size for part in found[number].parts) for number in tables]
+        size = sum(count * numbers[number].columns.row_bytes for number, count in zip(tables, rows, strict=True))
+        return Counted(rows, ENGINE, size)
 
     def figure(self, table: int) -> Figure:
         """Raises Refused."""

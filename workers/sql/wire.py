@@ -149,6 +149,7 @@ class Counted(Struct, frozen=True):
 
     rows: list[int]
     engine: str = ""  # workers/sql/database.py
+    bytes: int = 0  # of all these rows, roughly
 
 
 class Bucket(Struct, frozen=True, array_like=True):
