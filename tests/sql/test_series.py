@@ -47,6 +47,8 @@ def samples_read(shards: Shards) -> int:
         ("ts >= timestamptz '2026-01-01 03:30+02'", 120, 120),
         ("now() - INTERVAL 1 HOUR < ts", 0, 0),
         ("ts BETWEEN to_timestamp(1767225600) AND to_timestamp(1767225660)", 24, 24),
+        ("ts BETWEEN '2026-01-01T03:30:00+02:00' AND now()", 120, 120),
+        ("ts BETWEEN timestamptz '2026-01-01 02:00+02' AND '2026-01-01 02:01+02'", 24, 24),
         ("host = 'h3'", 100, 100),
         ("key = 'cpu:3' AND value < 5", 5, 100),
         ("host IN ('h1', 'h7', '\") and (') AND ts < '2026-01-01 00:09:30'", 20, 20),
@@ -57,6 +59,11 @@ def samples_read(shards: Shards) -> int:
 def test_conditions_bound_what_is_read(cpu: Shards, whole: str, where: str, rows: int, read: int) -> None:
     assert rows_of(cpu.ask(f"SELECT count(*) FROM {whole} WHERE {where}")) == [(rows,)]
     assert samples_read(cpu) <= read
+
+
+def test_a_condition_that_is_part_of_a_name_stays_as_it_is(cpu: Shards) -> None:
+    (name,) = cpu.ask("SELECT (SELECT count(*) FROM cpu WHERE ts < now())").column_names
+    assert "CAST" not in name
 
 
 @pytest.mark.parametrize("page", [1, 7, MINUTES, MINUTES + 1])

@@ -57,6 +57,12 @@ SELECT age AS plan, count(*) FROM users GROUP BY age HAVING plan > 7 ORDER BY 1
 WITH old AS (SELECT * FROM users WHERE age > 9) SELECT count(*) FROM old
 SELECT count(*) FROM users UNION ALL SELECT 1 ORDER BY 1
 SELECT key FROM users WHERE age = 7
+SELECT key, 1 AS one FROM users ORDER BY one, key DESC LIMIT 3
+SELECT plan, count(*), 1 AS one FROM users GROUP BY plan ORDER BY one, plan DESC
+SELECT plan AS p, count(*) FROM users GROUP BY ROLLUP (p), 1
+SELECT plan, count(*) FROM users GROUP BY GROUPING SETS ((plan), (users.plan, age))
+SELECT to_json(struct_pack(plan, n := count(*)))::text FROM users GROUP BY plan
+SELECT alias(plan), count(*) FROM users GROUP BY plan
 SELECT DISTINCT ON (plan) plan, key FROM users ORDER BY plan, key
 SELECT DISTINCT age % 2 FROM users WHERE age < 2 ORDER BY age
 SELECT * REPLACE (random() < 2 AS age) FROM users ORDER BY key LIMIT 3
@@ -118,6 +124,7 @@ pulled: SELECT count(*) FROM big FULL JOIN other ON big.n IS NOT DISTINCT FROM o
 pulled: SELECT count(*) FROM big FULL JOIN other ON big.name = other.name COLLATE nocase
 pulled: SELECT count(*) FROM big a FULL JOIN other b USING (n) FULL JOIN big c ON coalesce(a.n, 3) = c.n
 pulled: SELECT sum(small.n) FROM big ASOF JOIN small ON big.n >= small.n
+pulled: SELECT big.n, n, count(*) FROM big JOIN small USING (n) GROUP BY ROLLUP (big.n), n
 pulled: SELECT count(*) FROM big POSITIONAL JOIN small
 pulled: SELECT count(*) FROM big JOIN range(5) ON n = range
 again: SELECT count(*) FROM big a JOIN other b ON a.name::int = b.n WHERE a.name = '3'
@@ -144,6 +151,11 @@ def joined() -> Shards:
 def test_joins_meet_where_the_fewest_rows_move(joined: Shards, line: str, monkeypatch: pytest.MonkeyPatch) -> None:
     way, _, text = line.partition(": ")
     check(joined, text, way, monkeypatch)
+
+
+def test_only_ascii_letters_of_names_have_no_case(monkeypatch: pytest.MonkeyPatch) -> None:
+    shards = holding({"Ü": pa.table({"key": ["a", "b"], "Ä": [1, 2], "ä": [30, 40]})}, 2, random.Random(1).choice)
+    check(shards, 'SELECT sum("Ä"), sum("Ü"."ä") FROM "Ü"', "split", monkeypatch)
 
 
 def test_a_process_without_vshards_has_the_others_join(joined: Shards, monkeypatch: pytest.MonkeyPatch) -> None:

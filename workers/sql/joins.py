@@ -13,7 +13,18 @@ import pyarrow as pa
 
 from workers.sql.names import Reader
 from workers.sql.placement import KEEPS_LEFT, KEEPS_RIGHT, Join, Key, Shape
-from workers.sql.trees import Node, NotUnderstood, cast, column, conjuncts, expressions, selecting, types_of, written
+from workers.sql.trees import (
+    Node,
+    NotUnderstood,
+    cast,
+    column,
+    conjuncts,
+    expressions,
+    folded,
+    selecting,
+    types_of,
+    written,
+)
 
 INPUTS_MAX = 16
 ODD_TABLE = ("sample", "schema_name", "catalog_name", "column_name_alias", "at_clause")
@@ -49,22 +60,22 @@ def _leaves(source: Node) -> Iterator[Node]:
 
 
 def _alias(leaf: Node) -> str:
-    return str(leaf["alias"] or leaf["table_name"]).lower()
+    return folded(leaf["alias"] or leaf["table_name"])
 
 
 class Inputs:
     """The tables of one FROM; raises NotUnderstood unless it has only declared tables and their joins."""
 
     def __init__(self, source: Node, tables: Sequence[Shown]) -> None:
-        self._source, known = source, {table.name.lower(): table for table in tables}
+        self._source, known = source, {folded(table.name): table for table in tables}
         leaves = list(_leaves(source))
         self._aliases = [_alias(leaf) for leaf in leaves]
-        names = [leaf["table_name"].lower() for leaf in leaves]
+        names = [folded(leaf["table_name"]) for leaf in leaves]
         if len(leaves) > INPUTS_MAX or len(set(self._aliases)) < len(leaves) or not set(names) <= set(known):
             raise NotUnderstood
         self.tables = [known[name] for name in names]
         self.columns = {
-            alias: frozenset(map(str.lower, table.schema.names))
+            alias: frozenset(map(folded, table.schema.names))
             for alias, table in zip(self._aliases, self.tables, strict=True)
         }
 
@@ -105,7 +116,7 @@ class Inputs:
 
     def _using(self, side: Node, name: str) -> Node:
         """The column that USING means on one side of a join; it names no input if it may be of several."""
-        name = name.lower()
+        name = folded(name)
         while side["type"] == "JOIN":
             left, right = self._has(side["left"], name), self._has(side["right"], name)
             if left and right and side["join_type"] not in KEEPS_LEFT:

@@ -1,4 +1,4 @@
-"""The expressions of a SELECT in one form: equal ones are equal, each column names its table, and each function answers
+"""The expressions of a SELECT in one form: each column but those of USING names its table, and each function answers
 the same in all processes. Anything else raises NotUnderstood. Pure.
 """
 
@@ -10,7 +10,7 @@ from typing import Any
 
 import duckdb
 
-from workers.sql.trees import Node, NotUnderstood, cast, column, constant, expressions
+from workers.sql.trees import Node, NotUnderstood, cast, column, constant, expressions, folded
 
 NODES_MAX = 5_000  # an alias may stand for an expression that has aliases
 PLAIN = ("CONSTANT", "COMPARISON", "CONJUNCTION", "CASE", "CAST", "OPERATOR", "BETWEEN", "TYPE")
@@ -32,13 +32,14 @@ FUNCTIONS = """SELECT function_name FROM duckdb_functions() WHERE function_type 
 HAVING bool_and(stability = 'CONSISTENT' OR (stability = 'CONSISTENT_WITHIN_QUERY' AND len(parameters) > 0))"""
 MACROS = {"nullif", "if", "split_part", "date_add", "days_in_month", "fdiv"}
 TELLING = {"current_setting", "current_schemas", "getvariable", "in_search_path", "age"}  # of more than their arguments
+NAMING = {"alias", "struct_pack", "struct_insert", "struct_update", "union_value"}  # of their arguments' names
 
 
 @functools.cache
 def steady(db: duckdb.DuckDBPyConnection) -> frozenset[str]:
     """The functions that answer the same in all processes."""
     found = {str(name) for (name,) in db.cursor().execute(FUNCTIONS).fetchall()}
-    return frozenset((found | MACROS) - TELLING)
+    return frozenset((found | MACROS) - TELLING - NAMING)
 
 
 def is_aggregate(node: Node) -> bool:
@@ -51,10 +52,10 @@ class Reader:
     def __init__(
         self, steady: frozenset[str], tables: Mapping[str, frozenset[str]], picked: list[Node], now: str
     ) -> None:
-        """tables: the columns of each table, by the name that it has in the statement, all in small letters; picked:
+        """tables: the columns of each table, by the name that it has in the statement, all folded; picked:
         the select list; now: the time in UTC, if the statement may ask for it."""
         self._steady, self._tables, self._picked, self._now = steady, tables, picked, now
-        named = [(one["alias"].lower(), one) for one in picked if one.get("alias")]
+        named = [(folded(one["alias"]), one) for one in picked if one.get("alias")]
         self._aliases = dict(named)
         self._left = NODES_MAX
         if len(self._aliases) < len(named):
@@ -85,7 +86,7 @@ class Reader:
         return [table for table, columns in self._tables.items() if name in columns]
 
     def _column(self, names: list[str]) -> Any:
-        *before, name = map(str.lower, names)
+        *before, name = map(folded, names)
         owners = [table for table in self._owners(name) if before in ([], [table])]
         if len(owners) == 1:
             return column(owners[0], name)
@@ -120,18 +121,21 @@ class Reader:
             return node  # the number of a column
         if node["class"] != "COLUMN_REF" or len(node["column_names"]) > 1:
             return self.read(node)
-        name = node["column_names"][0].lower()
+        name = folded(node["column_names"][0])
         if name in self._aliases:
-            return self.read(self._aliases[name])
+            found = self.read(self._aliases[name])
+            if found["class"] == "CONSTANT":
+                raise NotUnderstood  # it would be taken for the number of a column
+            return found
         shown = [one for one in self._picked if one["class"] == "COLUMN_REF" and not one["alias"]]
-        shown = [one for one in shown if one["column_names"][-1].lower() == name]
+        shown = [one for one in shown if folded(one["column_names"][-1]) == name]
         if len(self._owners(name)) > 1 and (len(shown) > 1 or expressions(self._picked, "STAR")):
             raise NotUnderstood  # several of the answer's columns may be called so
         return self.read(shown[0] if shown else node)
 
     def having(self, node: Node | None) -> Any:
         """A condition on groups. A name that is both a column's and an alias would mean the alias there."""
-        names = {one["column_names"][-1].lower() for one in expressions(node, "COLUMN_REF")}
+        names = {folded(one["column_names"][-1]) for one in expressions(node, "COLUMN_REF")}
         if any(map(self._owners, names & set(self._aliases))):
             raise NotUnderstood
         return self.read(node)

@@ -17,7 +17,6 @@ from workers.search.link import Refused
 from workers.sql.database import BATCH_ROWS, PASSING, bound, collected, explained, named
 from workers.sql.exchange import Exchange
 from workers.sql.joins import Shown, input_name
-from workers.sql.names import CLOCKS
 from workers.sql.peers import Held, Home, Peers
 from workers.sql.placement import placed
 from workers.sql.shelf import schema_of
@@ -112,8 +111,7 @@ class Query:
 
     def _split(self, text: str, whole: list[Input]) -> Split | None:
         """None: the statement has to run as it was typed."""
-        asks_time = any(clock in text.lower() for clock in CLOCKS)
-        now = datetime.now(UTC).strftime("%Y-%m-%d %H:%M:%S.%f") if asks_time else ""
+        now = datetime.now(UTC).strftime("%Y-%m-%d %H:%M:%S.%f")
         shown = tuple(Shown(one.name, schema_of(one.table), one.table.kept) for one in whole)
         halves = split(self._db, text, shown, now)
         if halves is None:

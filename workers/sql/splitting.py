@@ -15,9 +15,9 @@ import duckdb
 import pyarrow as pa
 
 from workers.sql.joins import Inputs, Shown, input_name
-from workers.sql.names import MOMENTS, Reader, is_aggregate, steady
+from workers.sql.names import CLOCKS, MOMENTS, Reader, is_aggregate, steady
 from workers.sql.placement import Shape
-from workers.sql.text import literal
+from workers.sql.text import literal, pieces
 from workers.sql.trees import (
     TEXT_MAX,
     UNREAD,
@@ -64,10 +64,13 @@ class Select(NamedTuple):
     names: Sequence[str]  # of the answer's columns
 
 
-@functools.lru_cache(KEPT_MAX)
 def split(db: duckdb.DuckDBPyConnection, text: str, tables: tuple[Shown, ...], now: str) -> Halves | None:
-    """The halves of a question about some of these tables. None: it runs as it was typed. now: the time in UTC, if the
-    text may ask for it."""
+    """The halves of a question about some of these tables. None: it runs as it was typed. now: the time in UTC."""
+    asks_time = any(word.strip('"').lower() in CLOCKS for _, word in pieces(text))
+    return _halves(db, text, tables, now) if asks_time else _kept_halves(db, text, tables, "")
+
+
+def _halves(db: duckdb.DuckDBPyConnection, text: str, tables: tuple[Shown, ...], now: str) -> Halves | None:
     if len(text) > TEXT_MAX:
         return None
     cursor = db.cursor()
@@ -77,6 +80,9 @@ def split(db: duckdb.DuckDBPyConnection, text: str, tables: tuple[Shown, ...], n
         return None
     finally:
         cursor.close()
+
+
+_kept_halves = functools.lru_cache(KEPT_MAX)(_halves)
 
 
 def _split(
@@ -260,7 +266,16 @@ def _keys(node: Node, reader: Reader, picked: list[Node]) -> tuple[list[Node], l
             raise NotUnderstood
         return keys, [[*range(len(keys))]] if keys else []
     keys = [picked[_place(one) - 1] if _place(one) else reader.read(one) for one in node["group_expressions"]]
+    if len(node["group_sets"]) > 1 and _may_be_equal(keys):
+        raise NotUnderstood  # duckdb goes by the spelling, to say which of them a set leaves out
     return keys, node["group_sets"]
+
+
+def _may_be_equal(keys: list[Node]) -> bool:
+    """Whether two keys are equal, or a column of USING is named both with and without its table."""
+    named = [one["column_names"] for one in expressions(keys, "COLUMN_REF")]
+    twice = any(len(names) > 1 and names[-1:] in named for names in named)
+    return twice or any(key in keys[:place] for place, key in enumerate(keys))
 
 
 def _state(select: Select, aggregate: Node, alias: str) -> tuple[Node, str]:

@@ -20,6 +20,11 @@ class NotUnderstood(Exception):
 UNREAD = (NotUnderstood, RecursionError, duckdb.Error)  # the client hears of an error when the statement runs
 
 
+def folded(name: str) -> str:
+    """A name as duckdb compares it: only the letters of ASCII have no case."""
+    return name.encode().lower().decode()
+
+
 def parsed(cursor: duckdb.DuckDBPyConnection, text: str) -> Node:
     """The tree of a query; raises NotUnderstood for all other texts."""
     raw = cursor.execute("SELECT json_serialize_sql(?::VARCHAR)", [text]).fetchall()[0][0]
@@ -73,14 +78,14 @@ def types_of(cursor: duckdb.DuckDBPyConnection, picked: list[Node], source: Node
     return [str(kind) for kind in cursor.sql(written(cursor, selecting(picked, source))).types] if picked else []
 
 
-def nodes(tree: Any) -> Iterator[Node]:
-    """All parts of a tree, each before those that it holds."""
+def nodes(tree: Any, without: str = "") -> Iterator[Node]:
+    """All parts of a tree, each before those that it holds, but for what stands under the name `without`."""
     if isinstance(tree, dict):
         yield tree
-        tree = list(tree.values())
+        tree = [part for name, part in tree.items() if name != without]
     if isinstance(tree, list):
         for one in tree:
-            yield from nodes(one)
+            yield from nodes(one, without)
 
 
 def expressions(tree: Any, kind: str = "") -> list[Node]:
