@@ -17,7 +17,7 @@ from workers.sql.database import ENGINE
 from workers.sql.peers import Home
 from workers.sql.table import Column, Table
 from workers.sql.text import SqlError
-from workers.sql.wire import Counted, Fragment, Hold, Piece, Question, Release, Scan
+from workers.sql.wire import Counted, Fragment, Hold, Input, Piece, Question, Release, Scan
 
 KINDS = {"plan": "VARCHAR", "age": "BIGINT", "rate": "FLOAT", "price": "DECIMAL(12,2)", "seen": "TIMESTAMP"}
 SPLIT = """
@@ -43,6 +43,7 @@ SELECT key FROM users ORDER BY key LIMIT 3
 SELECT * FROM users ORDER BY age DESC NULLS FIRST, key LIMIT '4'::integer OFFSET 2
 SELECT * EXCLUDE (rate), -age AS age FROM users ORDER BY age, 1 LIMIT 40
 SELECT key, age::hugeint << 70 FROM users ORDER BY 2 DESC, key LIMIT 10%
+SELECT key FROM users ORDER BY key LIMIT 2 OFFSET 30
 SELECT DISTINCT plan FROM users ORDER BY plan DESC LIMIT 3
 SELECT key FROM users WHERE key LIKE '%77'
 """
@@ -118,11 +119,13 @@ shuffled: SELECT a.key, b.key FROM big a JOIN big b ON a.key = 'big:' || b.n
 shuffled: SELECT count(*) FROM big JOIN other USING (n) JOIN big AS third USING (n) JOIN small USING (n)
 shuffled: SELECT b.n FROM big a LEFT JOIN other b USING (n) ORDER BY n DESC NULLS FIRST LIMIT 150
 shuffled: SELECT count(*), count(a.key), count(b.key) FROM big a FULL JOIN other b ON a.zero = b.zero AND a.n < 5
+shuffled: SELECT count(*) FROM big FULL JOIN other ON -big.n = -other.n
 pulled: SELECT count(*) FROM big FULL JOIN small ON big.n < small.n
 pulled: SELECT count(*) FROM big FULL JOIN other ON big.n = other.n::double
 pulled: SELECT count(*) FROM big FULL JOIN other ON big.n IS NOT DISTINCT FROM other.n
 pulled: SELECT count(*) FROM big FULL JOIN other ON big.name = other.name COLLATE nocase
-pulled: SELECT count(*) FROM big a FULL JOIN other b USING (n) FULL JOIN big c ON coalesce(a.n, 3) = c.n
+pulled: SELECT count(*) FROM big a RIGHT JOIN other b ON ifnull(a.n, 3) = b.n FULL JOIN big c ON ifnull(a.n, 3) = c.n
+pulled: SELECT count(*) FROM big a FULL JOIN other b ON a.n < b.n WHERE coalesce(a.n, 0) = coalesce(b.n, 0)
 pulled: SELECT sum(small.n) FROM big ASOF JOIN small ON big.n >= small.n
 pulled: SELECT big.n, n, count(*) FROM big JOIN small USING (n) GROUP BY ROLLUP (big.n), n
 pulled: SELECT count(*) FROM big POSITIONAL JOIN small
@@ -176,12 +179,16 @@ def test_a_join_may_have_more_rows_than_one_process_takes(joined: Shards, monkey
 @pytest.mark.parametrize("split", [False, True])
 def test_the_smaller_side_of_a_join_is_read_first(joined: Shards, split: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """duckdb keeps the side that it reads first in memory."""
+    read, scan = list[str](), exchange.Exchange._kept
+
+    def noting(self: exchange.Exchange, wanted: Input, *rest: Any) -> Any:
+        read.append(wanted.table.name)
+        return scan(self, wanted, *rest)
+
+    monkeypatch.setattr(exchange.Exchange, "_kept", noting)
     for text in ("SELECT count(*) FROM small JOIN big USING (n)", "SELECT count(*) FROM big JOIN small USING (n)"):
-        read, scan = list[str](), exchange.Exchange._kept
-        with monkeypatch.context() as patch:
-            noting = lambda self, one, *rest: read.append(one.table.name) or scan(self, one, *rest)  # noqa: B023, E731
-            patch.setattr(exchange.Exchange, "_kept", noting)
-            answers(joined, text, split, monkeypatch)
+        read.clear()
+        answers(joined, text, split, monkeypatch)
         assert read[0] == "small"
     assert not DB.cursor().sql("SELECT * FROM duckdb_views() WHERE NOT internal").fetchall(), "others would see them"
 
