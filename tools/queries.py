@@ -7,10 +7,10 @@ large enough that statements are split, and do not change.
 from __future__ import annotations
 
 import random
-import threading
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from typing import Any
 
 import pyarrow as pa
@@ -19,6 +19,7 @@ from tests.process.wire import Connection, ErrorReply, Reply
 from tests.sql import statements
 from tools.cluster import Failed
 from tools.histories import RECONNECT_S, REPLY_S_MAX
+from tools.threads import ClientThreads
 from workers.frontend import resp
 from workers.sql import reply
 from workers.sql.answering import Answer
@@ -72,16 +73,14 @@ def is_right(text: str, answer: Reply, wanted: pa.Table) -> bool:
     return statements.agree(text, rows(answer), rows(resp.decode(reply.encoded(Answer("", wanted), 2, 1 << 30))))
 
 
-class Queries:
-    """Threads that run until stop; answers that were wrong are in `strange`."""
+class Queries(ClientThreads):
+    """The clients that ask SQL."""
 
     def __init__(self, ports: Sequence[int], count: int, seed: int) -> None:
-        self.strange: list[str] = []
         self.done = 0  # answers that were checked
         self.refused = Counter[str]()
         self._ports, self._seed = ports, seed
-        self._stopping = threading.Event()
-        self._threads = [threading.Thread(target=self._client, args=(i,), daemon=True) for i in range(count)]
+        super().__init__(partial(self._client, number) for number in range(count))
 
     def start(self) -> None:
         """Fills the tables and begins to ask, if there are any clients; raises Failed."""
@@ -93,14 +92,7 @@ class Queries:
     def ask_about(self, whole: dict[str, pa.Table]) -> None:
         """Begins to ask about tables that have these rows."""
         self._plain = statements.plain(whole)
-        for thread in self._threads:
-            thread.start()
-
-    def stop(self) -> None:
-        self._stopping.set()
-        for thread in self._threads:
-            if thread.ident is not None:
-                thread.join()
+        self._begin()
 
     def _client(self, number: int) -> None:
         rng, plain = random.Random(self._seed * 1000 + number), self._plain.cursor()

@@ -8,12 +8,13 @@ may have happened is left alone from then on: it may be as before or as written.
 from __future__ import annotations
 
 import random
-import threading
 import time
 from collections.abc import Sequence
+from functools import partial
 
 from tests.process.wire import Connection, ErrorReply, Reply
 from tools.histories import RECONNECT_S, REPLY_S_MAX
+from tools.threads import ClientThreads
 
 INDEX = "drill"
 DOCUMENTS = 20  # that a client goes on writing
@@ -22,15 +23,13 @@ THINK_S_MAX = 0.05
 GONE = b""  # the value of a document that was deleted
 
 
-class Searches:
-    """Threads that run until stop; answers that were wrong are in `strange`."""
+class Searches(ClientThreads):
+    """The clients that search."""
 
     def __init__(self, ports: Sequence[int], count: int, seed: int) -> None:
-        self.strange: list[str] = []
         self.done = 0  # answers that were checked
         self._ports, self._seed = ports, seed
-        self._stopping = threading.Event()
-        self._threads = [threading.Thread(target=self._client, args=(i,), daemon=True) for i in range(count)]
+        super().__init__(partial(self._client, number) for number in range(count))
 
     def start(self) -> None:
         words = (
@@ -61,14 +60,7 @@ class Searches:
                 self.strange.append(f"no index could be made: {made}")
                 return
             time.sleep(RECONNECT_S)
-        for thread in self._threads:
-            thread.start()
-
-    def stop(self) -> None:
-        self._stopping.set()
-        for thread in self._threads:
-            if thread.ident is not None:
-                thread.join()
+        self._begin()
 
     def _client(self, number: int) -> None:
         writer = Writer(number, random.Random(self._seed * 1000 + number))

@@ -15,6 +15,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from tests.process.wire import Connection, ErrorReply, Reply
@@ -23,6 +24,7 @@ from tests.sim.linearizability import Operation
 from tests.sim.programs import REFUSED, Keys, Programs, names, texts
 from tests.sim.world import Violation
 from tools.histories import RECONNECT_S, REPLY_S_MAX, now_us
+from tools.threads import ClientThreads
 
 OPENING = 1000
 ANSWER_S_MAX = 60.0
@@ -47,21 +49,19 @@ class Chapter(NamedTuple):
     history: list[Operation]
 
 
-class Transfers:
-    """Threads that run until stop; what was wrong is in `strange`."""
+class Transfers(ClientThreads):
+    """The clients that run transactions."""
 
     def __init__(self, ports: Sequence[int], groups: int, count: int, seed: int) -> None:
         """count: of clients that move money; as many others work on lists."""
-        self.strange: list[str] = []
         self.done: Counter[str] = Counter()  # what became of the clients' transactions, by kind
         self.accounts = names("account", 12, groups)
         self._ports, self._groups, self._seed = ports, groups, seed
         self._marks = itertools.count(1)
         self._chapters = [self._chapter(0)]
         self._turning = threading.Lock()
-        self._stopping = threading.Event()
         work = [(self._move, i) for i in range(count)] + [(self._write, count + i) for i in range(count)]
-        self._threads = [threading.Thread(target=self._client, args=row, daemon=True) for row in work]
+        super().__init__(partial(self._client, *row) for row in work)
 
     def start(self) -> None:
         """All accounts are opened by one command."""
@@ -69,14 +69,7 @@ class Transfers:
         if self._insist(("MSET", *words), ANSWER_S_MAX) is None:
             self.strange.append("no account could be opened")
             return
-        for thread in self._threads:
-            thread.start()
-
-    def stop(self) -> None:
-        self._stopping.set()
-        for thread in self._threads:
-            if thread.ident is not None:
-                thread.join()
+        self._begin()
 
     def judge(self) -> int:
         """When all nodes serve and the clients have stopped. Returns how many sets of keys were too tangled."""

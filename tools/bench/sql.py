@@ -15,10 +15,12 @@ from typing import NamedTuple
 
 from tests.process.wire import Connection, ErrorReply
 from tools.bench import proc
-from tools.bench.servers import free_ports
+from tools.bench.cells import Cell, Load, benchmark
+from tools.bench.servers import Server, free_ports
 from tools.cluster import Local, down, wait_for
 
 CITIES, HOSTS, SAMPLES_AT_ONCE, STEP_MS = 10_000, 1_000, 1_000, 15_000
+GETS = 100_000
 LATE_S = 120.0
 TABLES = (
     "users (name text, plan text, city bigint, age bigint, mail text) WITH (prefix = 'user:')",
@@ -44,7 +46,7 @@ class Figure(NamedTuple):
     name: str
     ms: float
     cpu_ms: float  # of all processes of all nodes
-    p99: float  # of one client's GET beside it, against without
+    p99: float  # of GET beside it, against without
     error: str
 
 
@@ -80,18 +82,13 @@ def answers(link: Connection, text: str) -> bool:
     return not isinstance(link.call("SQL", text), ErrorReply)
 
 
-def p99_ms(port: int, seconds: float) -> float:
-    """Of the GETs of one client that sends one each millisecond."""
-    took, end = list[float](), time.monotonic() + seconds
-    with Connection(port) as link:
-        while (begun := time.monotonic()) < end:
-            link.call("GET", f"key:{len(took)}")
-            took.append(time.monotonic() - begun)
-            time.sleep(0.001)
-    return statistics.quantiles(took, n=100)[-1] * 1000
+def p99_ms(cluster: Local) -> float:
+    """Of the GETs of 20 clients at the first node."""
+    node = Server("node", cluster.data_dir(1), cluster.port(1))
+    return benchmark(node, Cell("get", 1), Load(connections=20), GETS)["p99_latency_ms"]
 
 
-def figure(cluster: Local, link: Connection, name: str, rounds: int, seconds: float) -> Figure:
+def figure(cluster: Local, link: Connection, name: str, rounds: int) -> Figure:
     text, roots = STATEMENTS[name], [cluster.pid(node) for node in cluster.numbers]
     if isinstance(found := link.call("SQL", text), ErrorReply):
         return Figure(name, 0, 0, 0, str(found))
@@ -101,7 +98,7 @@ def figure(cluster: Local, link: Connection, name: str, rounds: int, seconds: fl
         link.call("SQL", text)
         took.append(time.monotonic() - begun)
     cpu_s = proc.use(before, proc.sample(*roots)).server
-    quiet, stopping = p99_ms(cluster.port(1), seconds), threading.Event()
+    quiet, stopping = p99_ms(cluster), threading.Event()
 
     def ask() -> None:
         while not stopping.is_set():
@@ -110,7 +107,7 @@ def figure(cluster: Local, link: Connection, name: str, rounds: int, seconds: fl
     asking = threading.Thread(target=ask)
     asking.start()
     try:
-        beside = p99_ms(cluster.port(1), seconds)
+        beside = p99_ms(cluster)
     finally:
         stopping.set()
         asking.join()
@@ -118,7 +115,7 @@ def figure(cluster: Local, link: Connection, name: str, rounds: int, seconds: fl
 
 
 def measure(directory: Path, nodes: int, workers: int, rows: int, samples: int, rounds: int) -> Iterator[Figure]:
-    settings = {"NODEDB_CLIENTS_DEADLINE_MS": "30000"}
+    settings = {"NODEDB_CLIENTS_DEADLINE_MS": "30000", "NODEDB_CPU_PIN": "auto" if nodes == 1 else "false"}
     cluster = Local(str(directory), nodes, workers, free_ports(100 * (nodes + 1)) - 100, "mtls", settings)
     try:
         cluster.up()
@@ -126,6 +123,6 @@ def measure(directory: Path, nodes: int, workers: int, rows: int, samples: int, 
             wait_for(cluster.is_spread, lambda: "a node leads more than its share", time.monotonic() + LATE_S)
         with Connection(cluster.port(1), LATE_S) as link:
             fill(link, rows, samples)
-            yield from (figure(cluster, link, name, rounds, 3.0) for name in STATEMENTS)
+            yield from (figure(cluster, link, name, rounds) for name in STATEMENTS)
     finally:
         down(cluster)
