@@ -59,6 +59,7 @@ TRANSFERS, TRANSFER_S_MAX = 50, 0.2
 WHOLE_S = 90.0
 FIGURES_S = 1.0  # as old may be what a node tells of its groups
 FINDINGS_SHOWN = 3
+QUERIES_BETWEEN = 100
 TRANSFERRING = SEARCHING = QUERYING = 3  # clients
 CLONE_NEWNET = 0x40000000
 
@@ -215,7 +216,7 @@ class Drill:
         wait_for(lambda: not lacking(), lambda: "not whole again: " + "; ".join(lacking()), time.monotonic() + WHOLE_S)
 
     def run(self, fault: Callable[[Drill], str], clients: Clients, times: int, over: Callable[[], bool]) -> list[float]:
-        """The longest silence around each fault; there is at least one."""
+        """The longest silence around each fault; there is at least one. `over` is asked between them."""
         silences: list[float] = []
         while len(silences) < times and not (silences and over()):
             time.sleep(self.rng.uniform(0, CALM_S_MAX))
@@ -282,6 +283,10 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
     deadline = time.monotonic() + 60 * (options.minutes or math.inf)
 
     def over() -> bool:
+        """Some statements are answered between two faults, or most of them would only wait for processes to start."""
+        if options.queries:
+            enough = min(queries.done + QUERIES_BETWEEN, options.queries)
+            wait_for(lambda: queries.done >= enough, lambda: "statements are not answered", time.monotonic() + WHOLE_S)
         return time.monotonic() > deadline or 0 < options.queries <= queries.done
 
     transfers.start()

@@ -28,6 +28,7 @@ USERS = 18_000
 BALLAST = "x" * 600  # in a column that no statement reads: it makes the tables large, and the statements quick
 FIRST_S_MAX = 120.0
 PIPELINE = 500
+LATE_MAX = 20  # times that a statement may miss its deadline: then it is too slow, and not disturbed
 AGAIN = ("TRYAGAIN", "CLUSTERDOWN", "DEADLINE", "UNKNOWN")
 TYPES = {"string": "text", "int64": "bigint", "int32": "integer", "double": "double precision", "date32[day]": "date"}
 
@@ -108,12 +109,14 @@ class Queries(ClientThreads):
 
     def _answer(self, rng: random.Random, text: str) -> Reply:
         """Asks any node until there are rows, or an error that does not pass; None if the drill ends before."""
+        late = 0
         while not self._stopping.is_set():
             try:
                 with Connection(rng.choice(self._ports), REPLY_S_MAX) as link:
                     answer = link.call("SQL", text)
-                if not isinstance(answer, ErrorReply) or answer.kind not in AGAIN:
+                if not isinstance(answer, ErrorReply) or answer.kind not in AGAIN or late == LATE_MAX:
                     return answer
+                late += answer.kind == "DEADLINE"
                 self.refused[answer.kind] += 1
             except OSError:
                 self.refused["no connection"] += 1

@@ -130,7 +130,8 @@ def _links(source: Source, table: str, alias: str) -> list[str]:
     return found
 
 
-def _joined(rng: random.Random, source: Source, alias: str) -> Source:
+def _joined(rng: random.Random, source: Source, alias: str, last: bool) -> Source:
+    """One more table. Only the last one is joined by WHERE: below an outer join duckdb would make all pairs."""
     table, kind = rng.choice([*COLUMNS, "users", "orders"]), rng.choice(JOINS)
     links = _links(source, table, alias)
     if not links:
@@ -138,7 +139,7 @@ def _joined(rng: random.Random, source: Source, alias: str) -> Source:
     link, conditions = rng.choice(links), source.conditions
     left, _, right = link.partition(" = ")
     on = f"ON {link}" if rng.random() < 0.7 else f"ON {right} = {left} AND {COLUMNS[table].numbers[0]} > 0.3"
-    if kind == "JOIN" and rng.random() < 0.3:
+    if kind == "JOIN" and last and rng.random() < 0.4:
         kind, on, conditions = "CROSS JOIN", "", [*conditions, link]
     elif " JOIN " not in source.text and left[1:] == right[1:] and rng.random() < 0.5:
         on = f"USING ({left[2:]})"
@@ -153,8 +154,9 @@ def _source(rng: random.Random) -> Source:
     table = rng.choice([*COLUMNS, "users", "orders"])
     first = f"(SELECT * FROM {table} WHERE key > '{table}:2')" if rng.random() < 0.05 else table
     source = Source(f"{first} a", {"a": table}, [])
-    for alias in "bcd"[: rng.choice((0, 1, 1, 1, 2, 2, 3))]:
-        source = _joined(rng, source, alias)
+    aliases = "bcd"[: rng.choice((0, 1, 1, 1, 2, 2, 3))]
+    for alias in aliases:
+        source = _joined(rng, source, alias, alias == aliases[-1])
     return source
 
 
