@@ -37,7 +37,7 @@ class FakeLog:
         self.full = self.waited_for = self.resets = False
         self.compacted: list[dict[int, int]] = []
         self.spare = 1 << 40
-        self.asked_for_room = 0
+        self.asked_for_room = self.unapplied = 0
 
     def spare_bytes(self) -> int:
         return 0 if self.full else self.spare
@@ -47,6 +47,9 @@ class FakeLog:
 
     def closed_bytes(self) -> int:
         return self.closed
+
+    def last(self, group: int) -> tuple[int, int]:
+        return group * 10 + self.unapplied, 1
 
     def nospace(self) -> bool:
         return self.full
@@ -91,6 +94,20 @@ def test_a_start_that_applied_entries_is_followed_by_one_checkpoint() -> None:
     assert one.maybe_begin(0)
     assert one.on_thread(1) is not None
     assert not one.maybe_begin(2)
+
+
+def test_a_member_that_starts_with_too_much_log_writes_another_one_when_it_has_applied_it() -> None:
+    """It applies nothing until it hears what is committed, so its first checkpoint lets no segment go."""
+    kept, applied = FakeLog(closed=LOG_BYTES_MAX + 1), {3: 30, 4: 40}
+    kept.unapplied = 5
+    limits = Limits(LOG_BYTES_MAX, FLOOR, 2)
+    one = Checkpointer(FakeRows(), kept, [3, 4], lambda group: (applied[group], 1), limits, kept.make_room)
+    assert one.maybe_begin(0) and one.on_thread(1) is not None
+    applied[3] = 36
+    assert not one.maybe_begin(2)
+    applied[4] = 45
+    assert one.maybe_begin(3) and one.on_thread(4) is not None
+    assert kept.compacted[-1] == applied and not one.maybe_begin(5)
 
 
 def test_a_log_above_its_bound_begins_one_and_then_needs_as_much_again() -> None:

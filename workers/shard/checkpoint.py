@@ -2,12 +2,13 @@
 
 Invariant: the log is told of an applied index only after the checkpoint that carries it is durable. At most one
 checkpoint runs. It is started by the bytes of changed rows, by the bytes of log that it would let go (at their bound,
-or any while disk space is short), by a member's snapshot that needs a newer one, and by a start that applied entries:
-so a node that crashes again and again, or writes the same few rows, keeps no more log than its bound. The less space
-the disk has above its floor, the fewer bytes of either there may be: the floor must suffice for writing what is
-changed. Below it any change starts one: what was deleted takes its space until then. Never by time: an idle worker
-writes nothing. A checkpoint that finds the disk full is tried again later, with what `make_room` gives; any other
-failure ends the worker. The writing itself is a C thread's part (csrc/store/store.h).
+or any while disk space is short), by a member's snapshot that needs a newer one, and by a start that applied entries,
+or found more log than its bound and has applied it since: so a node that crashes again and again, or writes the same
+few rows, keeps no more log than its bound. The less space the disk has above its floor, the fewer bytes of either there
+may be: the floor must suffice for writing what is changed. Below it any change starts one: what was deleted takes its
+space until then. Never by time: an idle worker writes nothing. A checkpoint that finds the disk full is tried again
+later, with what `make_room` gives; any other failure ends the worker. The writing itself is a C thread's part
+(csrc/store/store.h).
 """
 
 from collections.abc import Callable, Sequence
@@ -39,6 +40,9 @@ class KeptLog(Protocol):
 
     def closed_bytes(self) -> int:
         """The size of all segments closed so far, those found at the start and those that died since included."""
+
+    def last(self, group: int) -> tuple[int, int]:
+        """The index and the term of the group's last entry."""
 
     def nospace(self) -> bool:
         """The disk is below its floor of free space."""
@@ -87,6 +91,10 @@ class Checkpointer:
         self._limits = limits
         self._make_room = make_room
         self._after_replay = kept.replayed > 0
+        # The last entries of a log that was too long at the start, until a checkpoint has them. A member applies them
+        # only when it hears what is committed, which is after the checkpoint that the log's size begins.
+        too_long = kept.closed_bytes() > limits.log_bytes_max
+        self._found = {group: kept.last(group)[0] for group in groups if too_long}
         self._closed = 0  # bytes of log that the last durable checkpoint may have let go
         self._closed_cut = 0  # and the running one will
         self._cut: dict[int, int] = {}
@@ -117,6 +125,8 @@ class Checkpointer:
     def _log_asks(self) -> bool:
         closed = self._kept.closed_bytes() - self._closed
         if self._after_replay or self._kept.wants_checkpoint():
+            return True
+        if self._found and all(self._applied(group)[0] >= index for group, index in self._found.items()):
             return True
         spare = self._kept.spare_bytes() // (2 * self._limits.workers)
         return closed > min(self._limits.log_bytes_max, spare)
@@ -149,5 +159,6 @@ class Checkpointer:
             self._make_room()
             return None
         self._after_replay, self._closed = False, self._closed_cut
+        self._found = {group: index for group, index in self._found.items() if cut[group] < index}
         self._kept.compact(cut)
         return (now_us - self._began_us) // 1000
