@@ -1,5 +1,6 @@
 """What an installation needs, and from where programs of this tree take their modules."""
 
+import shutil
 import subprocess
 import tomllib
 from pathlib import Path
@@ -7,6 +8,7 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
+from csrc import build_objects
 from nodedb_node.transport import pyquic
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -31,3 +33,39 @@ def test_a_tool_is_of_its_own_checkout_wherever_it_is_called(tmp_path: Path, com
     tool, *options = command
     done = subprocess.run([ROOT / "tools" / tool, *options], cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0 and "of another checkout" not in done.stderr + done.stdout, done.stderr
+    assert "Options:" in done.stdout or "options:" in done.stdout
+
+
+@pytest.mark.parametrize("tool", ["cluster", "ctest", "drill", "loadtest", "netem", "quickstart", "setup", "test"])
+def test_help_needs_no_setup(tmp_path: Path, tool: str) -> None:
+    (tmp_path / "tools").mkdir()
+    (tmp_path / "csrc").mkdir()
+    for name in (f"tools/{tool}", "tools/common.sh", "csrc/build_objects.py"):
+        shutil.copy(ROOT / name, tmp_path / name)
+    done = subprocess.run([tmp_path / "tools" / tool, "--help"], capture_output=True, text=True, timeout=60)
+    assert done.returncode == 0 and len(done.stdout) > 80, done.stderr
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["csrc", "tools"]
+
+
+def test_only_objects_with_a_changed_input_are_rebuilt(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(build_objects, "ROOT", tmp_path)
+    sources = [tmp_path / "csrc" / directory / "same.c" for directory in ("one", "two words")]
+    for number, source in enumerate(sources):
+        source.parent.mkdir(parents=True)
+        source.with_suffix(".h").write_text("#define VALUE 1\n")
+        source.write_text(f'#include "same.h"\nint value{number} = VALUE;\n')
+
+    def build(*flags: str) -> list[int]:
+        objects = build_objects.compile_all(sources, ["cc", *flags], tmp_path / "out")
+        return [path.stat().st_mtime_ns for path in objects]
+
+    first = build()
+    sources[0].touch()
+    assert build() == first
+    sources[1].with_suffix(".h").write_text("#define VALUE 2\n")
+    second = build()
+    assert second[0] == first[0] and second[1] != first[1]
+    assert not {*build("-O1")} & {*second}
+    sources[0].with_suffix(".h").unlink()
+    with pytest.raises(build_objects.BuildError, match=r"same\.h"):
+        build("-O1")

@@ -175,7 +175,7 @@ def c_functions(path: Path) -> Iterator[tuple[str, int]]:
 
 def test_functions_are_short() -> None:
     found: dict[tuple[str, str], int] = {}
-    for path in [*modules().values(), *sorted((ROOT / "csrc").glob("*/*.c"))]:
+    for path in [*modules().values(), *sorted((ROOT / "csrc").rglob("*.c"))]:
         for name, lines in functions(path) if path.suffix == ".py" else c_functions(path):
             if lines > FUNCTION_LINES:
                 found[place(path), name] = lines
@@ -202,6 +202,10 @@ ROOMS = ["base", "order", "wal", "store", "json", "series", "search", "commands"
 ROOMS += ["engine", "clients", "channels", "waiting", "groups", "peers", "turn"]
 
 
+def room_of(path: Path) -> str:
+    return path.relative_to(ROOT / "csrc").parts[0]
+
+
 def test_the_rooms_are_described_in_their_order() -> None:
     text = (ROOT / "ARCHITECTURE.md").read_text()
     table = text[text.index("| room | what |") :].partition("\n\n")[0]
@@ -212,9 +216,9 @@ def test_the_rooms_are_described_in_their_order() -> None:
 def test_includes_go_one_way() -> None:
     bad = [
         f"{place(path)} includes {name}"
-        for path in sorted((ROOT / "csrc").glob("*/*.[ch]"))
-        for name in re.findall(r'^#include "(\w+/\w+\.h)"', path.read_text(), re.MULTILINE)
-        if ROOMS.index(name.partition("/")[0]) > ROOMS.index(path.parent.name)
+        for path in sorted((ROOT / "csrc").rglob("*.[ch]"))
+        for name in re.findall(r'^#include "(\w+/[\w/]+\.h)"', path.read_text(), re.MULTILINE)
+        if ROOMS.index(name.partition("/")[0]) > ROOMS.index(room_of(path))
     ]
     order = " < ".join(ROOMS)
     assert not bad, (
@@ -231,20 +235,20 @@ C_DEFINED = re.compile(r"^(?!typedef|static)[a-z][\w \*]*?\b(\w+)\([^;{}]*\)\s*\
 
 def test_a_room_declares_what_it_defines() -> None:
     """A prototype of another room's function would be an include upstairs by another name."""
-    code = {path: re.sub(r"/\*.*?\*/", "", path.read_text(), flags=re.S) for path in (ROOT / "csrc").glob("*/*.[ch]")}
-    defined = {(name, path.parent.name) for path, text in code.items() for name in C_DEFINED.findall(text)}
+    code = {path: re.sub(r"/\*.*?\*/", "", path.read_text(), flags=re.S) for path in (ROOT / "csrc").rglob("*.[ch]")}
+    defined = {(name, room_of(path)) for path, text in code.items() for name in C_DEFINED.findall(text)}
     names = {name for name, _ in defined}
     bad = [
         f"{place(path)}: {name}"
         for path, text in sorted(code.items())
         for name in C_DECLARED.findall(text)
-        if name in names and (name, path.parent.name) not in defined
+        if name in names and (name, room_of(path)) not in defined
     ]
     assert not bad, "declare it in a header of the room that defines it"
 
 
 def test_a_header_begins_with_its_name_and_what_it_is() -> None:
-    headers = sorted((ROOT / "csrc").glob("*/*.h"))
+    headers = sorted((ROOT / "csrc").rglob("*.h"))
     assert [place(path) for path in headers if not path.read_text().startswith(f"/* {path.name}")] == []
 
 
@@ -282,7 +286,7 @@ UNPRODUCED_COUNTERS: set[str] = set()
 
 
 def test_every_counter_has_a_producer() -> None:
-    sources = [path.read_text() for path in (ROOT / "csrc").glob("*/*.c")]
+    sources = [path.read_text() for path in (ROOT / "csrc").rglob("*.c")]
     sources += [path.read_text() for path in modules().values()]
     produced = "\n".join(sources)
     missing = [
@@ -301,7 +305,7 @@ def test_every_kind_of_error_is_given() -> None:
     from nodedb_node.errors import Kind
 
     texts = [path.read_text() for name, path in modules().items() if name != "nodedb_node.errors"]
-    texts += [path.read_text() for path in (ROOT / "csrc").glob("*/*.c")]
+    texts += [path.read_text() for path in (ROOT / "csrc").rglob("*.c")]
     unused = [kind.name for kind in Kind if not any(re.search(rf'Kind\.{kind.name}\b|"{kind.name} ', t) for t in texts)]
     assert not unused
 

@@ -1,41 +1,26 @@
 """Runs commands through the C command layer on a store in a directory, without a node around it.
 
-The shared library is compiled once per change of the sources. Commands that Python answers raise here.
+The shared library is built incrementally in build/harness. Commands that Python answers raise here.
 """
 
 import ctypes
-import hashlib
 import os
-import subprocess
-import tempfile
+from functools import cache
 from pathlib import Path
 
+from csrc import build_objects
 from workers.commands.table import ROWS
 
-REPO = Path(__file__).resolve().parents[2]
-FLAGS = ("-std=gnu11", "-O1", "-g", "-msse4.2", "-fPIC", "-shared", "-Wall", "-Wextra", "-Wno-unused-parameter")
-LIBRARIES = ("-llmdb", "-luring", "-lssl", "-lcrypto", "-llua5.1", "-lpthread", "-lm")
+FLAGS = ("-std=gnu11", "-O1", "-g", "-msse4.2", "-fPIC", "-Wall", "-Wextra", "-Wno-unused-parameter")
 
 
-def _sources() -> list[Path]:
-    here = Path(__file__).with_name("command_harness.c")
-    found = sorted((REPO / "csrc").glob("*/*.c"))
-    return [here, *(path for path in found if b"ngtcp2" not in path.read_bytes())]  # no command needs lanes
-
-
+@cache
 def build_library() -> Path:
-    """Path of the compiled library; compiled only when its sources have changed."""
-    digest = hashlib.sha256(" ".join(LIBRARIES).encode())
-    for path in [*_sources(), *sorted((REPO / "csrc").glob("*/*.h"))]:
-        digest.update(path.read_bytes())
-    target = Path(tempfile.gettempdir()) / f"nodedb-command-harness-{digest.hexdigest()[:16]}.so"
-    if not target.exists():
-        partial = target.with_suffix(f".{os.getpid()}")
-        sources = [str(path) for path in _sources()]
-        include = f"-I{REPO / 'csrc'}"
-        subprocess.run(["gcc", *FLAGS, include, "-o", str(partial), *sources, *LIBRARIES], check=True)
-        partial.rename(target)
-    return target
+    """The path of the library, brought up to date once per process."""
+    directory = build_objects.BUILD / "harness"
+    sources = [Path(__file__).resolve().with_name("command_harness.c"), *build_objects.core_files()]
+    objects = build_objects.compile_all(sources, ["gcc", *FLAGS], directory)
+    return build_objects.link(["gcc", "-shared"], objects, build_objects.LIBRARIES, directory / "harness.so")
 
 
 class Harness:

@@ -1,6 +1,7 @@
 """python -m tools.docs: writes docs/metrics.md, docs/alerts.yml and docs/dashboard.json from the metric registry,
 docs/commands.md from the command table, docs/configuration.md from the settings. World file."""
 
+import argparse
 from pathlib import Path
 
 from nodedb_node.cli import config
@@ -10,6 +11,7 @@ DOCS = Path(__file__).resolve().parents[2] / "docs"
 
 
 def main() -> None:
+    argparse.ArgumentParser("python -m tools.docs", description="Regenerates the pages made from code.").parse_args()
     (DOCS / "metrics.md").write_text(metrics.document())
     (DOCS / "alerts.yml").write_text(alerts.document())
     (DOCS / "dashboard.json").write_text(dashboard.document())
