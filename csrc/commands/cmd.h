@@ -39,7 +39,7 @@
 #define ND_CMD_IDS_MAX 1024
 /* The highest that this version knows; the header of an entry has the highest of its commands. It rises with what older
  * versions would misunderstand: nodedb_node/membership/levels.py. */
-#define ND_APPLY_LEVEL 7
+#define ND_APPLY_LEVEL 8
 #define ND_ACL_READ 1 /* the access of a command to a key, as access rules see it */
 #define ND_ACL_WRITE 2
 
