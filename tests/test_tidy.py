@@ -93,6 +93,25 @@ def test_import_arrows() -> None:
     assert not bad
 
 
+def package_of(module: str) -> str:
+    """The package below workers/ that a name belongs to; the PostgreSQL protocol is a part of SQL."""
+    return "".join(module.split(".")[1:2]).replace("pg", "sql") if module.startswith("workers.") else ""
+
+
+def test_engines_are_independent() -> None:
+    """sidecar/ imports no engine. Engines import neither each other, nor their list, nor frontend/."""
+    engines = {package_of(module) for module in modules() if re.fullmatch(r"workers\.\w+\.__main__", module)}
+    assert engines >= {"search", "sql", "cold"}
+    bad = [
+        f"{place(path)}:{line}: {name}"
+        for module, path in modules().items()
+        if package_of(module) in {*engines, "sidecar"}
+        for name, line in imports(path)
+        if package_of(name) in {*engines, "engines", "frontend"} - {package_of(module)}
+    ]
+    assert not bad
+
+
 def test_cores_do_not_touch_the_world() -> None:
     bad = [
         f"{place(path)}:{line}: imports {name}"

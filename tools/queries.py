@@ -20,7 +20,7 @@ from tests.sql import statements
 from tools.cluster import Failed
 from tools.histories import RECONNECT_S, REPLY_S_MAX
 from tools.threads import ClientThreads
-from workers.frontend import resp
+from workers import resp
 from workers.sql import reply
 from workers.sql.answering import Answer
 

@@ -177,7 +177,7 @@ class Worker:
         self.sessions = Sessions(self)
         self.eviction = Eviction(self.engine, self.store, self.shm, boot.workers, self.metrics)
         self.sessions.operators.bound_memory(self.eviction.limit)
-        self.indexing = self.sessions.indexing
+        self.engines = self.sessions.router
         self.sessions.operators.scripts.limit(boot.config.clients.script_ms_max)
         self.documents = Documents(self.store, self.access.send, self._call_state) if boot.worker == 0 else None
         self.checkpointer = recovery.checkpointer(boot, self.groups, self.store, self.log, self.engine)
@@ -223,8 +223,8 @@ class Worker:
             self.loop.call_later(LANE_LOOK_S, self._serve_when_led, end_us)
         else:
             self.doors.listen()
-            self.visitors = Visitors(self.boot, self.engine, self.access, self.indexing.sql.enter, self.loop)
-            self.indexing.sql.serve()
+            self.visitors = Visitors(self.boot, self.engine, self.access, self.sessions.sql.enter, self.loop)
+            self.sessions.sql.serve()
             self._serve()
 
     def _give_up(self, error: StartError) -> None:
@@ -320,7 +320,7 @@ class Worker:
             cluster, numbers[2], self.log, self.groups, self.turns.when_idle, self._lost_nodes, self.loop, now_us
         )
         self.lane.answers[Type.STATE_HASHES] = self._state_hashes
-        self.lane.later[Type.INDEX] = self.indexing.on_lane
+        self.lane.later[Type.INDEX] = self.sessions.relay.on_lane
         self.lane.join(self.members)
         self.lane.tick()
 
@@ -509,14 +509,14 @@ class Worker:
             self.lateness.start(CHECKPOINT_TICK_US)
         if self.documents is not None and self.documents.awaited:
             self.documents.look()
-        self.indexing.pump()
+        self.engines.pump()
         if self._draining:
             self._check_drained()
 
     @property
     def awaits_commits(self) -> bool:
         """For everything else, a checkpoint that is due, the tick looks often enough."""
-        return self._draining or self.indexing.active or (self.documents is not None and self.documents.awaited)
+        return self._draining or self.engines.active or (self.documents is not None and self.documents.awaited)
 
     def now_us(self) -> int:
         return now_us()
@@ -662,6 +662,6 @@ class Worker:
         m.store_memory_bytes, m.store_checkpoints = stats.memory_bytes, stats.checkpoints
         ahead_ms = self.log.clock.ahead_ms
         m.clock_ahead_ms, m.clock_behind_ms = max(0, ahead_ms), max(0, -ahead_ms)
-        self.log.copy_figures(m)
-        self.indexing.copy_figures(m)
+        self.log.copy_metrics(m)
+        self.engines.copy_metrics(m)
         m.store_cold_reads, m.store_evictions = stats.cold_reads, stats.evictions

@@ -51,7 +51,10 @@ typedef struct feed {
 
 static inline bool feed_follows(const nd_engine *e)
 {
-    return e->feed[ND_FEED_SEARCH].indexes_n || e->feed[ND_FEED_SQL].indexes_n;
+    for (uint32_t i = 0; i < ND_FEEDS; i++)
+        if (e->feed[i].indexes_n)
+            return true;
+    return false;
 }
 void feed_key(nd_engine *e, uint32_t vshard, const nd_arg *key);
 void feed_vshard(nd_engine *e, uint32_t vshard);

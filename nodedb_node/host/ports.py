@@ -20,6 +20,7 @@ BACKLOG = 1024
 PATIENCE_S = 1.0
 KILLED_PATIENCE_S = 10.0
 RETRY_S = 0.02
+KEEPALIVE_PROBES = 3
 
 
 class Reservation:
@@ -170,3 +171,13 @@ def listener(host: str, port: int) -> socket.socket:
     listening.bind((host, port))
     listening.listen(BACKLOG)
     return listening
+
+
+def keep_alive(listening: socket.socket, idle_s: int) -> None:
+    """Connections accepted from now on are probed after so much silence, and end a second such time later without an
+    answer; 0 = they are not."""
+    if idle_s:
+        listening.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle_s)
+        listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(1, idle_s // KEEPALIVE_PROBES))
+        listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_PROBES)

@@ -818,7 +818,7 @@ class RaftLog:
     def stats(self) -> IoStats:
         return self._io.stats()
 
-    def copy_figures(self, metrics: Any) -> None:
+    def copy_metrics(self, metrics: Any) -> None:
         """Into an nd_metrics."""
         if self._own_turn is None:
             self._settle()

@@ -17,7 +17,7 @@ class FeedEngine:
     """The engine's side."""
 
     def __init__(self, engine: Engine, of: int) -> None:
-        """of: ND_FEED_SEARCH, ND_FEED_SQL."""
+        """of: the feed's number, below ND_FEEDS."""
         self._engine, self._of = engine, of
         self._bytes, self._len = ffi.new("const uint8_t **"), ffi.new("uint64_t *")
 

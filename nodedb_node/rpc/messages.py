@@ -44,7 +44,7 @@ class Type(IntEnum):
     MAXMEMORY = 40  # what rows may take on each node, and the policy, since when: [ms, bytes, ms, policy] in msgpack
     SNAPSHOT = 33  # multiraft/snapshot/messages.py, a list of them in msgpack
     # 48..63: membership and metadata; 64..: transactions, queries
-    INDEX = 72  # a question about search indexes, for a worker: workers/frontend/indexing.py
+    INDEX = 72  # a question about search indexes, for a worker: workers/frontend/relay.py
     STATE_HASHES = 48  # asks a worker for those of its groups: rpc/hashes.py
     NODE_REPORT = 49  # asks a node's control process how the node is: rpc/reports.py
     PLACES = 50  # tells a control process where nodes are, and asks it: rpc/places.py

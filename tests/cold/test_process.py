@@ -13,8 +13,8 @@ import pytest
 
 from workers.cold.process import Process
 from workers.cold.wire import Fetch, Open, Put, ToStorage
-from workers.search.link import Link
-from workers.search.wire import Begin
+from workers.sidecar.link import Link
+from workers.sidecar.wire import Begin
 
 
 async def ask(*questions: tuple[ToStorage, object], deadline_ms: int = 60_000) -> list[object]:

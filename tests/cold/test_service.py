@@ -10,7 +10,7 @@ import pytest
 from nodedb_node.native.cold import Scanned, Wanted
 from workers.cold import records, service, storage
 from workers.cold.wire import Fetch, Put
-from workers.search.link import Refused
+from workers.sidecar.link import Refused
 
 SIZE = 1000
 

@@ -7,12 +7,12 @@ from typing import Any
 import msgspec
 
 from nodedb_node.membership import levels
-from workers.frontend import resp
-from workers.frontend.questions import Share
+from workers import resp
 from workers.search.lexicon import Lexicon
 from workers.search.process import Process
 from workers.search.schema import Schema, parse_create
-from workers.search.wire import Ask, Begin, Fetch, Question, Scatter
+from workers.search.wire import Ask, Fetch, Question, Scatter
+from workers.sidecar.wire import Begin, Share
 
 NOBODY, EVERYBODY = bytes(128), b"\xff" * 128
 

@@ -10,12 +10,12 @@ from msgspec import structs
 from nodedb_node._native import lib
 from nodedb_node.native.index import Condition, Hit, Wanted
 from tests.seeds import run_seed
-from workers.search.link import Refused
 from workers.search.plan import Plan, joined
 from workers.search.query import parse
 from workers.search.schema import Field, Schema
 from workers.search.shelf import Shelf
 from workers.search.wire import Count, Known, Pattern
+from workers.sidecar.link import Refused
 
 FIELDS = [
     Field("title", "title", "TEXT"),

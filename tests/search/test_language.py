@@ -7,9 +7,10 @@ import pytest
 
 from nodedb_node.membership import levels
 from tests.search.client import EVERYBODY, Client
-from workers.frontend import resp
+from workers import resp
+from workers.engines import EngineCatalog
 from workers.search.lexicon import Lexicon, groups_of
-from workers.search.schema import SchemaError, Schemas
+from workers.search.schema import SchemaError
 from workers.search.wire import Ask
 
 
@@ -31,7 +32,7 @@ def test_words_that_mean_the_same_are_found_together() -> None:
 
 def test_all_words_that_are_taught_have_a_limit() -> None:
     many = Lexicon().taught("d", [str(number) for number in range(100_000)])
-    schemas = Schemas().knowing(many)
+    schemas = EngineCatalog().knowing(many)
     with pytest.raises(SchemaError, match="at most"):
         schemas.knowing(many.grouped("idx", "a", ["one"]))
     assert schemas.knowing(many.forgot("d", ["1"])).lexicon.size == 99_999

@@ -2,10 +2,11 @@
 
 import pytest
 
+from workers.engines import EngineCatalog
 from workers.search.marking import Highlight, Meant, Summary, meant_by
 from workers.search.query import parse
 from workers.search.request import parse_search
-from workers.search.schema import Field, Schema, SchemaError, Schemas, parse_create, raw
+from workers.search.schema import Field, Schema, SchemaError, parse_create, raw
 
 SCHEMA = Schema("idx", 1, "HASH", [""], [Field("title", "title", "TEXT")], [])
 
@@ -57,7 +58,7 @@ def test_what_declarations_refuse_by_name() -> None:
 
 
 def test_names_of_indexes() -> None:
-    schemas = Schemas().added(SCHEMA).named("also", "idx")
+    schemas = EngineCatalog().added(SCHEMA).named("also", "idx")
     assert schemas.find("also") == schemas.find("idx") is not None
     altered = schemas.altered(schemas.indexes[0], [Field("tag", "tag", "TAG")])
     assert [index.number for index in altered.indexes] == [2] and altered.find("also") == altered.indexes[0]

@@ -8,10 +8,10 @@ from unittest.mock import Mock
 import pytest
 
 from nodedb_node.native.feed import Records
-from workers.search.beside import Beside
-from workers.search.link import Refused
-from workers.search.needs import SQL, lacking
 from workers.search.service import INDEXES
+from workers.sidecar.dependencies import SQL, lacking
+from workers.sidecar.link import Refused
+from workers.sidecar.manager import Sidecar
 
 
 def test_a_package_that_is_missing_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -28,7 +28,7 @@ def test_keys_that_move_away_while_a_question_waits_are_not_left_out() -> None:
 
     async def ask() -> None:
         host = Mock(time_ms=lambda: 0, boot=Mock(config=config), loop=asyncio.get_running_loop())
-        beside = Beside(host, feed, INDEXES, Mock(), Mock(), 0)
+        beside = Sidecar(host, feed, INDEXES, Mock(), Mock(), 0)
         beside._places, beside._link, beside._opened = {1: 0}, Mock(full=False), True
         await beside.fresh([1], bytes(128))
 

@@ -9,11 +9,11 @@ import pytest
 from nodedb_node.native.kernels import slot_of_key
 from nodedb_node.routing.table import vshard_of_slot
 from tests.seeds import run_seed
-from workers.search.link import Refused
 from workers.search.places import unpacked
 from workers.search.schema import Fence, Field, Schema
 from workers.search.shapes import Area, Shapes, read, vectors
 from workers.search.shelf import Shelf
+from workers.sidecar.link import Refused
 
 SCANNED = 0x8000
 Point = tuple[float, float]

@@ -9,7 +9,7 @@ import pytest
 
 from tests.sql.shards import Shards
 from tests.sql.statements import BEGIN_MS, rows_of
-from workers.frontend import resp
+from workers import resp
 from workers.sql import exchange, running, series
 from workers.sql.text import SqlError
 from workers.sql.wire import Series

@@ -11,7 +11,7 @@ import pytest
 
 from tests.sql.shards import DB, Shards, holding, record
 from tests.sql.statements import agree, rows_of
-from workers.search.link import Refused
+from workers.sidecar.link import Refused
 from workers.sql import exchange, fragments, running, shelf
 from workers.sql.database import ENGINE
 from workers.sql.peers import Home

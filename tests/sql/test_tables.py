@@ -10,7 +10,7 @@ import pytest
 
 from tests.seeds import run_seed
 from tests.sql.shards import Shards, emptied, record
-from workers.frontend import resp
+from workers import resp
 from workers.sql import columns, reply, stopping
 from workers.sql.answering import Answer
 from workers.sql.database import open_database

@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from workers.frontend.doors import keep_alive
+from nodedb_node.host.ports import keep_alive
 
 
 @pytest.mark.parametrize(("idle_s", "options"), [(300, (1, 300, 100)), (1, (1, 1, 1)), (0, (0, None, None))])

@@ -3,7 +3,8 @@
 import asyncio
 from types import SimpleNamespace
 
-from workers.frontend import keyspace, resp
+from workers import resp
+from workers.frontend import keyspace
 
 # Two groups of 512 vShards; names that hold what separates names.
 PIECES = {0: (512, [b"a", b"", b"\r\n$1"]), 512: (700, [b"b"]), 700: (0, [b"c", b"*2\r\n"])}

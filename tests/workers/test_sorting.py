@@ -5,7 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from workers.frontend import resp, sorting
+from workers import resp
+from workers.frontend import sorting
 
 
 def test_fields_are_fetched_until_a_client_may_not_be_owed_more() -> None:

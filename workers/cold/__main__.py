@@ -3,13 +3,13 @@
 import sys
 
 from nodedb_node.errors import Exit
-from workers.search import link, needs
+from workers.sidecar import dependencies, link
 
 if __name__ == "__main__":
     try:
         from workers.cold.process import serve
-        from workers.search import child
+        from workers.sidecar import child
     except ImportError as error:
-        link.say_why(int(sys.argv[1]), needs.text(error.name or str(error)))
+        link.say_why(int(sys.argv[1]), dependencies.text(error.name or str(error)))
         sys.exit(Exit.UNAVAILABLE.value)
     sys.exit(child.run(serve))

@@ -20,8 +20,8 @@ from obstore import exceptions
 from obstore.store import LocalStore, from_url
 
 from workers.cold.wire import Delete, Fetch, Names, Open, Put, ToStorage
-from workers.search.link import Link, Refused
-from workers.search.wire import Begin
+from workers.sidecar.link import Link, Refused
+from workers.sidecar.wire import Begin
 
 TRIES = 2  # beside the first one
 WRITE_S = 60.0

@@ -23,8 +23,8 @@ from workers.cold.records import Due, Want
 from workers.cold.storage import Storage
 from workers.cold.tidying import tidy
 from workers.cold.wire import Fetch, Put
-from workers.search import beside
-from workers.search.link import Refused
+from workers.sidecar import manager
+from workers.sidecar.link import Refused
 
 OFF = "ERR these samples are in object storage, and [series] cold_url does not say where: set it as it was"
 DAMAGED = "ERR the object {name} in storage is damaged: restore it, or delete the series"
@@ -38,7 +38,7 @@ OBJECT_BYTES = 8 << 20  # of parts, from which on an object is full
 CALLS = 100  # at once: other commands find their turn between them
 
 
-class Host(beside.Host, Protocol):
+class Host(manager.Host, Protocol):
     """The part of the worker that this needs."""
 
     engine: Engine

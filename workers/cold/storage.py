@@ -9,9 +9,9 @@ from typing import Any
 
 from nodedb_node import log
 from workers.cold.wire import Open, ToStorage
-from workers.search.beside import Host
-from workers.search.link import Link, Refused
-from workers.search.spawning import spawn
+from workers.sidecar.link import Link, Refused
+from workers.sidecar.manager import Host
+from workers.sidecar.spawn import spawn
 
 
 def _nothing(_: bytes) -> None:

@@ -10,12 +10,12 @@ from collections.abc import Callable
 
 from nodedb_node.metadata.limits import USER_BYTES_MAX, USER_NAME_BYTES_MAX, USERS_MAX
 from nodedb_node.native import access as native
+from workers import resp
 from workers.acl import commandset, rules
 from workers.acl.access import Known
 from workers.acl.user import DEFAULT, Selector, User, encode
 from workers.commands import table
 from workers.commands.row import Flag
-from workers.frontend import resp
 from workers.frontend.auth import AsyncHandler
 from workers.frontend.context import Context
 

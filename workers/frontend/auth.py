@@ -6,9 +6,10 @@ Invariant: a refused password leaves the connection as it was. Pure but for what
 from collections.abc import Awaitable, Callable
 
 from nodedb_node.errors import Kind
+from workers import resp
 from workers.acl.access import Denied
 from workers.acl.user import DEFAULT
-from workers.frontend import facts, resp
+from workers.frontend import facts
 from workers.frontend.connection import BAD_NAME, client_id_of, good_name
 from workers.frontend.context import Context
 

@@ -5,7 +5,7 @@ Each asks all workers of the node. Invariant: a client that ends itself gets its
 
 from nodedb_node.errors import Kind
 from nodedb_node.native import clients as native
-from workers.frontend import resp
+from workers import resp
 from workers.frontend.auth import AsyncHandler
 from workers.frontend.connection import client_id_of
 from workers.frontend.context import Context

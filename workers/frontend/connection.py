@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from nodedb_node.config import STALE_MS_MAX
 from nodedb_node.errors import Kind
-from workers.frontend import resp
+from workers import resp
 from workers.frontend.context import Context
 
 Handler = Callable[[Context, list[bytes]], bytes]

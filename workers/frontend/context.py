@@ -12,12 +12,13 @@ from nodedb_node.native.tracking import Receiver, Tracks
 from nodedb_node.routing import view
 from nodedb_node.routing.view import Member
 from workers.acl.access import Access
+from workers.engines import EngineCatalog
 from workers.frontend.facts import Figures
 from workers.frontend.libraries import Functions, Libraries
 from workers.frontend.questions import Question
 from workers.frontend.sharing import Sharing
-from workers.search.schema import Schemas
 from workers.search.service import Search
+from workers.sidecar.wire import Routed
 from workers.sql.service import Sql
 
 
@@ -48,7 +49,7 @@ class Context(Protocol):
     scripts: Scripts  # that the worker keeps
     search: Search  # the way to the worker's index process
     sql: Sql  # the way to its SQL process
-    indexes: Sharing[Schemas]  # the declared ones
+    indexes: Sharing[EngineCatalog]  # the declared ones
     functions: Functions  # that the worker knows
     libraries: Sharing[Libraries]
     closing: bool  # set by the handler: close once the reply is written
@@ -119,13 +120,13 @@ class Context(Protocol):
     async def say(self, part: bytes) -> bool:
         """The next part of a long reply, once the client has taken most of what came before; False: it has gone."""
 
-    async def ask_all(self, question: Question, answer: Any) -> list[Any]:
+    async def ask_all(self, question: Question | Routed, answer: Any) -> list[Any]:
         """The answers of the node's workers, each one of this type; an error of one is raised."""
 
-    async def ask_one(self, worker: int, question: Question, answer: Any) -> Any:
+    async def ask_one(self, worker: int, question: Question | Routed, answer: Any) -> Any:
         """The answer of one of them."""
 
-    async def ask_scope(self, question: Question, answer: Any) -> list[Any]:
+    async def ask_scope(self, question: Question | Routed, answer: Any) -> list[Any]:
         """The same of the workers that node-wide commands cover."""
 
     def members(self) -> list[Member]: ...

@@ -13,8 +13,8 @@ from collections.abc import AsyncIterator
 from nodedb_node import log
 from nodedb_node.native.rdb import VERSION, checksum
 from nodedb_node.routing.places import group_of_vshard, vshards_of_group, worker_of_group
+from workers import resp
 from workers.acl.user import READ
-from workers.frontend import resp
 from workers.frontend.auth import AsyncHandler
 from workers.frontend.context import Context
 from workers.frontend.libraries import records as libraries_of

@@ -13,23 +13,13 @@ from nodedb_node import log
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.files import Watched
 from nodedb_node.host.boot import Boot
+from nodedb_node.host.ports import keep_alive
 from nodedb_node.native import engine as native
 from nodedb_node.native import tls
 from nodedb_node.native.engine import Engine
 
 LOOK_S = 1.0
 BACKLOG = 1024
-KEEPALIVE_PROBES = 3
-
-
-def keep_alive(listening: socket.socket, idle_s: int) -> None:
-    """Connections accepted from now on are probed after so much silence, and end a second such time later without an
-    answer; 0 = they are not."""
-    if idle_s:
-        listening.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle_s)
-        listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(1, idle_s // KEEPALIVE_PROBES))
-        listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_PROBES)
 
 
 class Doors:

@@ -1,7 +1,7 @@
 """Handlers of FUNCTION; csrc/turn/eval.c runs the functions. What is wrong with a library is raised as PartFailed."""
 
 from nodedb_node.native.kernels import glob
-from workers.frontend import resp
+from workers import resp
 from workers.frontend.context import Context
 from workers.frontend.libraries import Libraries, codes, described, dump, read
 from workers.frontend.scripts import kill, supplied

@@ -14,10 +14,10 @@ from typing import NamedTuple
 from nodedb_node.errors import Kind
 from nodedb_node.routing.places import VSHARDS, group_of_vshard, vshards_of_group, worker_of_group
 from nodedb_node.routing.table import SLOTS, vshard_of_slot
-from workers.frontend import resp
+from workers import resp
+from workers.engines import EngineCatalog
 from workers.frontend.auth import AsyncHandler
 from workers.frontend.context import Context
-from workers.search.schema import Schemas
 
 KEYS_STEP = b"1024"
 DATABASES = 16
@@ -114,7 +114,7 @@ async def flushall(ctx: Context, argv: list[bytes]) -> bytes:
 async def _drop_indexes(ctx: Context) -> None:
     """Database 0 has lost its keys, and its search indexes go with them."""
     if ctx.shared_port and ctx.search.schemas.indexes:
-        await ctx.indexes.change(Schemas.emptied)
+        await ctx.indexes.change(EngineCatalog.emptied)
 
 
 async def flushdb(ctx: Context, argv: list[bytes]) -> bytes:

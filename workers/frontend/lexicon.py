@@ -11,7 +11,7 @@ from typing import Any
 from msgspec import structs
 
 from nodedb_node.errors import Kind
-from workers.frontend import resp
+from workers import resp
 from workers.frontend.context import Context
 from workers.search.lexicon import Lexicon, groups_of
 from workers.search.schema import SchemaError, is_name, text

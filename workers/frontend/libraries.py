@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from nodedb_node.native.rdb import VERSION, Bytes, Malformed, checksum, knows
 from nodedb_node.native.scripts import Function, Scripts
-from workers.frontend import resp
+from workers import resp
 
 BYTES_MAX = 16 << 20  # all together: one entry of the log has them
 MARK = 0xF5  # of a library in a dump

@@ -21,11 +21,13 @@ from nodedb_node.native.clients import ClientsEngine, Connection, Slow
 from nodedb_node.native.metrics import bucket_start
 from nodedb_node.native.scripts import Scripts
 from nodedb_node.native.tracking import Tracking, Tracks
+from workers import resp
 from workers.acl.access import Access
-from workers.frontend import live, questions, resp
+from workers.frontend import live, questions
 from workers.frontend.context import Session
 from workers.frontend.facts import Calls, Figures, since
 from workers.frontend.sharing import Sharing
+from workers.sidecar.wire import Routed
 
 SAMPLES_MAX = 160  # of an event of LATENCY, as in Redis
 ARGUMENTS_MAX = 32  # of a slow command, as in Redis
@@ -100,7 +102,7 @@ class Operators:
         self.memory = 0, self.live[live.MAXMEMORY], 0, self.live[live.POLICY]
         self._bound: Callable[[int, int], None] = lambda most, policy: None
         self.shared = dict[int, Sharing[Any]]()  # by the document's number
-        self.search: Callable[[questions.Question, int], None] = lambda question, number: None  # answers it later
+        self.defer: Callable[[questions.Question | Routed, int], None] = lambda question, number: None  # replies later
         self._apply()
 
     # ---- connections ----
@@ -285,11 +287,11 @@ class Operators:
 
     def answer_all(self) -> None:
         while (data := self.engine.question()) is not None:
-            question = msgspec.msgpack.decode(data, type=questions.Question)
-            if isinstance(question, questions.ABOUT_INDEXES):
-                self.search(question, self.engine.defer())
-                continue
-            self.engine.answer(resp.bulk(msgspec.msgpack.encode(self.answer(question))))
+            question = questions.DECODER.decode(data)
+            if isinstance(question, questions.Question) and not isinstance(question, questions.TellShared):
+                self.engine.answer(resp.bulk(msgspec.msgpack.encode(self.answer(question))))
+            else:
+                self.defer(question, self.engine.defer())
 
     def answer(self, question: questions.Question) -> Any:
         """As workers/frontend/questions.py has it."""

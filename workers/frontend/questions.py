@@ -3,7 +3,13 @@
 A question is a msgpack map with its kind; the answer is msgpack too, of the type that stands beside the question.
 """
 
+from typing import Union
+
 from msgspec import Struct
+from msgspec.msgpack import Decoder
+
+from workers import engines
+from workers.sidecar.wire import Routed
 
 
 class Filter(Struct, frozen=True, omit_defaults=True):
@@ -136,47 +142,6 @@ class TellShared(Struct, frozen=True, tag="tell"):
     data: bytes
 
 
-class Share(Struct, frozen=True, array_like=True):
-    """The vShards that one worker answers for, as 1024 bits. The worker of that number on any node takes a question to
-    it."""
-
-    node: int
-    worker: int
-    vshards: bytes
-
-
-class AskIndex(Struct, frozen=True, tag="search"):
-    """Answer: what the worker's index process says of its share, once it knows all changes so far."""
-
-    index: int
-    question: bytes
-    share: Share
-
-
-class LookAtIndex(Struct, frozen=True, tag="look"):
-    """Answer: Progress of workers/search/info.py, as it is now."""
-
-    index: int
-    share: Share
-
-
-class AskTables(Struct, frozen=True, tag="sql"):
-    """Answer: what the worker's SQL process says of its share. It knows all changes of these tables so far; [] asks for
-    the rest of an answer."""
-
-    tables: list[int]
-    question: bytes
-    share: Share
-
-
-class ReadDocuments(Struct, frozen=True, tag="read"):
-    """To who leads them. Answer: the contents of documents (csrc/groups/documents.h)."""
-
-    keys: bytes
-    names: bytes
-    share: Share
-
-
 Question = (
     ListClients
     | EndClients
@@ -196,11 +161,7 @@ Question = (
     | Shared
     | AdoptShared
     | TellShared
-    | AskIndex
-    | LookAtIndex
-    | ReadDocuments
-    | AskTables
 )
 
-# Answered by workers/frontend/indexing.py, some of them later.
-ABOUT_INDEXES = (AskIndex, LookAtIndex, AskTables, ReadDocuments, TellShared)
+# Decodes any request between workers, including those that an engine declares.
+DECODER: Decoder[Question | Routed] = Decoder(Union[(Question, *engines.REQUESTS)])

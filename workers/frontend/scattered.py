@@ -10,7 +10,7 @@ import asyncio
 from nodedb_node.native.kernels import slot_of_key
 from nodedb_node.routing.places import worker_of_vshard
 from nodedb_node.routing.table import vshard_of_slot
-from workers.frontend import resp
+from workers import resp
 from workers.frontend.context import Context
 
 TOO_LARGE = "ERR these values are more than output_bytes_max: ask for fewer at a time"

@@ -4,7 +4,7 @@ A script is kept by the workers that were given it. Invariant: after SCRIPT LOAD
 connection to the node, and after SCRIPT FLUSH on none.
 """
 
-from workers.frontend import resp
+from workers import resp
 from workers.frontend.context import Context
 from workers.frontend.questions import ForgetScripts, KnownScripts, ScriptText
 

@@ -8,28 +8,18 @@ import msgspec
 
 from nodedb_node.errors import Kind
 from nodedb_node.membership import levels
+from workers import resp
 from workers.acl.user import READ, WRITE
-from workers.frontend import resp
+from workers.engines import EngineCatalog
 from workers.frontend.auth import AsyncHandler
 from workers.frontend.context import Context
-from workers.frontend.questions import AskIndex, Share
 from workers.frontend.scattered import counted
 from workers.search.cursors import WORKER_BITS
 from workers.search.info import described
-from workers.search.needs import SHAPES, lacking
-from workers.search.schema import (
-    CHINESE,
-    Fence,
-    Schema,
-    SchemaError,
-    Schemas,
-    is_name,
-    parse_alter,
-    parse_create,
-    raw,
-    text,
-)
-from workers.search.wire import Judge, ReadCursor
+from workers.search.schema import CHINESE, Fence, Schema, SchemaError, is_name, parse_alter, parse_create, raw, text
+from workers.search.wire import AskIndex, Judge, ReadCursor
+from workers.sidecar.dependencies import SHAPES, lacking
+from workers.sidecar.wire import Share
 
 UNKNOWN = "Unknown index name"
 NOPERM = "NOPERM User does not have the required permissions to query the index"
@@ -43,12 +33,12 @@ async def _index(ctx: Context, argv: list[bytes]) -> Schema | None:
     return ctx.search.schemas.find(text(argv[1]))
 
 
-def _understood(ctx: Context, schemas: Schemas) -> Schemas:
+def _understood(ctx: Context, schemas: EngineCatalog) -> EngineCatalog:
     """Raises SchemaError if the newest index cannot be filled."""
     newest = max(schemas.indexes, key=lambda schema: schema.number)
     if missing := lacking(*[SHAPES] * any(field.kind == "GEOSHAPE" for field in newest.fields)):
         raise SchemaError(missing)
-    if not ctx.search.beside.understands(newest):
+    if not ctx.search.sidecar.understands(newest):
         raise SchemaError("ERR a field of the index has a path that is none")
     return schemas
 

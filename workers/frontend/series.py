@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from nodedb_node.native.series import reduced
-from workers.frontend import resp
+from workers import resp
 from workers.frontend.auth import AsyncHandler
 from workers.frontend.context import Context
 from workers.frontend.keyspace import each_group

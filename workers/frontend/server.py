@@ -9,9 +9,10 @@ from nodedb_node.membership.cluster import REPLICAS
 from nodedb_node.native.kernels import glob, slot_of_key
 from nodedb_node.routing import view
 from nodedb_node.routing.table import SLOTS
+from workers import resp
 from workers.commands import table
 from workers.commands.row import Flag, KeySpec, Row
-from workers.frontend import resp, syntax
+from workers.frontend import syntax
 from workers.frontend.context import Context
 from workers.frontend.facts import MODULES
 

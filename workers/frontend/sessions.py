@@ -35,8 +35,10 @@ from nodedb_node.native.tracking import Receiver, Tracking, Tracks
 from nodedb_node.routing import view
 from nodedb_node.routing.places import groups_of_worker, vshards_of_group
 from nodedb_node.routing.table import Route
+from workers import resp
 from workers.acl.access import Access, Client
 from workers.cold.service import Cold
+from workers.engines import ENGINES, EngineCatalog
 from workers.frontend import (
     acl,
     auth,
@@ -48,7 +50,6 @@ from workers.frontend import (
     keyspace,
     lexicon,
     live,
-    resp,
     scattered,
     scripts,
     search,
@@ -62,15 +63,18 @@ from workers.frontend import (
 )
 from workers.frontend.context import Context, Session
 from workers.frontend.facts import Calls
-from workers.frontend.indexing import Indexing, Reach
 from workers.frontend.libraries import Functions, Libraries
 from workers.frontend.ownpart import Operators, address
 from workers.frontend.questions import Change, Changed, Question
+from workers.frontend.relay import Reach, Relay
 from workers.frontend.sharing import Sharing
 from workers.pg.entrance import enter
-from workers.search.schema import Schemas
+from workers.search.service import Search
 from workers.shard.rules import Rules
 from workers.shard.turn import Turns
+from workers.sidecar.router import Router
+from workers.sidecar.wire import Routed
+from workers.sql.service import Sql
 
 PART_BYTES = 1 << 20
 OWED_BYTES = 1 << 23  # of a reply that is made while it is sent
@@ -145,7 +149,7 @@ class CommandContext:
         self.closing = False
         self.access = sessions.host.access
         self.scripts = sessions.operators.scripts
-        self.search, self.sql, self.indexes = sessions.indexing.search, sessions.indexing.sql, sessions.indexes
+        self.search, self.sql, self.indexes = sessions.search, sessions.sql, sessions.indexes
         self.functions, self.libraries = sessions.functions, sessions.libraries
         self._sessions, self._command = sessions, command
         info = sessions.host.engine.connection(command.conn, command.gen)
@@ -256,13 +260,13 @@ class CommandContext:
             await asyncio.sleep(LOOK_S)
         return await self._sessions.say_part(self._command, memoryview(part))
 
-    async def ask_all(self, question: Question, answer: Any) -> list[Any]:
+    async def ask_all(self, question: Question | Routed, answer: Any) -> list[Any]:
         return await self._sessions.ask(range(self.workers), question, answer)
 
-    async def ask_one(self, worker: int, question: Question, answer: Any) -> Any:
+    async def ask_one(self, worker: int, question: Question | Routed, answer: Any) -> Any:
         return (await self._sessions.ask([worker], question, answer))[0]
 
-    async def ask_scope(self, question: Question, answer: Any) -> list[Any]:
+    async def ask_scope(self, question: Question | Routed, answer: Any) -> list[Any]:
         return await self._sessions.ask(self.scope(), question, answer)
 
     @property
@@ -337,17 +341,19 @@ class Sessions:
         )
         wanted = host.boot.config.index.memory_bytes_max
         bytes_max = host.memory.rows // 4 if wanted == "auto" else wanted
-        self.indexing = Indexing(host, self, bytes_max)
+        self.router = Router(host, self, ENGINES, EngineCatalog, bytes_max)
+        self.relay = Relay(host, self, self.router)
+        self.search, self.sql = self.router.service(Search), self.router.service(Sql)
         self.functions = Functions(self.operators.scripts)
         store, workers = host.store if host.boot.worker == 0 else None, host.boot.workers
-        self.indexes = Sharing(documents.SCHEMAS, Schemas, self.indexing, store, self, workers)
+        self.indexes = Sharing(documents.SCHEMAS, EngineCatalog, self.router, store, self, workers)
         self.libraries = Sharing(documents.FUNCTIONS, Libraries, self.functions, store, self, workers)
         self.operators.shared = {documents.SCHEMAS: self.indexes, documents.FUNCTIONS: self.libraries}
         self.rules = Rules(host.engine, self.call, host.boot.groups, workers)
         self.cold = Cold(host, self.call, self._go_on)
-        tables = sql.Tables(host.access, self.indexing.search, self.indexes)
-        self.indexing.sql.visible, self.indexing.sql.declare = tables.visible, tables.declare
-        self.indexing.sql.enter = partial(enter, host.access, clients.protected_mode)
+        tables = sql.Tables(host.access, self.sql, self.indexes)
+        self.sql.visible, self.sql.declare = tables.visible, tables.declare
+        self.sql.enter = partial(enter, host.access, clients.protected_mode)
         self._sessions: dict[int, Session] = {}
         self._calls: dict[int, asyncio.Future[bytes]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -371,6 +377,11 @@ class Sessions:
         self.cold.look()
         self.host.turns.flush(self.host.now_us())
 
+    def publish(self, channel: bytes, message: bytes) -> None:
+        """Sends a message to the channel's subscribers on all nodes."""
+        self.operators.engine.publish(channel, message)
+        self.flush()
+
     def _go_on(self) -> None:
         self.host.turns.propose()
         self.flush()
@@ -386,7 +397,7 @@ class Sessions:
         self.host.loop.call_soon(self.flush)
         return await future
 
-    async def ask(self, workers: Iterable[int], question: Question, answer: Any) -> list[Any]:
+    async def ask(self, workers: Iterable[int], question: Question | Routed, answer: Any) -> list[Any]:
         """The answer of each of these workers; the first error is raised."""
         argv = [b"nd.ask", msgspec.msgpack.encode(question)]
         boot = self.host.boot

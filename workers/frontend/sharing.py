@@ -14,7 +14,7 @@ from typing import Any, Generic, Protocol, TypeVar
 import msgspec
 
 from nodedb_node.native.store import Store
-from workers.frontend import resp
+from workers import resp
 from workers.frontend.questions import AdoptShared, Question, Shared, TellShared
 
 AGAIN_S = 0.1

@@ -14,7 +14,7 @@ from nodedb_node.native.kernels import slot_of_key
 from nodedb_node.native.rdb import VERSION, checksum
 from nodedb_node.routing.places import worker_of_vshard
 from nodedb_node.routing.table import vshard_of_slot
-from workers.frontend import resp
+from workers import resp
 from workers.frontend.auth import AsyncHandler
 from workers.frontend.context import Context
 from workers.frontend.libraries import length

@@ -4,17 +4,17 @@ the SQL process. World file: it waits."""
 from __future__ import annotations
 
 from nodedb_node.native.access import OK
+from workers import resp
 from workers.acl.access import Access
 from workers.acl.user import READ, WRITE
-from workers.frontend import resp
+from workers.engines import EngineCatalog
 from workers.frontend.auth import AsyncHandler
 from workers.frontend.context import Context
 from workers.frontend.sharing import Sharing
-from workers.search.link import Refused
-from workers.search.needs import SQL, lacking
-from workers.search.schema import Schemas
-from workers.search.service import Search
+from workers.sidecar.dependencies import SQL, lacking
+from workers.sidecar.link import Refused
 from workers.sql.declaring import Create, Drop, parse
+from workers.sql.service import Sql
 from workers.sql.table import Table
 from workers.sql.text import STATEMENT_BYTES_MAX, SqlError
 from workers.sql.wire import Visible
@@ -25,8 +25,8 @@ TABLES_MAX = 50
 class Tables:
     """The declared tables, as one user after the other may see and change them."""
 
-    def __init__(self, access: Access, search: Search, shared: Sharing[Schemas]) -> None:
-        self._access, self._search, self._shared = access, search, shared
+    def __init__(self, access: Access, service: Sql, shared: Sharing[EngineCatalog]) -> None:
+        self._access, self._service, self._shared = access, service, shared
 
     def _asks(self, user: bytes) -> bool:
         known = self._access.find(user)
@@ -41,7 +41,7 @@ class Tables:
         """Raises Refused for a user who may not ask at all: the PostgreSQL protocol knows no commands."""
         if not self._asks(user):
             raise Refused("NOPERM this user has no permissions to run the 'sql' command")
-        tables = self._search.schemas.tables
+        tables = self._service.declared
         seen = [table for table in tables if self._may(user, table.prefix, READ)]
         return Visible(seen, [table.name for table in tables if table not in seen])
 
@@ -66,7 +66,7 @@ class Tables:
         if not (writes and self._may(user, prefix, READ) and self._may(user, prefix, WRITE)):
             raise SqlError("42501", f"permission denied: all keys {table.prefix}* must be yours to read and write")
 
-    def _created(self, user: bytes, schemas: Schemas, wanted: Create) -> Schemas:
+    def _created(self, user: bytes, schemas: EngineCatalog, wanted: Create) -> EngineCatalog:
         table = wanted.table
         self._owned(user, table)
         if any(other.name.lower() == table.name.lower() for other in schemas.tables):  # statements know no case
@@ -75,11 +75,11 @@ class Tables:
             raise SqlError("42P07", f'relation "{table.name}" already exists')
         if len(schemas.tables) >= TABLES_MAX:
             raise SqlError("54000", f"there are {TABLES_MAX} tables, and there may be no more", "drop one")
-        if table.kept and not self._search.beside.understands(table):
+        if table.kept and not self._service.sidecar.understands(table):
             raise SqlError("22023", "the path of a column is none")
         return schemas.with_table(table)
 
-    def _dropped(self, user: bytes, schemas: Schemas, wanted: Drop) -> Schemas:
+    def _dropped(self, user: bytes, schemas: EngineCatalog, wanted: Drop) -> EngineCatalog:
         for name in wanted.names:
             table = schemas.table(name)
             if table is not None:

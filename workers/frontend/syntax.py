@@ -9,7 +9,7 @@ command's key specifications finds the key. A test compares all of them with Red
 import re
 from functools import cache
 
-from workers.frontend.resp import Flags, Value
+from workers.resp import Flags, Value
 
 _SYNTAX = """
 set O(1): key:k value [(NX|XX|IFEQ=ifeq-value|IFNE=ifne-value|IFDEQ=ifdeq-digest|IFDNE=ifdne-digest)] [GET]

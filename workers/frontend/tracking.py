@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from nodedb_node.errors import Kind
 from nodedb_node.native.tracking import Receiver, Tracks
-from workers.frontend import resp
+from workers import resp
 from workers.frontend.auth import AsyncHandler
 from workers.frontend.clients import Wrong
 from workers.frontend.context import Context

@@ -9,8 +9,8 @@ nothing of them. Invariant: there is a reply for each command, in order.
 import struct
 from typing import NamedTuple
 
+from workers import resp
 from workers.commands import table
-from workers.frontend import resp
 from workers.frontend.context import Context
 
 DB_MASK, BEHIND = 15, 16  # csrc/turn/asked.h

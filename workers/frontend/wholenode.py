@@ -5,7 +5,8 @@ They cover all workers of the node; INFO on a worker's own port that worker alon
 
 from nodedb_node.errors import Kind
 from nodedb_node.routing.table import groups_of_slots
-from workers.frontend import live, resp
+from workers import resp
+from workers.frontend import live
 from workers.frontend.auth import AsyncHandler
 from workers.frontend.clients import lines
 from workers.frontend.context import Context

@@ -7,13 +7,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from nodedb_node import log
-from nodedb_node.host.ports import listener
-from workers.frontend.doors import keep_alive
+from nodedb_node.host.ports import keep_alive, listener
 from workers.pg.asking import Asker
 from workers.pg.catalog import Catalogs
 from workers.pg.security import Certificate
 from workers.pg.server import Server
-from workers.search.link import Link, Refused
+from workers.sidecar.link import Link, Refused
 from workers.sql.answering import Node, Session
 from workers.sql.text import SqlError
 from workers.sql.wire import Door, Enter, Entered, Listen

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 from nodedb_node._native import lib
 from nodedb_node.native.index import Wanted
-from workers.frontend import resp
+from workers import resp
 from workers.search import expression, reducers, scorers
 from workers.search.expression import Row, Value, compared, holds, shown
 from workers.search.lexicon import Synonyms
@@ -27,7 +27,7 @@ from workers.search.wire import ROWS_MAX, List, Listed
 FETCHED_MAX = 10_000  # documents that are read at once
 SCORE = "__score"  # of ADDSCORES
 DEFAULT_ROWS = 10  # of SORTBY without a number, as in Redis
-Beside = Mapping[bytes, dict[str, Value]]  # values of documents, by their keys
+Sidecar = Mapping[bytes, dict[str, Value]]  # values of documents, by their keys
 Step = Callable[[list[dict[str, Value]]], list[dict[str, Value]]]
 
 
@@ -171,7 +171,7 @@ async def aggregate(others: Others, schema: Schema, wanted: Aggregation, synonym
     """The rows behind the last step."""
     tree, nearest = parse(wanted.query, wanted.parameters)
     tree = tree if wanted.verbatim else with_synonyms(tree, synonyms)
-    beside: Beside | None = None
+    beside: Sidecar | None = None
     if nearest := nearest or yielded(tree):
         distances = await neighbours(others, schema, tree, nearest)
         beside = {key: {nearest.name: distance} for key, distance in distances.items()}
@@ -183,7 +183,7 @@ async def aggregate(others: Others, schema: Schema, wanted: Aggregation, synonym
 
 
 async def rows_for(
-    others: Others, schema: Schema, wanted: Aggregation, tree: Node, beside: Beside | None
+    others: Others, schema: Schema, wanted: Aggregation, tree: Node, beside: Sidecar | None
 ) -> list[dict[str, Value]]:
     """The rows of all documents that match. beside: what they have beside their fields; they come in its order."""
     by_words = wanted.scores and wanted.scorer in scorers.BY_WORDS

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from workers.frontend import resp
+from workers import resp
 from workers.search import aggregate, scorers
 from workers.search.aggregate import Aggregation, encoded
 from workers.search.expression import Value

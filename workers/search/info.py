@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from workers.frontend.resp import Value
+from workers.resp import Value
 from workers.search.schema import Field, Schema
 from workers.search.wire import Figure
 

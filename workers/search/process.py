@@ -17,12 +17,11 @@ from nodedb_node._native import lib
 from nodedb_node.errors import Kind
 from nodedb_node.membership.levels import SCORERS
 from nodedb_node.native.index import Condition
-from workers.frontend import resp
+from workers import resp
 from workers.search import aggregate, hybrid, profiling, searching, spelling
 from workers.search.cursors import Cursors, Rows
 from workers.search.explaining import explained
 from workers.search.lexicon import Lexicon, Synonyms
-from workers.search.link import Link, Refused
 from workers.search.plan import Plan, with_synonyms
 from workers.search.query import QueryError
 from workers.search.request import parse_search
@@ -32,7 +31,6 @@ from workers.search.shelf import LATE, Shelf
 from workers.search.wire import (
     UNKNOWN,
     Ask,
-    Begin,
     Crossed,
     Fetch,
     Find,
@@ -46,6 +44,8 @@ from workers.search.wire import (
     Scatter,
     ToIndex,
 )
+from workers.sidecar.link import Link, Refused
+from workers.sidecar.wire import Begin
 
 Contents = list[tuple[list[int], list[list[bytes | None] | str | None]]]  # of documents; a text is an error
 FETCHED_AT_ONCE = 1000  # documents: about a millisecond of the worker's

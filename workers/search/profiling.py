@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from nodedb_node._native import lib
 from nodedb_node.native.index import Wanted, fold
-from workers.frontend import resp
+from workers import resp
 from workers.search.aggregate import Parser
 from workers.search.plan import Plan
 from workers.search.query import Nearest, Node, parse

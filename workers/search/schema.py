@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Sequence
+from typing import Self
 
 from msgspec import Struct, structs
 
 from nodedb_node._native import lib
 from nodedb_node.native.index import FIELDS_MAX, TEXTS_MAX, FieldSpec
 from workers.search.lexicon import Lexicon
-from workers.sql.table import Table
 
 HASH, JSON = 3, 9  # row types: csrc/store/store.h
 KINDS = {"TEXT": 1, "TAG": 2, "NUMERIC": 3, "GEO": 4, "VECTOR": 5, "GEOSHAPE": 6}
@@ -138,15 +138,14 @@ class Fence(Struct, frozen=True):
     shape: str  # WKT
 
 
-class Schemas(Struct, frozen=True, omit_defaults=True):
-    """All indexes and tables of the cluster; the number of the next one; names that stand for other indexes; fences;
-    words that clients have taught."""
+class IndexCatalog(Struct, frozen=True, omit_defaults=True):
+    """The search engine's part of the catalog (workers/engines.py): indexes, aliases, fences, synonyms, dictionaries
+    and settings. Declarations of all engines take their number from next_number."""
 
     indexes: list[Schema] = []
     next_number: int = 1
     aliases: dict[str, str] = {}
     fences: list[Fence] = []
-    tables: list[Table] = []
     lexicon: Lexicon = Lexicon()
     settings: dict[str, str] = {}  # of FT.CONFIG, by their names
 
@@ -154,7 +153,7 @@ class Schemas(Struct, frozen=True, omit_defaults=True):
         name = self.aliases.get(name, name)
         return next((index for index in self.indexes if index.name == name), None)
 
-    def added(self, schema: Schema) -> Schemas:
+    def added(self, schema: Schema) -> Self:
         if self.find(schema.name):
             raise SchemaError("Index already exists")
         if len(self.indexes) >= INDEXES_MAX:
@@ -162,50 +161,36 @@ class Schemas(Struct, frozen=True, omit_defaults=True):
         numbered = structs.replace(schema, number=self.next_number)
         return structs.replace(self, indexes=[*self.indexes, numbered], next_number=self.next_number + 1)
 
-    def altered(self, schema: Schema, fields: list[Field]) -> Schemas:
+    def altered(self, schema: Schema, fields: list[Field]) -> Self:
         """The index with more fields is another one, which is filled anew."""
         check([*schema.fields, *fields])
         more = structs.replace(schema, fields=[*schema.fields, *fields], number=self.next_number)
         indexes = [more if index.name == schema.name else index for index in self.indexes]
         return structs.replace(self, indexes=indexes, next_number=self.next_number + 1)
 
-    def named(self, alias: str, name: str | None) -> Schemas:
+    def named(self, alias: str, name: str | None) -> Self:
         """The index has another name too; None: the alias stands for nothing any more."""
         left = {other: of for other, of in self.aliases.items() if other != alias}
         return structs.replace(self, aliases=left if name is None else left | {alias: name})
 
-    def fenced(self, fence: Fence) -> Schemas:
+    def fenced(self, fence: Fence) -> Self:
         """The schemas with this fence, instead of another one of its name."""
         left = self.unfenced(fence.name)
         if len(left.fences) >= FENCES_MAX:
             raise SchemaError(f"ERR there are {FENCES_MAX} fences, and there may be no more: delete one")
         return structs.replace(left, fences=[*left.fences, fence])
 
-    def unfenced(self, name: str) -> Schemas:
+    def unfenced(self, name: str) -> Self:
         return structs.replace(self, fences=[fence for fence in self.fences if fence.name != name])
 
-    def emptied(self) -> Schemas:
-        """All keys are gone: indexes go with them, as in Redis, and tables stay, empty."""
-        return Schemas(next_number=self.next_number, tables=self.tables)
-
-    def table(self, name: str) -> Table | None:
-        return next((table for table in self.tables if table.name == name), None)
-
-    def with_table(self, table: Table) -> Schemas:
-        numbered = structs.replace(table, number=self.next_number)
-        return structs.replace(self, tables=[*self.tables, numbered], next_number=self.next_number + 1)
-
-    def without_tables(self, names: Sequence[str]) -> Schemas:
-        return structs.replace(self, tables=[table for table in self.tables if table.name not in names])
-
-    def without(self, schema: Schema) -> Schemas:
+    def without(self, schema: Schema) -> Self:
         left = {alias: name for alias, name in self.aliases.items() if name != schema.name}
         indexes = [index for index in self.indexes if index.name != schema.name]
         fences = [fence for fence in self.fences if fence.index != schema.name]
         lexicon = self.lexicon.without(schema.name)
         return structs.replace(self, indexes=indexes, aliases=left, fences=fences, lexicon=lexicon)
 
-    def knowing(self, lexicon: Lexicon) -> Schemas:
+    def knowing(self, lexicon: Lexicon) -> Self:
         """The schemas with these synonyms and dictionaries."""
         if lexicon.size > max(WORDS_MAX, self.lexicon.size):
             raise SchemaError(f"ERR synonyms and dictionaries have at most {WORDS_MAX} words together")

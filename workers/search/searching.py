@@ -13,7 +13,7 @@ from msgspec import structs
 
 from nodedb_node._native import lib
 from nodedb_node.native.index import TAG_MARK, Wanted
-from workers.frontend import resp
+from workers import resp
 from workers.search import scorers
 from workers.search.lexicon import Synonyms
 from workers.search.marking import meant_by

@@ -6,25 +6,39 @@ World file: it waits.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, ClassVar
 
 import msgspec
 
+from nodedb_node._native import lib
 from nodedb_node.membership.levels import OWN
 from nodedb_node.native.feed import FeedEngine
 from nodedb_node.native.kernels import slot_of_key
 from nodedb_node.native.metrics import IndexRow, show_indexes
 from nodedb_node.routing.places import VSHARDS
 from nodedb_node.routing.table import vshard_of_slot
-from workers.frontend import resp
-from workers.frontend.questions import AskIndex, LookAtIndex, ReadDocuments, Share
-from workers.search.beside import MOVED, MOVED_S, PASSING, PATIENCE, Beside, Host, Program
+from workers import resp
 from workers.search.info import Progress
-from workers.search.link import Refused
-from workers.search.measuring import Measuring, row_of, state_of
-from workers.search.schema import Schema, Schemas, packed, raw
-from workers.search.wire import UNKNOWN, Ask, Crossed, Figure, Measure, Open, Part, Scatter, ToWorker
+from workers.search.schema import IndexCatalog, Schema, packed, raw
+from workers.search.wire import (
+    UNKNOWN,
+    Ask,
+    AskIndex,
+    Crossed,
+    Figure,
+    LookAtIndex,
+    Measure,
+    Open,
+    Part,
+    ReadDocuments,
+    Scatter,
+    ToWorker,
+)
+from workers.sidecar.link import Refused
+from workers.sidecar.manager import MOVED, MOVED_S, PASSING, PATIENCE, Host, Program, Sidecar
+from workers.sidecar.metrics import MetricsPoller, row_of, state_of
+from workers.sidecar.router import Peers
+from workers.sidecar.wire import Share
 
 FENCE = "__fence__:"  # before its name: the channel that tells who crosses it
 INDEXES = Program("workers.search", "index", "index", UNKNOWN)
@@ -33,26 +47,20 @@ INDEXES = Program("workers.search", "index", "index", UNKNOWN)
 class Search:
     """The search of one worker, done by its index process."""
 
-    def __init__(
-        self,
-        host: Host,
-        feed: FeedEngine,
-        ask: Callable[[int, AskIndex | LookAtIndex | ReadDocuments], Awaitable[bytes]],
-        shares: Callable[[], list[Share]],
-        bytes_max: int,
-    ) -> None:
-        """ask: the raw answer of the worker of that number, here or on the share's
-        node, raises Refused; shares: the processes that answer for all vShards now."""
-        self._host, self._ask, self._shares, self.documents = host, ask, shares, feed.documents
-        self.beside = Beside[Schema](host, feed, INDEXES, self._answer, self._open, bytes_max)
-        self.schemas = Schemas()
-        self.say: Callable[[bytes, bytes], None] = lambda channel, message: None  # to the subscribers of all nodes
-        self._measuring = Measuring(self.beside.spawn, self._rows, show_indexes)
+    FEED: ClassVar[int] = lib.ND_FEED_SEARCH
+    REQUESTS: ClassVar[tuple[type, ...]] = (AskIndex, LookAtIndex, ReadDocuments)
 
-    def adopt(self, schemas: Schemas) -> None:
+    def __init__(self, host: Host, feed: FeedEngine, peers: Peers, bytes_max: int) -> None:
+        self._host, self._ask, self._shares, self._publish = host, peers.ask, peers.shares, peers.publish
+        self.documents = feed.documents
+        self.sidecar = Sidecar[Schema](host, feed, INDEXES, self._answer, self._open, bytes_max)
+        self.schemas = IndexCatalog()
+        self._poller = MetricsPoller(self.sidecar.spawn, self._rows, show_indexes)
+
+    def adopt(self, schemas: IndexCatalog) -> None:
         """The indexes of all nodes."""
         self.schemas = schemas
-        self.beside.follow(schemas.indexes)
+        self.sidecar.follow(schemas.indexes)
 
     def _open(self, indexes: dict[int, Schema]) -> Open:
         return Open(indexes, self.schemas.fences, self.schemas.lexicon)
@@ -84,7 +92,7 @@ class Search:
             else:
                 others.append(share)
         usual_ms = int(self.schemas.settings.get("TIMEOUT", 0))
-        link = await self.beside.fresh([number], vshards)
+        link = await self.sidecar.fresh([number], vshards)
         asked = Ask(number, argv, version, deadline_ms, self.level, usual_ms, vshards, others)
         return bytes(await link.call(asked, bytes))
 
@@ -94,21 +102,30 @@ class Search:
         cluster = self._host.boot.cluster
         return OWN if cluster is None else cluster.level
 
-    async def part(self, number: int, question: bytes, share: Share) -> bytes:
-        """The answer of the index process to another one; raises Refused."""
-        link = await self.beside.fresh([number], share.vshards)
+    async def answer(self, request: AskIndex | LookAtIndex | ReadDocuments) -> Any:
+        """The reply to another worker's request about this worker's share; raises Refused."""
+        match request:
+            case AskIndex(index, question, share):
+                return msgspec.Raw(await self._part(index, question, share))
+            case LookAtIndex(index, share):
+                return await self.look(index, share)
+            case ReadDocuments(keys, names, _):
+                return msgspec.Raw(self.documents(keys, names))
+
+    async def _part(self, number: int, question: bytes, share: Share) -> bytes:
+        link = await self.sidecar.fresh([number], share.vshards)
         return bytes(await link.call(Part(question, share.vshards), msgspec.Raw))
 
     async def look(self, number: int, share: Share) -> Progress:
         """How far the index is, and what it holds now; raises Refused."""
-        left, link = self.beside.left(number), self.beside.link()
+        left, link = self.sidecar.left(number), self.sidecar.link()
         part, parts = Part(msgspec.msgpack.encode(Measure(number)), share.vshards), VSHARDS // self._host.boot.workers
         return Progress(left, parts, await link.call(part, Figure))
 
-    def copy_figures(self, metrics: Any) -> None:
+    def copy_metrics(self, metrics: Any) -> None:
         """Into the worker's nd_metrics."""
-        metrics.index_behind, metrics.index_starts = self.beside.behind, self.beside.starts
-        self._measuring.copy(metrics, self.beside.active)
+        metrics.index_behind, metrics.index_starts = self.sidecar.behind, self.sidecar.starts
+        self._poller.copy(metrics, self.sidecar.active)
 
     async def _rows(self) -> list[IndexRow]:
         return [await row_of(schema.name, self._row(schema)) for schema in self.schemas.indexes]
@@ -127,8 +144,8 @@ class Search:
         asked = msgspec.msgpack.decode(body, type=ToWorker)
         if isinstance(asked, Crossed):
             for fence, vshard, key, enters in map(msgspec.structs.astuple, asked.crossings):
-                if self.beside.leads((1 << vshard).to_bytes(VSHARDS // 8, "little")):  # others tell of theirs
-                    self.say(raw(f"{FENCE}{fence}"), (b"enter " if enters else b"leave ") + key)
+                if self.sidecar.leads((1 << vshard).to_bytes(VSHARDS // 8, "little")):  # others tell of theirs
+                    self._publish(raw(f"{FENCE}{fence}"), (b"enter " if enters else b"leave ") + key)
             return None
         if isinstance(asked, Scatter):
             index, question = asked.index, asked.question

@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 import shapely
 
-from workers.search.link import Refused
+from workers.sidecar.link import Refused
 
 TEXT_BYTES_MAX = 1 << 20
 NESTED = re.compile(rb"collection", re.IGNORECASE)  # may be deep: reading it could take more than the stack

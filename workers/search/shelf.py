@@ -13,8 +13,6 @@ from typing import TYPE_CHECKING, Any
 from nodedb_node._native import lib
 from nodedb_node.native import index as native
 from nodedb_node.native.index import Condition, Index, OutOfTime, fold
-from workers.search import needs
-from workers.search.link import Refused
 from workers.search.schema import Fence, Schema
 from workers.search.stems import Stems
 from workers.search.wire import (
@@ -36,6 +34,8 @@ from workers.search.wire import (
     Question,
     Value,
 )
+from workers.sidecar import dependencies
+from workers.sidecar.link import Refused
 
 if TYPE_CHECKING:
     from workers.search.places import Places
@@ -58,7 +58,7 @@ class Held:
             try:
                 from workers.search.places import Places  # it takes a tenth of a second, and needs shapely
             except ImportError as error:
-                self.lacks = needs.text(error.name or str(error))
+                self.lacks = dependencies.text(error.name or str(error))
                 return
             self.places = Places(self.schema)
         if self.places is not None:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from nodedb_node._native import lib
 from nodedb_node.native.index import fold, is_close
-from workers.frontend import resp
+from workers import resp
 from workers.search.lexicon import Lexicon
 from workers.search.plan import joined
 from workers.search.query import Node, parse

@@ -6,23 +6,9 @@ from __future__ import annotations
 from msgspec import Struct
 
 from nodedb_node.native.index import Condition, Wanted
-from workers.frontend.questions import Share
 from workers.search.lexicon import Lexicon
 from workers.search.schema import Fence, Schema
-
-
-class Begin(Struct, frozen=True):
-    """The message to an index process at its start."""
-
-    name: str
-    node: int
-    worker: int
-    deadline_ms: int  # of a client's command
-    log_level: str
-    log_format: str
-    bytes_max: int  # of all indexes together
-    cores: list[int]
-
+from workers.sidecar.wire import Share
 
 UNKNOWN = "TRYAGAIN the index has just been made or dropped: try again in a moment"
 
@@ -94,6 +80,32 @@ class Crossed(Struct, frozen=True, tag="crossed"):
 
 
 ToWorker = Scatter | Fetch | Crossed
+
+# ---- between workers ----
+
+
+class AskIndex(Struct, frozen=True, tag="search"):
+    """Answer: what the worker's index process says of its share, once it knows all changes so far."""
+
+    index: int
+    question: bytes
+    share: Share
+
+
+class LookAtIndex(Struct, frozen=True, tag="look"):
+    """Answer: Progress of workers/search/info.py, as it is now."""
+
+    index: int
+    share: Share
+
+
+class ReadDocuments(Struct, frozen=True, tag="read"):
+    """To who leads them. Answer: the contents of documents (csrc/groups/documents.h)."""
+
+    keys: bytes
+    names: bytes
+    share: Share
+
 
 # ---- between index processes ----
 

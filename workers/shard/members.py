@@ -38,7 +38,7 @@ from nodedb_node.transport.interface import (
     PeerUp,
     Transport,
 )
-from workers.frontend import resp
+from workers import resp
 from workers.shard.turn import Turns
 
 TICK_US_MAX = 100_000  # Raft's deadlines are looked at no later than this after they moved

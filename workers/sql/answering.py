@@ -15,7 +15,7 @@ from typing import Protocol
 
 import pyarrow as pa
 
-from workers.search.beside import MOVED_S, PATIENCE
+from workers.sidecar.manager import MOVED_S, PATIENCE
 from workers.sql.database import PASSING
 from workers.sql.peers import Home
 from workers.sql.running import QUERIES_MAX, Query

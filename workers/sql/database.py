@@ -12,7 +12,7 @@ from typing import Any
 import duckdb
 import pyarrow as pa
 
-from workers.search.link import Refused
+from workers.sidecar.link import Refused
 from workers.sql.stopping import CANCELLED
 from workers.sql.text import SqlError
 

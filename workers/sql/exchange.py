@@ -17,7 +17,7 @@ import duckdb
 import pyarrow as pa
 
 from nodedb_node.routing.places import VSHARDS
-from workers.search.link import Refused
+from workers.sidecar.link import Refused
 from workers.sql import series, shuffling
 from workers.sql.columns import scanned
 from workers.sql.database import explained

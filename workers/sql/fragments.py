@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
-from workers.search.link import Refused
+from workers.sidecar.link import Refused
 from workers.sql import shuffling
 from workers.sql.columns import scanned
 from workers.sql.database import BATCH_ROWS, collected, refusal

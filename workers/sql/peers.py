@@ -15,8 +15,8 @@ from typing import Any, NamedTuple, Protocol
 import duckdb
 import msgspec
 
-from workers.frontend.questions import Share
-from workers.search.link import Refused
+from workers.sidecar.link import Refused
+from workers.sidecar.wire import Share
 from workers.sql.database import ENGINE
 from workers.sql.moment import Moment
 from workers.sql.shelf import Shelf

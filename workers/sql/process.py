@@ -16,10 +16,10 @@ from typing import Any
 
 import msgspec
 
-from workers.frontend import resp
+from workers import resp
 from workers.pg.service import served
-from workers.search.link import Link, Refused
-from workers.search.wire import Begin
+from workers.sidecar.link import Link, Refused
+from workers.sidecar.wire import Begin
 from workers.sql import fragments, reply
 from workers.sql.answering import Session, SqlError
 from workers.sql.database import explained, open_database, refusal

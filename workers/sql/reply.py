@@ -7,7 +7,7 @@ from typing import Any
 
 import pyarrow as pa
 
-from workers.frontend import resp
+from workers import resp
 from workers.sql.answering import Answer
 from workers.sql.text import SqlError
 

@@ -13,7 +13,7 @@ from typing import NamedTuple
 import duckdb
 import pyarrow as pa
 
-from workers.search.link import Refused
+from workers.sidecar.link import Refused
 from workers.sql.database import BATCH_ROWS, PASSING, bound, collected, explained, named
 from workers.sql.exchange import Exchange
 from workers.sql.joins import Shown, input_name

@@ -17,8 +17,8 @@ import pyarrow.compute as pc
 import pyarrow.dataset as ds
 
 from nodedb_node.routing.places import VSHARDS
-from workers.frontend import resp
-from workers.search.link import Refused
+from workers import resp
+from workers.sidecar.link import Refused
 from workers.sql.table import SAMPLE, Table
 
 PAGE_SAMPLES = 20_000  # they take a worker some tenths of a millisecond

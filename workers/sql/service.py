@@ -6,23 +6,25 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, ClassVar, Protocol
 
 import msgspec
 
 from nodedb_node import log
+from nodedb_node._native import lib
 from nodedb_node.native.feed import FeedEngine
 from nodedb_node.native.metrics import IndexRow, show_tables
 from nodedb_node.routing.places import VSHARDS, worker_of_vshard
-from workers.frontend.questions import AskTables, Share
-from workers.search.beside import Beside, Host, Program
-from workers.search.measuring import Measuring, row_of, state_of
-from workers.search.needs import SQL, lacking
-from workers.search.schema import Schemas
+from workers.sidecar.dependencies import SQL, lacking
+from workers.sidecar.manager import Host, Program, Sidecar
+from workers.sidecar.metrics import MetricsPoller, row_of, state_of
+from workers.sidecar.router import Peers
+from workers.sidecar.wire import Share
 from workers.sql.table import Table
 from workers.sql.text import SqlError
 from workers.sql.wire import (
     Ask,
+    AskTables,
     Declare,
     Door,
     Enter,
@@ -46,56 +48,59 @@ UNKNOWN = "TRYAGAIN the table has just been made or dropped: try again in a mome
 TABLES = Program("workers.sql", "sql", "table", UNKNOWN)
 
 
+class TableCatalog(Protocol):
+    """The SQL engine's part of the catalog (workers/engines.py)."""
+
+    @property
+    def tables(self) -> list[Table]: ...
+
+
 class Sql:
     """The SQL of one worker, done by its process."""
 
-    def __init__(
-        self,
-        host: Host,
-        feed: FeedEngine,
-        call: Callable[[int, int, list[bytes]], Awaitable[bytes]],
-        ask: Callable[[int, AskTables], Awaitable[bytes]],
-        shares: Callable[[], list[Share]],
-        bytes_max: int,
-    ) -> None:
-        """call: runs a command in a worker; ask: the raw answer of the worker of that number, here or on the share's
-        node, raises Refused; shares: the processes that answer for all vShards now."""
-        self._host, self._call, self._ask, self._shares = host, call, ask, shares
-        self.beside = Beside[Table](host, feed, TABLES, self._answer, Open, bytes_max)
+    FEED: ClassVar[int] = lib.ND_FEED_SQL
+    REQUESTS: ClassVar[tuple[type, ...]] = (AskTables,)
+
+    def __init__(self, host: Host, feed: FeedEngine, peers: Peers, bytes_max: int) -> None:
+        self._host, self._call, self._ask, self._shares = host, peers.call, peers.ask, peers.shares
+        self.sidecar = Sidecar[Table](host, feed, TABLES, self._answer, Open, bytes_max)
+        self.declared = list[Table]()  # all tables, including those over time series
         self._tables = list[Table]()  # whose rows the process holds
-        self._measuring = Measuring(self.beside.spawn, self._rows, show_tables)
+        self._poller = MetricsPoller(self.sidecar.spawn, self._rows, show_tables)
         self.visible: Callable[[bytes], Visible]  # what a user may read
         self.declare: Callable[[bytes, str], Awaitable[None]]  # raises SqlError
         self.enter: Callable[[Enter], Awaitable[str]]  # a client of the PostgreSQL protocol; raises SqlError
 
-    def adopt(self, schemas: Schemas) -> None:
+    def adopt(self, catalog: TableCatalog) -> None:
         """The tables of all nodes."""
-        self._tables = [table for table in schemas.tables if table.kept]
-        self.beside.follow(self._tables)
-        if len(self._tables) < len(schemas.tables):  # other processes have this one read its share of the series
-            self.beside.spawn(self.beside.ready())
+        self.declared = catalog.tables
+        self._tables = [table for table in catalog.tables if table.kept]
+        self.sidecar.follow(self._tables)
+        if len(self._tables) < len(catalog.tables):  # other processes have this one read its share of the series
+            self.sidecar.spawn(self.sidecar.ready())
 
     async def command(self, user: bytes, text: str, version: int, bytes_max: int) -> bytes:
         """The reply to a client's statement; raises Refused."""
-        link = await self.beside.ready()
+        link = await self.sidecar.ready()
         return bytes(await link.call(Ask(user, text, version, bytes_max), bytes))
 
-    async def part(self, tables: list[int], question: bytes, share: Share) -> bytes:
-        """The answer of the SQL process to another one; raises Refused."""
-        link = await self.beside.fresh(tables, share.vshards) if tables else self.beside.link()
-        return bytes(await link.call(Part(question, share.vshards), msgspec.Raw))
+    async def answer(self, request: AskTables) -> msgspec.Raw:
+        """The reply of this worker's SQL process to another one; raises Refused."""
+        vshards = request.share.vshards
+        link = await self.sidecar.fresh(request.tables, vshards) if request.tables else self.sidecar.link()
+        return msgspec.Raw(bytes(await link.call(Part(request.question, vshards), msgspec.Raw)))
 
-    def copy_figures(self, metrics: Any) -> None:
+    def copy_metrics(self, metrics: Any) -> None:
         """Into the worker's nd_metrics."""
-        metrics.tables_behind, metrics.tables_starts = self.beside.behind, self.beside.starts
-        self._measuring.copy(metrics, bool(self._tables))
+        metrics.tables_behind, metrics.tables_starts = self.sidecar.behind, self.sidecar.starts
+        self._poller.copy(metrics, bool(self._tables))
 
     async def _rows(self) -> list[IndexRow]:
         return [await row_of(table.name, self._row(table)) for table in self._tables]
 
     async def _row(self, table: Table) -> IndexRow:
-        left, parts = self.beside.left(table.number), VSHARDS // self._host.boot.workers
-        found = await self.beside.link().call(Measure(table.number), Figure)
+        left, parts = self.sidecar.left(table.number), VSHARDS // self._host.boot.workers
+        found = await self.sidecar.link().call(Measure(table.number), Figure)
         state = state_of(found.full, left)
         return IndexRow(table.name, state, found.rows, found.refused, found.bytes, left, parts)
 
@@ -122,7 +127,7 @@ class Sql:
         if why := lacking(always=SQL):
             log.error("PostgreSQL's clients are not served", reason=why.removeprefix("ERR "))
         else:
-            self.beside.spawn(self.beside.ready())
+            self.sidecar.spawn(self.sidecar.ready())
 
     def _door(self) -> Door | None:
         boot = self._host.boot

@@ -16,7 +16,7 @@ import pyarrow.compute as pc
 
 from nodedb_node.native.columns import Batch, ColumnReader
 from nodedb_node.routing.places import VSHARDS
-from workers.search.link import Refused
+from workers.sidecar.link import Refused
 from workers.sql.columns import Columns
 from workers.sql.database import ENGINE
 from workers.sql.moment import GONE, Moment, Rows

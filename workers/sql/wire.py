@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from nodedb_node.config import ClientsSection
-from workers.frontend.questions import Share
+from workers.sidecar.wire import Share
 from workers.sql.table import Table
 
 # ---- from the worker ----
@@ -207,3 +207,15 @@ class Release(Struct, frozen=True, tag="release"):
 
 
 Question = Hold | Scan | Fragment | Release
+
+
+# ---- between workers ----
+
+
+class AskTables(Struct, frozen=True, tag="sql"):
+    """Answer: what the worker's SQL process says of its share. It knows all changes of these tables so far; [] asks for
+    the rest of an answer."""
+
+    tables: list[int]
+    question: bytes
+    share: Share

@@ -10,15 +10,15 @@ from typing import NamedTuple
 import msgspec
 
 from nodedb_node.host.boot import Boot
-from workers.search.wire import Begin
+from workers.sidecar.wire import Begin
 
 
-class Beside(NamedTuple):
+class Spawned(NamedTuple):
     pid: int
     stream: socket.socket
 
 
-def spawn(boot: Boot, module: str, kind: str, bytes_max: int) -> Beside:
+def spawn(boot: Boot, module: str, kind: str, bytes_max: int) -> Spawned:
     """kind: of its name, before the worker's number."""
     own, other = socket.socketpair()
     pins = boot.pins[boot.process]
@@ -33,4 +33,4 @@ def spawn(boot: Boot, module: str, kind: str, bytes_max: int) -> Beside:
         pid = os.posix_spawn(sys.executable, argv, os.environ, setpgroup=0)
         stream = own.dup()
     stream.setblocking(False)
-    return Beside(pid, stream)
+    return Spawned(pid, stream)

@@ -7,13 +7,13 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 from nodedb_node.native.metrics import IndexRow, IndexState
-from workers.search.link import Refused
+from workers.sidecar.link import Refused
 
 MEASURED_S = 1.0  # how old they may be
 SILENT_S = 5.0  # a process that says nothing for so long is shown as down
 
 
-class Measuring:
+class MetricsPoller:
     """Asks now and then, while there is something to follow."""
 
     def __init__(

@@ -20,8 +20,8 @@ from nodedb_node.host.boot import Boot
 from nodedb_node.native.feed import FeedEngine
 from nodedb_node.native.index import PLACES
 from nodedb_node.native.page import Page
-from workers.search.link import ENDED, Link, Refused
-from workers.search.spawning import spawn
+from workers.sidecar.link import ENDED, Link, Refused
+from workers.sidecar.spawn import spawn
 
 ROWS = 256  # told in one go: some tenths of a millisecond
 BEHIND_MAX = 65_536  # changes that are not told yet: writes wait while there are more
@@ -75,7 +75,7 @@ class Waiting(NamedTuple):
     ready: asyncio.Future[None]
 
 
-class Beside(Generic[D]):
+class Sidecar(Generic[D]):
     """The process of one kind beside one worker."""
 
     def __init__(

@@ -14,7 +14,7 @@ import uvloop
 
 from nodedb_node import log
 from nodedb_node.native import pin
-from workers.search.wire import Begin
+from workers.sidecar.wire import Begin
 
 
 def run(serve: Callable[[int, Begin], Coroutine[Any, Any, None]]) -> int:

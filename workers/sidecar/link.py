@@ -16,7 +16,7 @@ import msgspec
 
 from nodedb_node import log
 from nodedb_node.errors import Kind
-from workers.frontend import resp
+from workers import resp
 
 HEAD = struct.Struct("<IBI")
 RECORDS, CALL, ANSWER, REFUSAL, END = range(5)

@@ -1,0 +1,113 @@
+"""Serves the requests between workers whose reply takes time: those for an engine, and news of a shared document.
+
+A request for another node's share is relayed to the worker with the same number there. Invariant: every request gets
+exactly one reply. World file: it waits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any, Protocol, cast
+
+import msgspec
+
+from nodedb_node.errors import Kind
+from nodedb_node.host.boot import Boot
+from workers import resp
+from workers.engines import EngineCatalog
+from workers.frontend.ownpart import Operators
+from workers.frontend.questions import DECODER, AdoptShared, Question, TellShared
+from workers.frontend.sharing import all_told
+from workers.sidecar.router import Router
+from workers.sidecar.wire import Routed
+
+if TYPE_CHECKING:
+    from nodedb_node.rpc.messages import Type
+    from nodedb_node.transport.interface import Arrival
+
+
+class Asks(Protocol):
+    """The part of Sessions that the relay needs."""
+
+    operators: Operators
+
+    def flush(self) -> None: ...
+
+
+class Reach(Protocol):
+    """The same worker on other nodes."""
+
+    async def ask(self, node: int, type_: Type, body: bytes, deadline_ms: int) -> bytes: ...
+
+
+class Host(Protocol):
+    """The part of the worker that the relay needs."""
+
+    boot: Boot
+
+    @property
+    def reach(self) -> Reach | None: ...
+
+
+class Relay:
+    """The deferred requests of one worker."""
+
+    def __init__(self, host: Host, sessions: Asks, router: Router[EngineCatalog]) -> None:
+        self._host, self._sessions, self._router = host, sessions, router
+        self._tasks: set[asyncio.Task[None]] = set()
+        sessions.operators.defer = self._on_question
+
+    def _on_question(self, question: Question | Routed, number: int) -> None:
+        """Answers the question of a worker of this node."""
+
+        def reply(error: str, answer: bytes) -> None:
+            self._sessions.operators.engine.settle(number, resp.error(error) if error else resp.bulk(answer))
+            self._sessions.flush()
+
+        self._begin(self._said(question), reply)
+
+    def on_lane(self, arrival: Arrival, reply: Callable[[bytes], None]) -> None:
+        """Answers the question of the same worker on another node."""
+        said = self._said(DECODER.decode(arrival.body))
+        self._begin(said, lambda error, answer: reply(msgspec.msgpack.encode((error, answer))))
+
+    def _begin(self, said: Coroutine[Any, Any, Any], reply: Callable[[str, bytes], None]) -> None:
+        task = asyncio.ensure_future(self._answer(said, reply))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _answer(self, said: Coroutine[Any, Any, Any], reply: Callable[[str, bytes], None]) -> None:
+        error, answer = Kind.INTERNAL.value.format(what="the index could not be asked"), b""
+        try:
+            answer = msgspec.msgpack.encode(await said)
+            error = ""
+        except resp.PartFailed as refused:
+            error = str(refused)
+        finally:
+            reply(error, answer)
+
+    async def _said(self, question: Question | Routed) -> Any:
+        match question:
+            case TellShared(number, version, data):
+                others = [node.number for node in self._host.boot.others]
+                return await all_told(self._relayed(node, AdoptShared(number, version, data)) for node in others)
+            case AdoptShared(number, version, data):
+                return await self._sessions.operators.shared[number].tell(version, data)
+        request = cast(Routed, question)
+        if request.share.node != self._host.boot.node_number:
+            return await self._relayed(request.share.node, request)
+        return await self._router.answer(request)
+
+    async def _relayed(self, node: int, question: Question | Routed) -> msgspec.Raw:
+        """The answer of this worker on another node; raises PartFailed."""
+        if self._host.reach is None:
+            raise resp.PartFailed(f"TRYAGAIN node {node} cannot be reached yet: try again in a moment")
+        from nodedb_node.rpc.messages import Type  # a node that is alone does without
+
+        deadline_ms = self._host.boot.config.clients.deadline_ms
+        body = await self._host.reach.ask(node, Type.INDEX, msgspec.msgpack.encode(question), deadline_ms)
+        error, answer = msgspec.msgpack.decode(body, type=tuple[str, bytes])
+        if error:
+            raise resp.PartFailed(error)
+        return msgspec.Raw(answer)

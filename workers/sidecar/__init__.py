@@ -1,0 +1,1 @@
+"""What all engines share to run a sidecar: a helper process next to each worker. This package imports no engine."""

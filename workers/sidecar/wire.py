@@ -1,0 +1,36 @@
+"""Message types that all engines use. Data only."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from msgspec import Struct
+
+
+class Begin(Struct, frozen=True):
+    """The configuration that a sidecar process receives when it starts."""
+
+    name: str
+    node: int
+    worker: int
+    deadline_ms: int  # of a client's command
+    log_level: str
+    log_format: str
+    bytes_max: int  # the memory limit for everything that the process holds
+    cores: list[int]
+
+
+class Share(Struct, frozen=True, array_like=True):
+    """The vShards that one worker leads, as 1024 bits. The worker with the same number on any node can relay a request
+    to it."""
+
+    node: int
+    worker: int
+    vshards: bytes
+
+
+class Routed(Protocol):
+    """An engine's request to the worker that leads a share: a Struct whose tag is unique among workers' requests."""
+
+    @property
+    def share(self) -> Share: ...
