@@ -102,7 +102,12 @@ struct conn {
     uint64_t stranger_us; /* since when it is not authenticated */
 };
 enum { QUIET_THIS = 3 }; /* the command under way gets no reply, the next one does (clients.h) */
-enum { SCRIPTS_NONE = 0, SCRIPTS_HERE = 1, SCRIPTS_APART = 2 }; /* eval.h */
+enum {                   /* where the scripts are that a connection waits for (eval.h) */
+       SCRIPTS_NONE = 0,
+       SCRIPTS_HERE = 1,  /* in this worker's queue */
+       SCRIPTS_APART = 2, /* at the coordinator */
+       SCRIPTS_LOCKED = 3 /* they wait for a lock; further ones must wait until these are answered */
+};
 enum { PY_NONE = 0, PY_WAITS = 1, PY_RUNS = 2 };
 enum { SOLO_NONE = 0, SOLO_WAITS = 1, SOLO_RUNS = 2, SOLO_WATCHES = 3, SOLO_BLOCKS = 4 }; /* multi.h, blocking.h */
 

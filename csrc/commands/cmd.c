@@ -179,6 +179,7 @@ int nd_cmdtab_add(nd_cmdtab *t, const char *name, uint16_t id, int16_t arity, ui
                        .flags = flags,
                        .fn = function,
                        .forms = nd_cmd_forms_of(fn),
+                       .key_written = {flags & ND_CMD_WRITE, flags & ND_CMD_WRITE},
                        .level = 1,
                        .number = (uint16_t)(t->count - 1)};
     memcpy(row->name, name, strlen(name));
@@ -192,6 +193,14 @@ void nd_cmdtab_key_access(nd_cmdtab *t, uint16_t id, uint8_t first, uint8_t othe
     nd_cmdrow *row = &t->rows[t->by_id[id] - 1];
     row->key_access[0] = first;
     row->key_access[1] = others;
+}
+
+void nd_cmdtab_keys_written(nd_cmdtab *t, uint16_t id, uint8_t first, uint8_t others)
+{
+    ND_ASSERT(id < IDS_MAX && t->by_id[id] != 0);
+    nd_cmdrow *row = &t->rows[t->by_id[id] - 1];
+    row->key_written[0] = first;
+    row->key_written[1] = others;
 }
 
 void nd_cmdtab_level(nd_cmdtab *t, uint16_t id, uint8_t level)

@@ -54,6 +54,9 @@ int nd_cmdtab_add(nd_cmdtab *t, const char *name, uint16_t id, int16_t arity, ui
 /* Sets the access of a command to its first key and to the others: ND_ACL_READ | ND_ACL_WRITE; 0 = it only looks whether they
  * exist. */
 void nd_cmdtab_key_access(nd_cmdtab *t, uint16_t id, uint8_t first, uint8_t others);
+/* Says whether a write may change its first key, and the others. Until this is called it may change all. Access rules are another
+ * matter: XREADGROUP changes its streams, though a user needs only the right to read them. */
+void nd_cmdtab_keys_written(nd_cmdtab *t, uint16_t id, uint8_t first, uint8_t others);
 /* The command's keys, or those behind its first one, are counted by argv[at] and stand behind it, each `step` arguments. */
 void nd_cmdtab_keys_counted(nd_cmdtab *t, uint16_t id, uint8_t at, uint8_t step);
 /* The command's keys stand behind the word STREAMS, and as many ids behind them. */
@@ -94,6 +97,7 @@ typedef struct nd_cmdrow {
     nd_cmd_fn fn;
     nd_cmd_forms forms;    /* NULL: every use of it is as old as the command */
     uint8_t key_access[2]; /* of the first key, of the others */
+    bool key_written[2];   /* likewise */
     uint8_t level;
     uint16_t number;   /* of the row in the table */
     uint8_t key_count; /* the argument that counts keys, 0 = none does */
@@ -110,6 +114,14 @@ typedef struct nd_waits {
     bool once;           /* it does not wait: what is there now is its answer */
     uint32_t group;      /* of streams: the argument that names the group, 0 = none does */
 } nd_waits;
+
+/* In a private store, this is told of each key that a command reads though no argument names it (cmd_reach, cmd_util.h). */
+typedef struct nd_reach {
+    void (*note)(void *ctx, const nd_arg *key);
+    void *ctx;
+} nd_reach;
+
+#define ND_VSHARD_ANY (ND_VSHARDS + 1) /* as the vShard of a read: each key is looked up in its own */
 
 struct nd_cmd {
     nd_store *store;
@@ -134,7 +146,8 @@ struct nd_cmd {
     uint8_t lacks;        /* it needs some that are not here, and has done nothing */
     size_t parts_bytes;   /* of those that it needs */
     struct nd_cold *cold; /* where they are; NULL = nowhere */
-    nd_waits *waits;      /* it is only to say what it waits for (cmd_waits, typed.h) */
+    const nd_reach *reach; /* NULL, except in some private stores */
+    nd_waits *waits;       /* it is only to say what it waits for (cmd_waits, typed.h) */
 };
 
 typedef struct nd_keyevent {
@@ -152,6 +165,8 @@ const nd_cmdrow *nd_cmdtab_inner(const nd_cmdtab *t, const nd_cmdrow *row, const
                                  uint32_t *at);
 /* The n-th key's argument number (n from 0), or 0 when there are no more. */
 uint32_t nd_cmdrow_key(const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t n);
+/* Whether the command may change its n-th key. */
+static inline bool nd_cmdrow_writes_key(const nd_cmdrow *row, uint32_t n) { return row->key_written[n > 0]; }
 /* Where its keys are follows from other arguments, which may be wrong: then it has none, and says so when it runs. */
 static inline bool nd_cmdrow_seeks_keys(const nd_cmdrow *row) { return row->key_count != 0 || row->key_streams; }
 static inline bool nd_cmdrow_has_keys(const nd_cmdrow *row) { return row->key_first != 0 || nd_cmdrow_seeks_keys(row); }

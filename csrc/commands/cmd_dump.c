@@ -4,6 +4,7 @@
 #include "commands/hash.h"
 #include "commands/rdb_series.h"
 #include "commands/series_index.h"
+#include "commands/series_rules.h"
 #include "commands/rdb_stream.h"
 #include "commands/rdb_vset.h"
 #include "commands/zset.h"
@@ -109,7 +110,7 @@ bool dump_value(nd_cmd *c, const nd_row *row, nd_reply *to, size_t bytes_max)
         series s;
         series_open(c, 1, &s);
         nd_reply_raw(to, &(uint8_t){RDB_MODULE}, 1);
-        rdb_series_write(to, &s, bytes_max);
+        rdb_series_write(to, &s, false, bytes_max);
     } else if (row->type == ND_TYPE_VECTORS) {
         nd_coll h;
         cmd_coll(c, 1, ND_TYPE_VECTORS, &h);
@@ -121,44 +122,64 @@ bool dump_value(nd_cmd *c, const nd_row *row, nd_reply *to, size_t bytes_max)
     return true;
 }
 
+/* Adds the version and the checksum, and replies with the whole. */
+static void reply_dump(nd_cmd *c, nd_reply *value)
+{
+    nd_reply_raw(value, &(uint16_t){ND_RDB_VERSION}, 2);
+    uint64_t crc = nd_crc64(0, value->buf, value->len);
+    nd_reply_raw(value, &crc, 8);
+    if (value->len > ND_ENTRY_BYTES_MAX - 1024)
+        cmd_error(c, ERR_LARGE);
+    cmd_reply_bulk(c, &(nd_arg){value->buf, (uint32_t)value->len});
+}
+
 static void cmd_dump(nd_cmd *c)
 {
     nd_row row;
     nd_reply value;
     int found = cmd_peek(c, &c->argv[1], &row);
     nd_reply_init(&value);
-    if (found == 1 && dump_value(c, &row, &value, ND_ENTRY_BYTES_MAX)) {
-        nd_reply_raw(&value, &(uint16_t){ND_RDB_VERSION}, 2);
-        uint64_t crc = nd_crc64(0, value.buf, value.len);
-        nd_reply_raw(&value, &crc, 8);
-        if (value.len > ND_ENTRY_BYTES_MAX - 1024)
-            cmd_error(c, ERR_LARGE);
-        cmd_reply_bulk(c, &(nd_arg){value.buf, (uint32_t)value.len});
-    } else if (found >= 0) {
+    if (found == 1 && dump_value(c, &row, &value, ND_ENTRY_BYTES_MAX))
+        reply_dump(c, &value);
+    else if (found >= 0)
         cmd_reply_nil(c);
-    }
     nd_reply_free(&value);
 }
 
-/* Whether a series has rules, or is filled by one: its copy has not. */
-static bool has_rules(nd_cmd *c)
-{
-    series s;
-    series_open(c, 1, &s);
-    return s.meta.rules || s.meta.derived;
-}
-
-/* nd.copy key version: when it expires, or 0, and what DUMP says. The version is for groups/claims.c; "w" instead: the copy will take
- * the key's place. */
-static void cmd_nd_copy(nd_cmd *c)
+/* Replies with the key's expiry time, or 0. Returns true if the key is a series with rules. */
+static bool begin_copy(nd_cmd *c)
 {
     nd_row row;
     const int found = cmd_peek(c, &c->argv[1], &row);
     nd_reply_int(c->reply, found == 1 ? row.expire_ms : 0);
-    if (found == 1 && cmd_is_series(row.type) && c->argv[2].len == 1 && has_rules(c))
-        cmd_error(c, "CROSSSLOT a series with rules keeps them only beside keys of its slot: use the same {tag}");
+    return found == 1 && cmd_is_series(row.type) && series_has_rules(c->store, c->vshard, &c->argv[1], c->now_ms);
+}
+
+/* nd.copy key version: two replies, the expiry time and what DUMP says. The version is for groups/claims.c. "w" in its place means
+ * that the copy may be written back. */
+static void cmd_nd_copy(nd_cmd *c)
+{
+    if (begin_copy(c) && c->argv[2].len == 1)
+        cmd_error(c, ERR_RULES_STAY);
     else
         cmd_dump(c);
+}
+
+/* nd.borrow key version: as nd.copy, but the dump of a series has its rules. Only a private store restores such a dump. */
+static void cmd_nd_borrow(nd_cmd *c)
+{
+    series s;
+    nd_reply value;
+    if (!begin_copy(c)) {
+        cmd_dump(c);
+        return;
+    }
+    series_open(c, 1, &s);
+    nd_reply_init(&value);
+    nd_reply_raw(&value, &(uint8_t){RDB_MODULE}, 1);
+    rdb_series_write(&value, &s, true, ND_ENTRY_BYTES_MAX);
+    reply_dump(c, &value);
+    nd_reply_free(&value);
 }
 
 /* ---- RESTORE ---- */
@@ -321,7 +342,7 @@ static void read_value(nd_cmd *c, restored *r)
     int64_t taken = -EBADMSG;
     if (dump->ptr[0] == RDB_MODULE && rdb_is_series(dump->ptr + 1, (uint64_t)size)) {
         r->type = ND_TYPE_SERIES;
-        taken = rdb_series_measure(dump->ptr + 1, (uint64_t)size);
+        taken = rdb_series_measure(dump->ptr + 1, (uint64_t)size, c->vshard == ND_VSHARD_PRIVATE);
     } else if (dump->ptr[0] == RDB_MODULE && rdb_is_vset(dump->ptr + 1, (uint64_t)size)) {
         r->type = ND_TYPE_VECTORS;
         taken = rdb_vset_measure(dump->ptr + 1, (uint64_t)size);
@@ -391,4 +412,4 @@ static void cmd_restore(nd_cmd *c)
 }
 
 const nd_cmd_reg nd_cmds_dump[] = {
-    {"dump", cmd_dump}, {"nd_copy", cmd_nd_copy}, {"restore", cmd_restore}, {NULL, NULL}};
+    {"dump", cmd_dump}, {"nd_copy", cmd_nd_copy}, {"nd_borrow", cmd_nd_borrow}, {"restore", cmd_restore}, {NULL, NULL}};

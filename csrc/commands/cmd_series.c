@@ -315,7 +315,7 @@ static series_rule parse_rule(nd_cmd *c)
         cmd_error(c, ERR_SYNTAX);
     else if (kind < 0)
         cmd_error(c, "ERR TSDB: Unknown aggregation type");
-    else if (c->vshard == ND_VSHARD_SCRATCH)
+    else if (c->vshard == ND_VSHARD_PRIVATE && !c->reach) /* this workspace does not keep rules */
         cmd_error(c, ERR_RULE_APART);
     r.kind = (uint8_t)kind;
     r.bucket_ms = cmd_arg_within(c, 5, 1, INT64_MAX, "ERR TSDB: bucketDuration must be greater than zero");
@@ -335,6 +335,10 @@ bool series_rule_parses(const nd_arg *argv, uint32_t argc)
 /* The target lies in another vShard, which hears of it by nd.ts.fed; both were looked at before (groups/rules.c). */
 static void make_far_rule(nd_cmd *c, series *from, const series_rule *r)
 {
+    if (c->vshard == ND_VSHARD_PRIVATE) {
+        cmd_error(c, ERR_RULE_APART);
+        return;
+    }
     series_owe_nothing(c, &from->h.key, &r->to); /* by an older one */
     series_drop_rule(c, from, &r->to);
     series_extra x = series_extra_living(c, from);
@@ -350,7 +354,7 @@ static void cmd_ts_createrule(nd_cmd *c)
     series from, to;
     const series_rule r = parse_rule(c);
     series_need(c, 1, &from);
-    if (!cmd_stopped(c) && series_is_far(c, &r.to)) {
+    if (!cmd_stopped(c) && series_is_far(&from, &r.to)) {
         make_far_rule(c, &from, &r);
         return;
     }
@@ -375,7 +379,11 @@ static void cmd_ts_deleterule(nd_cmd *c)
     series from, to;
     uint32_t n = 0;
     series_need(c, 1, &from);
-    if (!cmd_stopped(c) && series_is_far(c, &c->argv[2])) {
+    if (!cmd_stopped(c) && series_is_far(&from, &c->argv[2])) {
+        if (c->vshard == ND_VSHARD_PRIVATE) {
+            cmd_error(c, ERR_RULE_APART);
+            return;
+        }
         series_drop_rule(c, &from, &c->argv[2]);
         cmd_reply_ok(c);
         return;

@@ -1,6 +1,15 @@
 /* cmd_util.c: see cmd_util.h. */
 #include "commands/cmd_util.h"
 
+bool cmd_reach(nd_cmd *c, const nd_arg *key)
+{
+    if (!c->reach)
+        return nd_vshard_of_key(key) == cmd_vshard(c, key);
+    if (key->len <= ND_KEY_BYTES_MAX) /* a longer one does not exist anywhere */
+        c->reach->note(c->reach->ctx, key);
+    return true;
+}
+
 bool cmd_positive_expire(nd_cmd *c, const nd_arg *arg, cmd_unit unit, const char *name, int64_t *expire_ms)
 {
     int64_t t;

@@ -8,6 +8,7 @@
 #include <string.h>
 #include <strings.h>
 
+#include "base/slot.h"
 #include "commands/cmd.h"
 #include "base/num.h"
 
@@ -33,16 +34,25 @@ static inline int cmd_looked(nd_cmd *c, int found)
     return found;
 }
 
+/* The vShard in which the command looks for this key. */
+static inline uint32_t cmd_vshard(const nd_cmd *c, const nd_arg *key)
+{
+    return __builtin_expect(c->vshard == ND_VSHARD_ANY, 0) ? nd_vshard_of_key(key) : c->vshard;
+}
+
+/* Whether the command may read a key that none of its arguments names. It must ask before it reads one. */
+bool cmd_reach(nd_cmd *c, const nd_arg *key);
+
 /* 1 = found, 0 = absent or expired, < 0 = fatal. The row is valid until the next call on the store. */
 static inline int cmd_lookup(nd_cmd *c, const nd_arg *key, nd_row *row)
 {
-    return cmd_looked(c, nd_store_get(c->store, c->vshard, key, c->now_ms, true, row));
+    return cmd_looked(c, nd_store_get(c->store, cmd_vshard(c, key), key, c->now_ms, true, row));
 }
 
 /* The same for commands that look without using (TTL, TYPE, OBJECT). */
 static inline int cmd_peek(nd_cmd *c, const nd_arg *key, nd_row *row)
 {
-    return cmd_looked(c, nd_store_get(c->store, c->vshard, key, c->now_ms, false, row));
+    return cmd_looked(c, nd_store_get(c->store, cmd_vshard(c, key), key, c->now_ms, false, row));
 }
 
 /* As cmd_lookup, but a row that is not a string is answered with WRONGTYPE and counts as a failure (< 0). */

@@ -8,7 +8,7 @@
 
 #define MODULE nd_rdb_module("nd-series", 1)
 
-void rdb_series_write(nd_reply *to, series *s, uint64_t bytes_max)
+void rdb_series_write(nd_reply *to, series *s, bool with_rules, uint64_t bytes_max)
 {
     nd_reply first;
     series_blocks b;
@@ -18,7 +18,7 @@ void rdb_series_write(nd_reply *to, series *s, uint64_t bytes_max)
     const series_extra labels = {.labels = x.labels, .n_labels = x.n_labels};
     series_meta meta = s->meta;
     nd_reply_init(&first);
-    series_extra_write(&first, &meta, &labels);
+    series_extra_write(&first, &meta, with_rules ? &x : &labels);
     nd_rdb_put_length(to, MODULE);
     nd_rdb_put_length(to, RDB_PART_STRING);
     nd_rdb_put_string(to, first.buf, (uint32_t)first.len);
@@ -51,7 +51,7 @@ bool rdb_is_series(const uint8_t *p, uint64_t n)
 }
 
 /* Reads the beginning of a series; `to` NULL: only look. */
-static void read_first(reader *r, nd_cmd *c, series *to)
+static void read_first(reader *r, bool with_rules, nd_cmd *c, series *to)
 {
     nd_arg first = take_part(r);
     series_meta meta = {0};
@@ -60,8 +60,8 @@ static void read_first(reader *r, nd_cmd *c, series *to)
     if (!r->bad) {
         memcpy(&meta, first.ptr, sizeof meta);
         r->bad |= !series_extra_read(&meta, first.ptr + sizeof meta, first.len - (uint32_t)sizeof meta, &x);
-        r->bad |= meta.policy >= SERIES_POLICIES || meta.rules || meta.derived || meta.retention_ms < 0 ||
-                  meta.ignore_ms < 0 || !(meta.ignore_value >= 0);
+        r->bad |= meta.policy >= SERIES_POLICIES || (!with_rules && (meta.rules || meta.derived)) ||
+                  meta.retention_ms < 0 || meta.ignore_ms < 0 || !(meta.ignore_value >= 0);
     }
     if (!r->bad && to) {
         to->meta = meta;
@@ -92,22 +92,25 @@ static int64_t read_block(reader *r, int64_t last, series *to)
     return last;
 }
 
-static int64_t read_all(const uint8_t *p, uint64_t n, nd_cmd *c, series *to)
+static int64_t read_all(const uint8_t *p, uint64_t n, bool with_rules, nd_cmd *c, series *to)
 {
     reader r = {.p = p, .end = p + n};
     int64_t last = -1;
     uint64_t part;
     r.bad = take_length(&r) != MODULE;
-    read_first(&r, c, to);
+    read_first(&r, with_rules, c, to);
     while ((part = take_length(&r)) == RDB_PART_UNSIGNED && !r.bad)
         last = read_block(&r, last, to);
     return r.bad || part != RDB_PART_END ? -EBADMSG : r.p - p;
 }
 
-int64_t rdb_series_measure(const uint8_t *p, uint64_t n) { return read_all(p, n, NULL, NULL); }
+int64_t rdb_series_measure(const uint8_t *p, uint64_t n, bool with_rules)
+{
+    return read_all(p, n, with_rules, NULL, NULL);
+}
 
 void rdb_series_store(nd_cmd *c, uint32_t key, const uint8_t *p, uint64_t n)
 {
     series s = {.h = cmd_coll_new(c, key, ND_TYPE_SERIES)};
-    read_all(p, n, c, &s);
+    read_all(p, n, true, c, &s);
 }

@@ -1,14 +1,16 @@
-/* rdb_series.h: time series in dumps (rdb.h): as a value of a module of our own, which Redis refuses. Rules stay with the key. */
+/* rdb_series.h: time series in dumps (rdb.h): as a value of a module of our own, which Redis refuses.
+ *
+ * A dump has no rules, except the one that nd.borrow makes for a workspace. */
 #ifndef ND_RDB_SERIES_H
 #define ND_RDB_SERIES_H
 #include "commands/rdb.h"
 #include "commands/series.h"
 
 /* Ends early behind bytes_max. */
-void rdb_series_write(nd_reply *to, series *s, uint64_t bytes_max);
+void rdb_series_write(nd_reply *to, series *s, bool with_rules, uint64_t bytes_max);
 bool rdb_is_series(const uint8_t *p, uint64_t n);
 /* How many bytes the value at p takes, or -EBADMSG. */
-int64_t rdb_series_measure(const uint8_t *p, uint64_t n);
+int64_t rdb_series_measure(const uint8_t *p, uint64_t n, bool with_rules);
 /* A value that was found whole becomes the series of argv[key], in the place of what that holds. */
 void rdb_series_store(nd_cmd *c, uint32_t key, const uint8_t *p, uint64_t n);
 #endif

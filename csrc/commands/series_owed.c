@@ -36,9 +36,9 @@ typedef struct delivery {
 
 static const nd_arg name = {(const uint8_t *)"owed", 4}, first_key = {(const uint8_t *)"", 1};
 
-bool series_is_far(const nd_cmd *c, const nd_arg *target)
+bool series_is_far(const series *s, const nd_arg *other)
 {
-    return c->vshard != ND_VSHARD_SCRATCH && nd_vshard_of_key(target) != c->vshard;
+    return nd_vshard_of_key(other) != nd_vshard_of_key(&s->h.key);
 }
 
 static bool open_owed(nd_cmd *c, nd_coll *h)
@@ -133,6 +133,8 @@ static void drop_notes(nd_cmd *c, const nd_arg *source, const nd_arg *target, in
 void series_owe(nd_cmd *c, series *s, const series_rule *r, int64_t first, int64_t last)
 {
     note n = {.last = last};
+    if (c->vshard == ND_VSHARD_PRIVATE) /* the note is made when the command is applied to the real series */
+        return;
     if (first == last) {
         range_rows rows = {0};
         series_buckets(c, s, r, first, first, 1, &rows);

@@ -14,8 +14,8 @@
 /* For rules that are made or ended between MULTI and EXEC, or by scripts. */
 #define ERR_RULE_APART "CROSSSLOT a rule needs both series in one slot: name them with the same {tag}"
 
-/* Whether the series that the rule fills lies in another vShard than the command's. */
-bool series_is_far(const nd_cmd *c, const nd_arg *target);
+/* Whether the other end of a rule lies in another vShard than this series. */
+bool series_is_far(const series *s, const nd_arg *other);
 /* The buckets that begin in [first, last] have changed. */
 void series_owe(nd_cmd *c, series *s, const series_rule *r, int64_t first, int64_t last);
 /* All that the rule has noted is forgotten. */

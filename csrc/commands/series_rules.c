@@ -4,10 +4,19 @@
 #include "commands/series_cold.h"
 #include "commands/series_owed.h"
 
+/* Opens the other end of one of this series' rules. One in another vShard is not found. */
+static void open_related(nd_cmd *c, const series *s, const nd_arg *key, series *other)
+{
+    if (!series_is_far(s, key) && cmd_reach(c, key))
+        series_open_key(c, s->h.vshard, key, other);
+    else
+        *other = (series){.h = {.type = ND_TYPE_SERIES, .key = *key, .fatal = &c->fatal}, .c = c};
+}
+
 /* The series that the rule fills; false: it is gone, or another series fills it. */
 static bool open_target(nd_cmd *c, const series *s, const series_rule *r, series *to)
 {
-    series_open_key(c, s->h.vshard, &r->to, to);
+    open_related(c, s, &r->to, to);
     if (!to->h.exists || !to->meta.derived)
         return false;
     series_extra x = series_extra_of(to);
@@ -75,7 +84,7 @@ static bool is_warm(nd_cmd *c, series *s, const series_rule *r, int64_t first, i
     series to;
     if (!series_warm(s, first, series_bucket_last(r, last), false))
         return false;
-    return series_is_far(c, &r->to) || !open_target(c, s, r, &to) || series_warm(&to, first, last, false);
+    return series_is_far(s, &r->to) || !open_target(c, s, r, &to) || series_warm(&to, first, last, false);
 }
 
 bool series_rules_warm(nd_cmd *c, series *s, sample last, int64_t ts)
@@ -122,7 +131,7 @@ void series_sample_added(nd_cmd *c, series *s, sample last, int64_t ts, bool add
         series to;
         if (at == open || added == (at > open && ends_early(s, r, open, ts)))
             continue;
-        if (series_is_far(c, &r->to))
+        if (series_is_far(s, &r->to))
             series_owe(c, s, r, changed, changed);
         else if (open_target(c, s, r, &to))
             refresh(c, s, r, &to, changed);
@@ -147,7 +156,7 @@ void series_range_deleted(nd_cmd *c, series *s, sample last, int64_t from, int64
                 continue;
             end = range_bucket(open - 1, r->bucket_ms, r->align_ms);
         }
-        if (series_is_far(c, &r->to)) {
+        if (series_is_far(s, &r->to)) {
             series_owe(c, s, r, first, end);
             continue;
         }
@@ -190,8 +199,8 @@ sample series_coming(nd_cmd *c, series *s)
     series source;
     if (!s->h.exists || !s->meta.derived)
         return x;
-    series_extra own = series_extra_of(s); /* a source in another vShard is not found */
-    series_open_key(c, s->h.vshard, &own.source, &source);
+    series_extra own = series_extra_of(s);
+    open_related(c, s, &own.source, &source);
     series_extra of = series_extra_of(&source);
     const series_rule *r = series_rule_for(&of, &s->h.key);
     const sample newest = series_last(&source), last = series_last(s);
@@ -220,11 +229,11 @@ series_extra series_extra_living(nd_cmd *c, series *s)
     uint32_t n = 0;
     series other;
     for (uint32_t i = 0; i < x.n_rules; i++)
-        if (series_is_far(c, &x.rules[i].to) || open_target(c, s, &x.rules[i], &other))
+        if (series_is_far(s, &x.rules[i].to) || open_target(c, s, &x.rules[i], &other))
             x.rules[n++] = x.rules[i];
     x.n_rules = n;
-    if (x.source.ptr && !series_is_far(c, &x.source)) {
-        series_open_key(c, s->h.vshard, &x.source, &other);
+    if (x.source.ptr && !series_is_far(s, &x.source)) {
+        open_related(c, s, &x.source, &other);
         series_extra of = series_extra_of(&other);
         if (!series_rule_for(&of, &s->h.key))
             x.source = (nd_arg){NULL, 0};
@@ -245,7 +254,7 @@ void series_renamed(nd_cmd *c, const nd_arg *from, const nd_arg *to)
     own.reply = &none;
     for (uint32_t i = 0; i < x.n_rules; i++) {
         own.stopped = false;
-        series_open_key(c, c->vshard, &x.rules[i].to, &other);
+        open_related(c, &s, &x.rules[i].to, &other);
         series_extra of = series_extra_of(&other);
         if (of.source.ptr && nd_same(&of.source, from)) {
             of.source = *to;
@@ -254,7 +263,7 @@ void series_renamed(nd_cmd *c, const nd_arg *from, const nd_arg *to)
         series_extra_free(&of);
     }
     if (x.source.ptr) {
-        series_open_key(c, c->vshard, &x.source, &other);
+        open_related(c, &s, &x.source, &other);
         series_extra of = series_extra_of(&other);
         own.stopped = false;
         for (uint32_t i = 0; i < of.n_rules; i++)
@@ -280,6 +289,14 @@ void series_copied(nd_cmd *c, const nd_arg *to)
     series_extra_free(&x);
 }
 
+bool series_has_rules(nd_store *store, uint32_t vshard, const nd_arg *key, int64_t now_ms)
+{
+    nd_cmd c = {.store = store, .vshard = vshard, .now_ms = now_ms};
+    series s;
+    series_open_key(&c, vshard, key, &s);
+    return s.meta.rules || s.meta.derived;
+}
+
 void series_targets(nd_store *store, uint32_t vshard, const nd_arg *key, int64_t now_ms,
                     void (*fn)(void *ctx, const nd_arg *key), void *ctx)
 {
@@ -288,7 +305,7 @@ void series_targets(nd_store *store, uint32_t vshard, const nd_arg *key, int64_t
     series_open_key(&c, vshard, key, &s);
     series_extra x = s.meta.rules ? series_extra_of(&s) : (series_extra){0};
     for (uint32_t i = 0; i < x.n_rules; i++)
-        if (!series_is_far(&c, &x.rules[i].to))
+        if (!series_is_far(&s, &x.rules[i].to))
             fn(ctx, &x.rules[i].to);
     series_extra_free(&x);
 }

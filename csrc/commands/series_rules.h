@@ -34,6 +34,9 @@ series_extra series_extra_living(nd_cmd *c, series *s);
 void series_renamed(nd_cmd *c, const nd_arg *from, const nd_arg *to);
 /* A copy of a series has labels, but no rules. */
 void series_copied(nd_cmd *c, const nd_arg *to);
+/* Whether the key is a series that has rules, or that a rule fills. Such a series cannot be written back from a workspace. */
+bool series_has_rules(nd_store *store, uint32_t vshard, const nd_arg *key, int64_t now_ms);
+#define ERR_RULES_STAY "CROSSSLOT a series with rules keeps them only beside keys of its slot: use the same {tag}"
 /* Calls fn for each key that a change of this one's samples changes with it. */
 void series_targets(nd_store *store, uint32_t vshard, const nd_arg *key, int64_t now_ms,
                     void (*fn)(void *ctx, const nd_arg *key), void *ctx);

@@ -155,11 +155,12 @@ void cmd_coll(nd_cmd *c, uint32_t i, uint8_t type, nd_coll *h)
         *h = (nd_coll){.type = type, .fatal = &c->fatal};
         return;
     }
-    int found = nd_coll_open(h, c->store, c->vshard, &c->argv[i], type, c->now_ms, cmd_origin(c), &c->fatal);
+    const uint32_t vshard = cmd_vshard(c, &c->argv[i]);
+    int found = nd_coll_open(h, c->store, vshard, &c->argv[i], type, c->now_ms, cmd_origin(c), &c->fatal);
     if (__builtin_expect(found == -EEXIST, 0) && type == ND_TYPE_HASH)
-        found = nd_coll_open(h, c->store, c->vshard, &c->argv[i], ND_TYPE_TIMED, c->now_ms, cmd_origin(c), &c->fatal);
+        found = nd_coll_open(h, c->store, vshard, &c->argv[i], ND_TYPE_TIMED, c->now_ms, cmd_origin(c), &c->fatal);
     if (__builtin_expect(found == -EEXIST, 0) && type == ND_TYPE_SERIES)
-        found = nd_coll_open(h, c->store, c->vshard, &c->argv[i], ND_TYPE_COLD, c->now_ms, cmd_origin(c), &c->fatal);
+        found = nd_coll_open(h, c->store, vshard, &c->argv[i], ND_TYPE_COLD, c->now_ms, cmd_origin(c), &c->fatal);
     c->found += found != 0;
     c->missed += found == 0;
     if (found == -EEXIST)

@@ -133,14 +133,15 @@ struct nd_engine {
     int epoll_fd;
     int listen_fd[4]; /* by port kind, | ND_LISTEN_TLS */
     uint64_t now_us;
-    uint64_t stamp;   /* the time for reads, and for clients that wait for a key */
-    uint64_t *ends;   /* nd_engine_ends; NULL: all entries count */
-    uint64_t place;   /* of a transaction's reads at work: nd_cmd.place */
-    uint64_t newest;  /* of all stamps seen: entries' rise */
-    int64_t seal_ms;  /* nd_engine_judge */
-    uint64_t reads;   /* counts them: each has a seed of its own */
-    uint32_t command; /* number in its entry of the one that runs */
-    size_t made;      /* bytes of replies made since the turn, or its second half, began */
+    uint64_t stamp;        /* the time for reads, and for clients that wait for a key */
+    uint64_t *ends;        /* nd_engine_ends; NULL: all entries count */
+    uint64_t place;        /* of a transaction's reads at work: nd_cmd.place */
+    const nd_reach *reach; /* of the workspace in which a command runs: nd_cmd.reach */
+    uint64_t newest;       /* of all stamps seen: entries' rise */
+    int64_t seal_ms;       /* nd_engine_judge */
+    uint64_t reads;        /* counts them: each has a seed of its own */
+    uint32_t command;      /* number in its entry of the one that runs */
+    size_t made;           /* bytes of replies made since the turn, or its second half, began */
     int fatal;
     int refuse;          /* text kind, -1 = none */
     uint32_t level;      /* commands of a higher one are refused */

@@ -65,6 +65,7 @@ void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv
                 .lacks = LACKS_NOTHING,
                 .parts_bytes = 0,
                 .cold = &e->colds->cold,
+                .reach = e->reach,
                 .waits = NULL};
     scope(e, row, &c);
     if (__builtin_expect(e->evictor->uses != NULL, 0))

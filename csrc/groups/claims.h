@@ -36,7 +36,7 @@ typedef struct claims { /* of the engine */
     bool serves;        /* waiting commands go on: only claims stop it now, not others that wait */
     list ended;         /* vShards whose claim has ended */
     uint16_t *barriers; /* by group: 1 + the vShard whose claim a FLUSHALL waits for, 0 = none does */
-    const nd_cmdrow *claim_row, *slice_row, *glance_row, *copy_row, *state_row, *place_row;
+    const nd_cmdrow *claim_row, *slice_row, *glance_row, *copy_row, *borrow_row, *state_row, *place_row;
 } claims;
 
 void claims_init(nd_engine *e);

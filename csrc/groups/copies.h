@@ -1,9 +1,8 @@
-/* copies.h: values of keys that lie anywhere, brought together for scripts (joint.h).
+/* copies.h: the workspace of distributed scripts (joint.h), which keeps borrowed values from one run to the next.
  *
- * They are in a store of their own (nd_store_apart), where a script's commands run as ever. A command that changes something becomes
- * an effect, for the vShard that has the key: the same command, with the same time, makes of the value there what it made of the
- * copy. Commands that need keys of several vShards at once, or choose at random, have no such effect: the log gets the value that
- * they left.
+ * A script's commands run in the workspace (workspace.h). A command on one vShard that changes something becomes an effect: the log
+ * gets the same command with the same time, which turns the real value into what the copy has become. A command that needs several
+ * vShards at once, or chooses at random, has no such effect: the keys that it changed are written back whole.
  *
  * A copy outlives its script. Each vShard counts the writes that copies do not know (claims.h); a copy with the same count is still
  * right, and its value does not travel again.
@@ -12,7 +11,7 @@
  */
 #ifndef ND_COPIES_H
 #define ND_COPIES_H
-#include "groups/scratch.h"
+#include "groups/workspace.h"
 #include "script/vm.h"
 
 typedef struct key_copy {
@@ -24,37 +23,41 @@ typedef struct key_copy {
 } key_copy;
 
 typedef struct copies {
-    nd_store *store; /* NULL = nothing is copied yet */
+    workspace workspace;
+    nd_reach reach;
     key_copy *v;
     uint32_t n, cap;
     uint32_t *places, places_cap; /* by name: number + 1 */
-    uint32_t runs, commands;
+    uint32_t runs;
+    borrowed_keys command_keys; /* of the command that runs */
     /* The fields of the run at work: */
     list *keys;     /* that it needs */
     bool guesses;   /* nothing is claimed: any copy will do */
     uint32_t blind; /* commands since it missed a key; 0 = it has missed none */
-    int64_t now_ms; /* by which the scripts and their effects judge expiry */
 } copies;
 
+/* Whether commands may find keys by themselves here, as SORT and the rules of series do. That needs nd.borrow on all nodes. */
+bool copies_find_keys(const nd_engine *e);
 void copies_free(copies *cs);
 /* They take more memory than they may: copies_free is due when no script needs them. */
 bool copies_are_many(const copies *cs);
 
 /* Scripts run from here on, which need these keys; what else they touch is added. */
-void copies_begin(copies *cs, list *keys, bool guesses, int64_t now_ms);
+void copies_begin(const nd_engine *e, copies *cs, list *keys, bool guesses, int64_t now_ms);
 void copies_want(copies *cs, const nd_arg *name);
 void copies_end(nd_engine *e, copies *cs, bool stays); /* else the copies are as they were before */
 
 /* Adds the questions to the key's vShard for a copy, as entries have commands; and takes the answer: NULL, or why there
  * is no copy. */
 void copies_ask(const nd_engine *e, const key_copy *c, bytes *reads);
-const char *copies_take(nd_engine *e, copies *cs, key_copy *c, uint64_t version, const nd_arg *answer, char text[160]);
+const char *copies_take(nd_engine *e, copies *cs, key_copy *c, uint64_t version, const nd_arg *answer,
+                        char error[WORKSPACE_ERROR_BYTES]);
 
 /* redis.call: a command with keys, and one of its parts, on one vShard. Its changes go to the trial's effects. */
 nd_called copies_call(nd_engine *e, copies *cs, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
                       nd_reply *reply);
 void copies_run(nd_engine *e, copies *cs, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                 nd_reply *reply);
-/* Adds a command that makes the key's value what the copy is; false: that is more than the log takes. */
-bool copies_write(nd_engine *e, copies *cs, const key_copy *c, bytes *writes);
+/* Appends the command that gives the key the value of its copy. Returns as workspace_write_back does. */
+const char *copies_write(nd_engine *e, copies *cs, const key_copy *c, bytes *writes, char error[WORKSPACE_ERROR_BYTES]);
 #endif

@@ -190,7 +190,7 @@ static void guess_keys(nd_engine *e, joint *j)
 {
     copies *cs = &e->spreads->copies;
     bool more = false;
-    copies_begin(cs, &j->keys, true, (int64_t)(e->stamp >> 16));
+    copies_begin(e, cs, &j->keys, true, (int64_t)(e->stamp >> 16));
     for (const script_job *job = j->first; job; job = job->next) {
         each_key(e, job, want_key, cs);
         more |= !job->call || *habit(e, job);
@@ -323,7 +323,7 @@ static void run_job(nd_engine *e, joint *j, script_job *job)
 {
     const trial *t = &e->script->trial;
     copies *cs = &e->spreads->copies;
-    const size_t before = nd_store_try(cs->store);
+    const size_t before = nd_store_try(cs->workspace.store);
     const uint32_t known = j->keys.n;
     const bool ran = trial_on_copies(e, job->call, &job->ask, cs, &job->to);
     if (job->call)
@@ -332,7 +332,7 @@ static void run_job(nd_engine *e, joint *j, script_job *job)
     bytes_add(&job->answer, t->answer.buf, t->answer.len);
     if (ran)
         bytes_add(&j->effects, t->effects.p, t->effects.len);
-    int rc = ran ? 0 : nd_store_take_back(cs->store, before);
+    int rc = ran ? 0 : nd_store_take_back(cs->workspace.store, before);
     e->fatal = rc < 0 && !e->fatal ? rc : e->fatal;
 }
 
@@ -348,16 +348,16 @@ static void run_jobs(nd_engine *e, joint *j)
             run_job(e, j, job);
 }
 
-/* Each vShard gets what is to be done there, in its order. Returns the bytes that an order has to keep. */
-static size_t take_effects(nd_engine *e, spread *s)
+/* Gives each vShard its effects, in their order; *size gets the bytes that an order has to keep. Returns NULL, or why the effects
+ * cannot be logged. */
+static const char *take_effects(nd_engine *e, spread *s, size_t *size)
 {
     const joint *j = s->joint;
     copies *cs = &e->spreads->copies;
     const uint16_t *places = places_of(e, s);
-    size_t size = 0;
     command c;
     char text[24];
-    const int n = snprintf(text, sizeof text, "%lld", (long long)cs->now_ms);
+    const int n = snprintf(text, sizeof text, "%lld", (long long)cs->workspace.now_ms);
     const nd_arg now[2] = {row_name(e->time_row), {(const uint8_t *)text, (uint32_t)n}};
     for (uint32_t i = 0; i < s->n; i++)
         log_encode(&s->parts[i].commands, e->time_row->id, s->parts[i].vshard, now, 2);
@@ -368,15 +368,17 @@ static size_t take_effects(nd_engine *e, spread *s)
             log_encode(&s->parts[places[c.vshard] - 1u].commands, c.row->id, (uint16_t)c.vshard, c.argv, c.argc);
     for (uint32_t i = 0; i < j->keys.n; i++) {
         const key_copy *k = &cs->v[j->keys.v[i]];
-        if (k->whole && !copies_write(e, cs, k, &s->parts[places[k->vshard] - 1u].commands))
-            return SIZE_MAX;
+        bytes *writes = &s->parts[places[k->vshard] - 1u].commands;
+        const char *error = k->whole ? copies_write(e, cs, k, writes, s->error) : NULL;
+        if (error)
+            return error;
     }
     for (uint32_t i = 0; i < s->n; i++) {
         if (s->parts[i].commands.len == empty)
             s->parts[i].commands.len = 0;
-        size += s->parts[i].commands.len ? PART_HEADER + s->parts[i].commands.len : 0;
+        *size += s->parts[i].commands.len ? PART_HEADER + s->parts[i].commands.len : 0;
     }
-    return size;
+    return *size > TXN_BYTES_MAX ? SPREAD_TOO_LARGE : NULL;
 }
 
 static void widen(nd_engine *e, spread *s)
@@ -404,14 +406,14 @@ void joint_judge(nd_engine *e, spread *s)
     for (uint32_t i = 0; i < s->n; i++)
         lacks |= s->parts[i].awaited;
     if (!error && !lacks) {
-        copies_begin(cs, &j->keys, false, now_ms);
+        copies_begin(e, cs, &j->keys, false, now_ms);
         run_jobs(e, j);
         lacks = cs->blind != 0;
-        size = lacks ? 0 : take_effects(e, s);
-        copies_end(e, cs, !lacks && size <= TXN_BYTES_MAX);
+        error = lacks ? NULL : take_effects(e, s, &size);
+        copies_end(e, cs, !lacks && !error);
     }
-    if (error || size > TXN_BYTES_MAX) {
-        spread_tell(e, s, error ? error : SPREAD_TOO_LARGE);
+    if (error) {
+        spread_tell(e, s, error);
     } else if (lacks) {
         widen(e, s);
         return;

@@ -151,7 +151,7 @@ static void find_wanted(nd_engine *e, const script_call *call, const dest *to, b
     copies cs = {0};
     list keys = {0};
     const dest *served = e->clients->served;
-    copies_begin(&cs, &keys, true, (int64_t)(e->stamp >> 16));
+    copies_begin(e, &cs, &keys, true, (int64_t)(e->stamp >> 16));
     t->wanted = wanted;
     trial_on_copies(e, call, &(txn_ask){0}, &cs, to);
     t->wanted = NULL;

@@ -43,6 +43,7 @@ void spread_free(nd_engine *e)
     free(all->v);
     joints_free(e);
     copies_free(&all->copies);
+    workspace_free(&all->workspace);
     if (all->orders)
         nd_orders_free(all->orders);
 }
@@ -180,7 +181,7 @@ size_t spread_take_apart(nd_engine *e, spread *s)
     command c;
     for (size_t at = 0; next_command(e, &s->ask, &at, &c);) {
         s->needs_space |= (c.row->flags & ND_CMD_DENYOOM) != 0;
-        s->apart |= scratch_wants(&c);
+        s->apart |= needs_workspace(&c);
         s->moves = s->ask.single && s->apart && move_is(&c, &s->move);
         once |= (c.row->flags & ND_CMD_ONCE) || c.row == e->empty_row;
     }
@@ -191,12 +192,14 @@ size_t spread_take_apart(nd_engine *e, spread *s)
         part_of(s, places, nd_vshard_of_key(&s->move.to));
         move_ask(e, &s->move, &s->parts[0].reads, &s->parts[1].reads);
     } else if (s->apart) {
-        scratch_list(e, &s->ask, &s->keys);
+        for (size_t at = 0; next_command(e, &s->ask, &at, &c);)
+            borrowed_add(e, &s->keys, c.row, c.argv, c.argc);
+        borrowed_drop_duplicates(&s->keys);
     } else {
         take_commands_apart(e, s, places);
     }
     for (uint32_t i = 0; i < s->keys.n; i++)
-        scratch_ask(e, &s->keys.v[i], &part_of(s, places, s->keys.v[i].vshard)->reads);
+        workspace_request(e, &s->keys.v[i], &part_of(s, places, s->keys.v[i].vshard)->reads);
     spread_add_watches(s, places, &s->ask);
     size_t size = 0;
     for (uint32_t i = 0; i < s->n; i++)
@@ -273,7 +276,7 @@ bool spread_reply(nd_engine *e, const command *c, nd_reply *reply)
     if (!nd_cmdrow_has_keys(c->row) && !(c->row->flags & ND_CMD_ONCE))
         return false;
     if (s->apart) {
-        scratch_command(e, c, reply);
+        workspace_run(e, &e->spreads->workspace, c->row, c->argv, c->argc, reply);
         return true;
     }
     part *p = &s->parts[e->spreads->place[c->vshard] - 1u];
@@ -299,38 +302,33 @@ nd_arg next_result(part *p)
 
 /* ---- commands that need several vShards at once ---- */
 
-/* All values are here. False: it was refused. */
-static bool take_values(nd_engine *e, spread *s, const uint16_t *places)
-{
-    const char *error = NULL;
-    for (uint32_t i = 0; i < s->keys.n && !error; i++) {
-        const nd_arg value = next_result(&s->parts[places[s->keys.v[i].vshard] - 1u]);
-        error = scratch_read(&s->keys.v[i], &value, s->error);
-    }
-    if (error)
-        spread_tell(e, s, error);
-    return !error;
-}
-
 static void keep_reply(const nd_engine *e, spread *s)
 {
     s->reply.len = 0;
     bytes_add(&s->reply, e->reply.buf, e->reply.len);
 }
 
-/* False: it was refused. */
+/* Runs the commands on the values that the participants have sent. False: the transaction was refused. */
 static bool run_on_values(nd_engine *e, spread *s, const uint16_t *places)
 {
-    e->spreads->joined = s;
-    const char *error = scratch_run(e, &s->ask, &s->keys, &s->to, s->error);
-    e->spreads->joined = NULL;
-    keep_reply(e, s);
-    for (uint32_t i = 0; i < s->keys.n && s->writes && !error; i++) {
-        const scratch_key *k = &s->keys.v[i];
-        if (k->written && !scratch_change(e, k, &s->parts[places[k->vshard] - 1u].commands))
-            error = SPREAD_TOO_LARGE;
+    workspace *w = workspace_acquire(e, (int64_t)(e->stamp >> 16));
+    const char *error = NULL;
+    for (uint32_t i = 0; i < s->keys.n && !error && !e->fatal; i++) {
+        const nd_arg value = next_result(&s->parts[places[s->keys.v[i].vshard] - 1u]);
+        error = workspace_load(e, w, &s->keys.v[i], &value, s->error);
     }
-    scratch_end(e);
+    if (!error) {
+        e->spreads->joined = s;
+        run_each(e, &s->ask, &s->to);
+        e->spreads->joined = NULL;
+        keep_reply(e, s);
+    }
+    for (uint32_t i = 0; i < s->keys.n && !error; i++) {
+        const borrowed_key *k = &s->keys.v[i];
+        if (k->written)
+            error = workspace_write_back(e, w, k, &s->parts[places[k->vshard] - 1u].commands, s->error);
+    }
+    workspace_release(e, w);
     if (error)
         spread_tell(e, s, error);
     return !error;
@@ -349,7 +347,7 @@ void spread_try(nd_engine *e, spread *s)
         part *from = &s->parts[0], *to = &s->parts[1];
         move_decide(e, &s->move, &from->results, &to->results, &from->commands, &to->commands);
         keep_reply(e, s);
-    } else if (!take_values(e, s, places) || !run_on_values(e, s, places)) {
+    } else if (!run_on_values(e, s, places)) {
         return;
     }
     for (uint32_t i = 0; i < s->n; i++)

@@ -9,8 +9,8 @@
 
 #include "engine/entry.h"
 #include "groups/moves.h"
-#include "groups/scratch.h"
 #include "groups/spread.h"
+#include "groups/workspace.h"
 
 #define SPREAD_TOO_LARGE "ERR this is more than 17 MiB of writes at once: send it in several parts"
 #define PART_HEADER \
@@ -52,9 +52,9 @@ typedef struct spread {
     uint32_t n, cap, left; /* parts, and answers that are awaited of them */
     uint64_t began_ms;
     size_t size;
-    char error[160]; /* why it cannot be done; "" = nothing is against it */
+    char error[WORKSPACE_ERROR_BYTES]; /* why it cannot be done; "" = nothing is against it */
     part *parts;
-    scratch_keys keys;
+    borrowed_keys keys;
     bool moves; /* it is only this: */
     move move;
     bytes reply;         /* of one whose commands ran here */

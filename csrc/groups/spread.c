@@ -164,16 +164,28 @@ static void hand_on(nd_engine *e, const txn_ask *asked, bool writes, const dest 
         remote_keep(e, &e->groups[0], row, ND_ORDERS_VSHARD, argv, 4, &waits);
 }
 
-/* A script, or a transaction with some. False: it is something else. */
+/* Whether the keys of the transaction are known only when it has run: it has a script, or a SORT that looks beyond its vShard. */
+static bool finds_keys(nd_engine *e, const txn_ask *asked)
+{
+    command c;
+    bool borrows = false, has_patterns = false;
+    for (size_t at = 0; next_command(e, asked, &at, &c);) {
+        if (is_script(&c) || finds_other_keys(e, c.row, c.argv, c.argc, c.vshard))
+            return true;
+        borrows |= needs_workspace(&c);
+        has_patterns |= finds_other_keys(e, c.row, c.argv, c.argc, ND_VSHARD_NONE);
+    }
+    return borrows && has_patterns;
+}
+
+/* Submits a script, or a transaction that has to run as scripts do. False: it is something else. */
 static bool submit_script(nd_engine *e, const txn_ask *asked, const dest *to)
 {
-    command c = {0};
-    size_t at = 0;
-    while (next_command(e, asked, &at, &c) && !is_script(&c))
-        continue;
-    if (!c.row || !is_script(&c))
+    command c;
+    if (!finds_keys(e, asked))
         return false;
-    if (leads_orders(e) && asked->single)
+    next_command(e, asked, &(size_t){0}, &c);
+    if (leads_orders(e) && asked->single && is_script(&c))
         joint_submit(e, c.argv, c.argc, to);
     else if (leads_orders(e))
         joint_submit_all(e, asked, to);

@@ -35,11 +35,12 @@ typedef struct spreads { /* of the engine */
                     uint32_t argc, const dest *to);
     bool finds[HABITS];         /* by script (joint.c) */
     copies copies;              /* on which scripts run */
+    workspace workspace;        /* for single commands and transactions: workspace_acquire */
     struct script_job *jobs;    /* scripts that wait for others (joint.h) */
     struct spread *joined;      /* whose replies are put together */
     uint16_t place[ND_VSHARDS]; /* scratch: where a vShard's part is */
     const nd_cmdrow *fate_row, *order_row, *settled_row, *epoch_row;
-    const nd_cmdrow *restore_row, *delete_row; /* of scratch.c */
+    const nd_cmdrow *restore_row, *delete_row; /* with which a workspace writes back */
 } spreads;
 
 void spread_init(nd_engine *e);

@@ -67,13 +67,12 @@ typedef struct sealing { /* an append that is put together: its entries get thei
 } sealing;
 
 typedef struct trial { /* of the engine: the script that runs */
-    bool named;        /* the script names a key: it stays where that is led */
+    bool named;        /* the script names a key, or is part of a transaction: it stays where it is */
     bool on;
     struct copies *copies; /* it runs on these (copies.h); NULL = on the rows */
     bytes missing;         /* a key that another worker has */
     bytes *wanted;         /* it runs only to tell which list of keys it wants */
     bool held;             /* on the held store */
-    bool silent;           /* commands now are taken back, and are no effects */
     bool too_much;         /* was changed: nothing of it stays */
     bool failed;           /* beyond a limit: likewise */
     const script_call *call;
@@ -138,6 +137,8 @@ trial_end trial_probe(nd_engine *e, const script_call *call, const dest *to);
 
 /* The script may see every key of the node, which has one worker and is alone; else as redis.call says it. */
 nd_called trial_reach_all(nd_engine *e, char error[ND_CALL_ERROR_BYTES]);
+/* The time of the script that runs, as TIME tells it. */
+int64_t trial_now_ms(const nd_engine *e);
 /* For copies.c: what the script has changed in the vShard. */
 void trial_effect(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
 /* For txn.c: a command on one vShard, or without a key, of the script that runs. */

@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "base/slot.h"
+#include "commands/cmd_util.h"
 #include "engine/entry.h"
 
 const nd_cmdrow *txn_command(const nd_engine *e, const txn_ask *ask, bool writes, uint8_t head[TXN_HEAD_BYTES],
@@ -40,6 +41,16 @@ bool next_command(nd_engine *e, const txn_ask *ask, size_t *at, command *c)
 }
 
 bool is_split(const command *c) { return c->vshard == ND_VSHARD_NONE && (c->row->flags & ND_CMD_SPLIT); }
+
+bool needs_workspace(const command *c)
+{
+    return c->vshard == ND_VSHARD_NONE && !is_split(c) && nd_cmdrow_has_keys(c->row);
+}
+
+bool finds_other_keys(const nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t vshard)
+{
+    return (row->flags & ND_CMD_PATTERNS) && copies_find_keys(e) && sort_strays(argv, argc, vshard);
+}
 
 uint32_t take_key(const command *c, uint32_t i, nd_arg part[ND_CMD_PART_ARGS], uint32_t *vshard)
 {

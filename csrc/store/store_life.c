@@ -54,7 +54,7 @@ int nd_store_open(const nd_store_cfg *cfg, nd_store **out)
     return 0;
 }
 
-nd_store *nd_store_apart(void)
+nd_store *nd_store_private(void)
 {
     nd_store *s = aligned_alloc(ND_CACHE_LINE, sizeof *s);
     if (!s)
@@ -69,7 +69,7 @@ nd_store *nd_store_apart(void)
         free(s);
         return NULL;
     }
-    nd_store_scratch(s);
+    s->vs[ND_VSHARD_PRIVATE] = (nd_vs){.owned = true, .cold_expire_min = INT64_MAX};
     return s;
 }
 
@@ -148,14 +148,6 @@ int nd_store_own(nd_store *s, uint32_t vshard, uint32_t group)
     s->vs[vshard] = v;
     nd_count_bytes(s, &s->vs[vshard], (v.keys.count + v.pages.count) * each);
     return 0;
-}
-
-void nd_store_scratch(nd_store *s)
-{
-    nd_vs *v = &s->vs[ND_VSHARD_SCRATCH];
-    ND_ASSERT(v->keys.count + v->pages.count == 0);
-    if (!v->owned)
-        *v = (nd_vs){.owned = true, .cold_expire_min = INT64_MAX};
 }
 
 uint64_t nd_store_applied_index(nd_store *s, uint32_t vshard) { return nd_vs_of(s, vshard)->applied_index; }

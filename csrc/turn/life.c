@@ -20,7 +20,6 @@
 #include "groups/claims.h"
 #include "groups/cold.h"
 #include "groups/feed.h"
-#include "groups/scratch.h"
 #include "groups/spread.h"
 #include "groups/stale.h"
 #include "groups/trial.h"
@@ -163,6 +162,9 @@ static void find_rows(nd_engine *e, nd_cmdtab *tab)
     e->claims->glance_row = find_row(tab, "nd.glance");
     e->claims->place_row = find_row(tab, "nd.place");
     e->claims->copy_row = find_row(tab, "nd.copy");
+    e->claims->borrow_row = find_row(tab, "nd.borrow");
+    e->spreads->restore_row = find_row(tab, "restore");
+    e->spreads->delete_row = find_row(tab, "unlink");
     e->stales->row = find_row(tab, "nd.closed");
     e->claims->state_row = find_row(tab, "nd.state.set");
     e->spreads->fate_row = find_row(tab, "nd.fate");
@@ -210,7 +212,6 @@ int nd_engine_new(const nd_engine_cfg *cfg, nd_store *store, nd_cmdtab *tab, nd_
     spread_init(e);
     stale_init(e);
     cold_init(e);
-    scratch_init(e);
     txn_init(e);
     script_init(e);
     e->script->call_row = find_row(tab, "nd.script");

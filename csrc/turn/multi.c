@@ -26,7 +26,8 @@
 #define NO_WORKER UINT32_MAX
 
 static const char TOO_LONG[] = "ERR this transaction is longer than 17 MiB: send it in several parts";
-static const char FLUSHES_BESIDE_SCRIPTS[] = "ERR FLUSHALL and FLUSHDB cannot be in a transaction with scripts";
+static const char FLUSHES_BESIDE_SCRIPTS[] =
+    "ERR FLUSHALL and FLUSHDB cannot be in a transaction with scripts, or with SORT over several slots";
 
 typedef struct multi {
     bytes commands, watches; /* as in txn.h */
@@ -35,7 +36,7 @@ typedef struct multi {
     bool apart;              /* other workers' too, or in a cluster other groups' */
     bool wide;               /* it takes claims (spread.h); with scripts only if it is apart */
     bool spoiled, writes;
-    bool scripts;   /* some of its commands are */
+    bool scripts;   /* some of its commands are, or run as scripts do */
     bool flushes;   /* likewise */
     asked asked;    /* the commands that Python answers */
     uint8_t db;     /* of the connection, before a SELECT in it */
@@ -500,6 +501,8 @@ bool multi_queue(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv
         error = join_worker(e, c->multi, &where);
     if (error)
         return refused(e, c, error);
+    if (finds_other_keys(e, row, argv, argc, where.vshard))
+        c->multi->scripts = c->multi->apart = true;
     if (where.vshard == ND_VSHARD_NONE && nd_cmdrow_seeks_keys(inner))
         list_push(&c->multi->placeless, (uint32_t)c->multi->commands.len);
     /* A key without its value: the command says so in EXEC's reply, and does nothing. */

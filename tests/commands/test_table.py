@@ -76,6 +76,14 @@ def test_writes_name_their_keys() -> None:
             assert row.specs or keyless, row.name
 
 
+def test_a_write_says_which_of_its_keys_it_changes() -> None:
+    writes = [row for row in table.ROWS if Flag.WRITE in row.flags and Flag.INTERNAL not in row.flags and row.specs]
+    assert [row.name for row in writes if not any(row.keys_written)] == []
+    written = {row.name: row.keys_written for row in table.ROWS}
+    assert written["copy"] == (False, True) and written["sunionstore"] == (True, False)
+    assert written["pfcount"] == (False, False)
+
+
 def test_documentation_is_made_from_the_rows() -> None:
     """Write it again with python -m tools.docs."""
     assert (REPO / "docs/commands.md").read_text() == commands.document()

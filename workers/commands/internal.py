@@ -73,6 +73,8 @@ ROWS = (
         function="nd_place", keys="RO", more_flags=Flag.INTERNAL, level=6),
     row("nd.copy", 578, 3, "readonly", "1.0.0", "When a key expires, and its value as DUMP gives it.",
         function="nd_copy", more_flags=Flag.INTERNAL, level=6),
+    row("nd.borrow", 930, 3, "readonly", "1.0.0", "As nd.copy, but a time series keeps its rules.",
+        function="nd_borrow", more_flags=Flag.INTERNAL),
     row("nd.time", 590, 2, "write", "1.0.0", "The time by which the other commands of its entry judge expiry.",
         function="nd_time", more_flags=Flag.INTERNAL, level=6),
     row("nd.ask", 58, 2, "readonly", "1.0.0", "What a worker's Python asks another's.",

@@ -1,0 +1,197 @@
+"""Commands over several vShards, in every way that a client can send them: they do the same, and leave nothing else."""
+
+import threading
+
+import pytest
+import redis
+
+from tests.process.node import Node, wait_for
+
+pytestmark = pytest.mark.process
+
+CALL = "return redis.call(unpack(ARGV))"
+OTHERS = list("abcdefgh")  # on two workers, a script that names these keys is distributed
+
+
+@pytest.fixture(scope="module", params=[1, 2], ids=["one-worker", "two-workers"])
+def node(request, tmp_path_factory):
+    with Node(tmp_path_factory.mktemp("node"), workers=request.param) as running:
+        yield running.start()
+
+
+@pytest.fixture
+def client(node):
+    with node.client(protocol=2, decode_responses=True) as link:
+        link.flushall()
+        link.response_callbacks.clear()
+        yield link
+
+
+def alone(client, *command):
+    return client.execute_command(*command)
+
+
+def in_script(client, *command):
+    return client.eval(CALL, 0, *command)
+
+
+def in_distributed_script(client, *command):
+    return client.eval(CALL, len(OTHERS), *OTHERS, *command)
+
+
+def in_multi(client, *command):
+    return client.pipeline().execute_command(*command).execute()[0]
+
+
+def in_multi_beside_rename(client, *command):
+    client.set("old", 1)
+    return client.pipeline().execute_command(*command).rename("old", "new").execute()[0]
+
+
+def in_multi_beside_script(client, *command):
+    return client.pipeline().execute_command(*command).eval("return 1", 0).execute()[0]
+
+
+WAYS = [alone, in_script, in_distributed_script, in_multi, in_multi_beside_rename, in_multi_beside_script]
+every_way = pytest.mark.parametrize("send", WAYS)
+
+
+def test_a_script_that_only_reads_several_keys_lets_nobody_undo_later_writes(client):
+    client.sadd("red", 1)
+    client.set("balance", "old")
+    for _ in range(2):  # the second time it runs as a read
+        assert client.eval("return redis.call('sunion', KEYS[1], KEYS[2])", 2, "red", "blue") == ["1"]
+    client.set("balance", "new")
+    client.eval("return redis.call('incr', KEYS[1])", 1, "visits")
+    assert client.get("balance") == "new"
+
+
+@every_way
+@pytest.mark.parametrize("streams", [["jobs"], ["jobs", "mails"]])
+def test_entries_that_a_group_has_read_are_pending_and_not_delivered_again(client, send, streams):
+    for stream in streams:
+        client.xadd(stream, {"n": 1}, "1-1")
+        client.xgroup_create(stream, "g", 0)
+    read = ("XREADGROUP", "GROUP", "g", "ann", "STREAMS", *streams, *">" * len(streams))
+    assert send(client, *read) == [[stream, [["1-1", ["n", "1"]]]] for stream in streams]
+    assert [client.xpending(stream, "g")[0] for stream in streams] == [1] * len(streams)
+    assert client.execute_command(*read) is None
+
+
+@every_way
+def test_a_renamed_or_copied_document_is_found(client, send):
+    client.execute_command("FT.CREATE", "books", "PREFIX", 1, "book:", "SCHEMA", "title", "TEXT")
+    try:
+        for n in range(8):
+            client.hset("draft", "title", "sea")
+            send(client, "RENAME" if n % 2 else "COPY", "draft", f"book:{n}")
+        assert client.execute_command("FT.SEARCH", "books", "sea", "LIMIT", 0, 0) == [8]
+    finally:
+        client.execute_command("FT.DROPINDEX", "books")
+
+
+def test_listeners_hear_nothing_of_a_key_that_a_script_only_borrows(client):
+    client.sadd("source", 1)
+    client.config_set("notify-keyspace-events", "KA")
+    try:
+        with client.pubsub(ignore_subscribe_messages=True) as listener:
+            listener.psubscribe("__keyspace@0__:*")
+            listener.get_message(timeout=10)
+            assert in_script(client, "SUNIONSTORE", "target", "source") == 1
+            client.set("last", 1)
+            heard = set()
+            while not {"target", "last"} <= heard:
+                heard.add(listener.get_message(timeout=10)["channel"].partition(":")[2])
+            assert heard == {"target", "last"}
+    finally:
+        client.config_set("notify-keyspace-events", "")
+
+
+@every_way
+def test_sort_finds_keys_of_any_slot(client, send):
+    client.rpush("ids", 1, 2, 3)
+    client.mset({"name_1": "ann", "name_2": "bob", "rank_1": 30, "rank_2": 20, "rank_3": 10})
+    client.hset("user_2", "town", "Oslo")
+    options = ("BY", "rank_*", "LIMIT", 1, 2, "GET", "name_*", "GET", "user_*->town")
+    assert send(client, "SORT_RO", "ids", *options) == ["bob", "Oslo", "ann", None]
+    client.set("name_2", "eve")
+    assert send(client, "SORT", "ids", *options, "STORE", "sorted") == 4
+    assert client.lrange("sorted", 0, -1) == ["eve", "Oslo", "ann", ""]
+
+
+def test_sort_behind_once_gives_one_error_and_no_half_array(client):
+    client.rpush("ids", 1, 2)
+    now = f"{int(client.time()[0]) * 1000:012x}"
+    with pytest.raises(redis.ResponseError, match="BY and GET"):
+        client.execute_command("ONCE", f"{now[:8]}-{now[8:]}-7def-8123-456789abcdef", "SORT", "ids", "GET", "name_*")
+    assert client.llen("ids") == 2
+
+
+@every_way
+def test_a_pop_takes_from_the_first_key_that_exists(client, send):
+    client.rpush("second", "x", "y")
+    client.set("third", "no list")
+    assert send(client, "LMPOP", 3, "first", "second", "third", "LEFT") == ["second", ["x"]]
+    assert send(client, "LMPOP", 2, "first", "none", "LEFT") is None
+    with pytest.raises(redis.ResponseError, match="WRONGTYPE"):
+        send(client, "LMPOP", 2, "third", "second", "LEFT")
+    assert client.lrange("second", 0, -1) == ["y"]
+
+
+def make_rule(client, source, target):
+    client.execute_command("TS.CREATE", source)
+    client.execute_command("TS.CREATE", target)
+    client.execute_command("TS.CREATERULE", source, target, "AGGREGATION", "sum", 10)
+    client.execute_command("TS.ADD", source, 1, 5)
+
+
+def test_a_script_sees_what_a_rule_makes_of_its_own_sample(client):
+    make_rule(client, "{t}raw", "{t}sums")
+    script = "redis.call('ts.add', '{t}raw', 11, 7) return {redis.call('ts.get', '{t}sums', unpack(ARGV))}"
+    assert client.eval(script, len(OTHERS), *OTHERS) == [[0, "5"]]
+    latest = in_distributed_script(client, "TS.GET", "{t}sums", "LATEST")
+    assert latest == client.execute_command("TS.GET", "{t}sums", "LATEST") == [10, "7"]
+
+
+@pytest.mark.parametrize("send", [in_script, in_distributed_script])
+def test_a_script_makes_a_rule_within_a_slot_and_feeds_one_to_another_slot(client, send):
+    make_rule(client, "raw", "far")
+    client.execute_command("TS.CREATE", "{raw}near")
+    assert send(client, "TS.CREATERULE", "raw", "{raw}near", "AGGREGATION", "max", 10) == "OK"
+    send(client, "TS.ADD", "raw", 11, 7)
+    assert client.execute_command("TS.RANGE", "{raw}near", "-", "+") == [[0, "5"]]
+    wait_for(lambda: client.execute_command("TS.RANGE", "far", "-", "+") == [[0, "5"]], "the far bucket")
+
+
+@every_way
+@pytest.mark.parametrize("renamed", ["raw", "{raw}sums"])
+def test_a_series_with_a_rule_is_not_renamed_to_another_slot(client, send, renamed):
+    make_rule(client, "raw", "{raw}sums")
+    with pytest.raises(redis.ResponseError, match="series with rules"):
+        send(client, "RENAME", renamed, "other")
+    client.execute_command("TS.ADD", "raw", 11, 5)
+    assert client.execute_command("TS.RANGE", "{raw}sums", "-", "+") == [[0, "5"]]
+
+
+def test_scripts_of_a_pipeline_keep_their_order_while_another_client_locks_their_keys(node, client):
+    done = threading.Event()
+
+    def rename():
+        with node.client() as other:
+            while not done.is_set():
+                other.set("draft", 1)
+                other.rename("draft", "price")
+
+    thread = threading.Thread(target=rename)
+    thread.start()
+    try:
+        for _ in range(200):
+            pipe = client.pipeline(transaction=False)
+            for n in range(4):
+                read = "" if n % 2 else "redis.call('get', 'price')"
+                pipe.eval(f"{read} return redis.call('rpush', KEYS[1], {n})", 1, "order")
+            assert pipe.execute() == [1, 2, 3, 4]
+            client.delete("order")
+    finally:
+        done.set()
+        thread.join()
