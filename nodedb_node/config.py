@@ -241,11 +241,11 @@ class StoreSection(Struct, frozen=True):
 
     dirty_bytes_max: Annotated[
         int,
-        Meta(ge=1 * MIB, le=64 * GIB),
+        Meta(ge=64 * KIB, le=64 * GIB),
         about("bytes", "changed rows that start a checkpoint, per worker; less where memory is small"),
     ] = 64 * MIB
     memory_bytes_max: Annotated[
-        Annotated[int, Meta(ge=16 * MIB, le=16_384 * GIB)] | Auto,
+        Annotated[int, Meta(ge=1 * MIB, le=16_384 * GIB)] | Auto,
         about(
             "bytes",
             "rows kept in memory per worker; when changed ones take it all, writes wait for the checkpoint; auto = "

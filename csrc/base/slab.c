@@ -68,7 +68,9 @@ bool nd_slab_alike(size_t bytes, size_t other)
 
 void nd_slab_init(nd_slab *s)
 {
+    const char *junk = getenv("MALLOC_PERTURB_");
     memset(s, 0, sizeof *s);
+    s->junk = junk ? (uint8_t)strtoul(junk, NULL, 0) : 0;
     s->large.next = s->large.prev = &s->large;
     s->huge.next = s->huge.prev = &s->huge;
 }
@@ -234,7 +236,7 @@ void *nd_slab_alloc(nd_slab *s, size_t bytes)
     if (!c->free && c->bump + size > CHUNK_BYTES)
         chunk_unlist(s, c);
     ND_ASSERT((uintptr_t)p >> 47 == 0);
-    return p;
+    return __builtin_expect(s->junk, 0) ? memset(p, s->junk ^ 0xff, size) : p;
 }
 
 void nd_slab_free(nd_slab *s, void *p, size_t bytes)
@@ -246,6 +248,8 @@ void nd_slab_free(nd_slab *s, void *p, size_t bytes)
     }
     nd_chunk *c = chunk_of(p);
     ND_ASSERT(c->size == size && c->live > 0);
+    if (__builtin_expect(s->junk, 0))
+        memset(p, s->junk, size);
     *(void **)p = c->free;
     c->free = p;
     POISON(p, c->size);

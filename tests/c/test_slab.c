@@ -29,9 +29,26 @@ static void serve_all_sizes(void)
     nd_slab_destroy(&s);
 }
 
+static void fill_with_junk(void)
+{
+    nd_slab s;
+    setenv("MALLOC_PERTURB_", "90", 1);
+    nd_slab_init(&s);
+    unsetenv("MALLOC_PERTURB_");
+    for (int again = 0; again < 2; again++) {
+        uint8_t *p = nd_slab_alloc(&s, 40);
+        for (int i = 0; i < 48; i++)
+            ND_ASSERT(p[i] == (90 ^ 0xff));
+        memset(p, 0, 48);
+        nd_slab_free(&s, p, 40);
+    }
+    nd_slab_destroy(&s);
+}
+
 int main(void)
 {
     serve_all_sizes();
+    fill_with_junk();
     nd_slab s;
     nd_slab_init(&s);
     for (int i = 0; i < OBJECTS; i++)
