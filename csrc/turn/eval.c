@@ -26,7 +26,7 @@ bool eval_lets(conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     if (c->head == c->tail)
         c->scripts = SCRIPTS_NONE;
-    return !c->scripts || (row && (row->flags & ND_CMD_SCRIPT)) || conn_stands_alone(c, argv, argc);
+    return !c->scripts || (row->flags & ND_CMD_SCRIPT) || conn_stands_alone(c, argv, argc);
 }
 
 static bool is_fcall(const nd_cmdrow *row) { return row->name[0] == 'f'; }

@@ -313,6 +313,15 @@ static inline void count_call(nd_engine *e, const nd_cmdrow *row)
         memcpy(seen->name, row->name, sizeof seen->name);
 }
 
+/* MOVE and COPY, also behind ONCE. */
+static inline bool may_name_database(const nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+{
+    uint32_t at;
+    if (__builtin_expect((row->flags & ND_CMD_ONCE) != 0, 0))
+        row = nd_cmdtab_inner(e->tab, row, argv, argc, &at);
+    return row && (row->flags & ND_CMD_TO_DB);
+}
+
 /* False: not now, as above. */
 static bool dispatch(nd_engine *e, conn *c, const nd_arg *argv, uint32_t argc)
 {
@@ -322,11 +331,11 @@ static bool dispatch(nd_engine *e, conn *c, const nd_arg *argv, uint32_t argc)
     if (__builtin_expect(e->clients->pause != ND_PAUSE_NONE, 0) && row && !session_let(e, c, row, argv, argc))
         return true;
     c->last = row;
-    if (__builtin_expect(c->scripts, 0) && !eval_lets(c, row, argv, argc))
+    if (__builtin_expect(c->scripts, 0) && row && !eval_lets(c, row, argv, argc))
         return true;
     if (row)
         count_call(e, row);
-    if (__builtin_expect(c->db || (row && (row->flags & ND_CMD_TO_DB)), 0) && row && !c->named &&
+    if (row && __builtin_expect(c->db || may_name_database(e, row, argv, argc), 0) && !c->named &&
         !numbered_command(e, c, row, &argv, argc))
         return true;
     if (__builtin_expect(c->queueing || c->listens, 0)) {

@@ -169,3 +169,12 @@ def test_a_user_needs_the_permission_for_both(node: Node) -> None:
         assert "'m'" in str(client.execute_command(*dryrun, "INCR", "m"))
         assert "'del'" in str(client.execute_command(*dryrun, "DEL", "n"))
         assert client.execute_command(*dryrun, "INCR", "n") == b"OK"
+
+
+def test_move_and_copy_reach_the_database_that_they_name(node: Node) -> None:
+    with connect(node) as first, connect(node, db=3) as other:
+        first.mset({"{a}moved": 1, "{a}copied": 2})
+        assert first.execute_command("ONCE", new_token(), "MOVE", "{a}moved", 3) == 1
+        assert first.execute_command("ONCE", new_token(), "COPY", "{a}copied", "{a}copy", "DB", 3) == 1
+        assert first.keys() == [b"{a}copied"]
+        assert other.mget("{a}moved", "{a}copy") == [b"1", b"2"]

@@ -249,6 +249,14 @@ def test_commands_over_several_slots_beside_scripts(node: Node) -> None:
     assert client.lrange("new", 0, -1) == [b"2"] and not client.exists("from", "to")
 
 
+@pytest.mark.parametrize("refused", [(b"NOSUCH",), (b"GET",), (b"nd.scan", b"0")])
+def test_a_refused_command_behind_a_script_gets_one_reply(node: Node, refused: tuple[bytes, ...]) -> None:
+    with reference.Connection(node.port) as client:
+        script = (b"EVAL", b"return redis.call('incr', KEYS[1])", b"1", b"visits")
+        replies = client.pipeline([script, refused, (b"ECHO", b"last")])
+        assert [reply[:1] for reply in replies] == [b":", b"-", b"$"]
+
+
 def test_no_script_makes_half_a_rule_between_series_that_lie_apart(node: Node, two_workers: Node) -> None:
     for client in (node.client(decode_responses=True), two_workers.client(decode_responses=True)):
         client.flushall()
