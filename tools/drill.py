@@ -20,6 +20,7 @@ transactions and scripts on keys of all groups, and search for what they wrote. 
 linearizable, that of transactions is strictly serializable, the accounts have the same sum at any moment, an answer of
 a search is whole, that of a statement is duckdb's on all rows, every key can be read at the end, and all replicas hold
 the same rows (`nodedb-node hash compare`).
+The nodes have tiny limits (tools/tiny.py); settings in the environment (NODEDB_...) override them.
 Told is the longest time in which a group acknowledged no write. Exit code 1 with the shortest history that shows what
 is wrong; the nodes' directory stays.
 As root the drill has a network of its own: nobody outside reaches its nodes, and its packets are the only ones dropped.
@@ -51,6 +52,7 @@ from tools.cluster import Failed, Local, down, run_verb, wait_for
 from tools.histories import Clients, Finding, judge, now_us
 from tools.queries import Queries
 from tools.searches import Searches
+from tools.tiny import tiny_limits
 from tools.transfers import Transfers
 
 CALM_S_MAX = 1.0
@@ -341,7 +343,8 @@ def main() -> int:
     seed = options.seed or random.SystemRandom().randrange(1, 1 << 31)
     directory = Path(options.dir or tempfile.mkdtemp(prefix="drill-")).resolve()
     base = options.base_port or free_ports(100 * (options.nodes + 1)) - 100
-    settings = {name: value for name, value in os.environ.items() if name.startswith("NODEDB_")}
+    settings = tiny_limits(random.Random(seed))
+    settings |= {name: value for name, value in os.environ.items() if name.startswith("NODEDB_")}
     cluster = Local(str(directory), options.nodes, options.workers, base, "mtls", settings)
     directory.mkdir(parents=True, exist_ok=True)
     try:

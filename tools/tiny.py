@@ -1,0 +1,23 @@
+"""Settings that make a node take its rare paths all the time, for tools/torture and tools/drill."""
+
+import random
+
+KIB, MIB = 1 << 10, 1 << 20
+
+
+def tiny_limits(rng: random.Random) -> dict[str, str]:
+    """Environment variables for one start of a node."""
+    dirty = rng.choice((64 * KIB, 256 * KIB, MIB))
+    limits = {
+        "NODEDB_STORE_DIRTY_BYTES_MAX": dirty,  # checkpoints overlap with writes
+        "NODEDB_STORE_MEMORY_BYTES_MAX": max(MIB, 2 * dirty),  # rows are evicted and read back
+        "NODEDB_STORE_LOG_BYTES_MAX": MIB,  # followers that lag need snapshots
+        "NODEDB_STORE_TXN_ROWS_MAX": rng.choice((100, 1000)),  # checkpoints stage their vShards
+        "NODEDB_STORE_TXN_BYTES_MAX": rng.choice((64 * KIB, MIB)),
+        "NODEDB_WAL_SEGMENT_BYTES": 20 * MIB,  # the smallest that holds the largest entry
+        "NODEDB_RING_BYTES": 256 * KIB,  # messages between workers overflow their ring
+        "NODEDB_INDEX_MEMORY_BYTES_MAX": 256 * MIB,  # the default would shrink with the rows' memory
+        "MALLOC_PERTURB_": rng.randrange(1, 255),  # glibc and csrc/base/slab.c fill fresh and freed memory with junk
+        "GLIBC_TUNABLES": "glibc.malloc.tcache_count=0",  # memory from the thread cache would not be filled
+    }
+    return {name: str(value) for name, value in limits.items()}

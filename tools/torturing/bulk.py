@@ -1,0 +1,217 @@
+"""Commands that make collections grow to many pages and shrink again, and that move whole values between keys."""
+
+import random
+from collections.abc import Sequence
+
+from tools.torturing.events import DATABASES, Command
+
+MEMBERS = 3000
+COLOURS = (b"red", b"green", b"blue")
+DOCUMENTS = tuple(b"{t}doc%d" % i for i in range(6))
+LARGE_KEYS = (b"{t}biglist", b"{t}bighash", b"{t}bigset", b"{t}bigzset", b"{t}log0", b"{t}log1")
+TIDE_COMMANDS = 400  # collections mostly grow for so long, and then mostly shrink for half as long
+
+
+def _member(number: int) -> bytes:
+    size = 66_000 if number % 997 == 0 else 1100 if number % 101 == 0 else 200 if number % 17 == 0 else number % 30
+    return (b"%d." % (number * 7919 % MEMBERS)).ljust(size, b"m")
+
+
+_MEMBERS = [_member(number) for number in range(MEMBERS)]
+
+
+def member(rng: random.Random) -> bytes:
+    return rng.choice(_MEMBERS)
+
+
+def blob(rng: random.Random) -> bytes:
+    """A value near one of the sizes at which the store changes its form. No two parts of it are alike."""
+    size = rng.choice((100, 500, 1000, 1000, 2100, 4000, 16_300, 65_400, 70_000, 140_000))
+    return rng.randbytes(size + rng.randrange(200))
+
+
+def element(rng: random.Random) -> bytes:
+    return blob(rng) if rng.random() < 0.004 else b"%d" % rng.getrandbits(rng.choice((8, 40, 120)))
+
+
+def count(rng: random.Random) -> int:
+    return rng.choice((1, 1, 1, 1, 2, 5, 30, 200))
+
+
+def members(rng: random.Random) -> list[bytes]:
+    return rng.choices(_MEMBERS, k=count(rng))
+
+
+def _number(rng: random.Random, low: int, high: int) -> bytes:
+    return b"%d" % rng.randint(low, high)
+
+
+def _span(rng: random.Random, length: int) -> tuple[bytes, bytes]:
+    first = rng.randrange(rng.choice((10, 300, 2000)))
+    last = first + rng.randrange(length)
+    return (b"%d" % first, b"%d" % last) if rng.random() < 0.5 else (b"%d" % (-last - 1), b"%d" % (-first - 1))
+
+
+def _key(rng: random.Random, kind: bytes) -> bytes:
+    return b"{t}big" + kind if rng.random() < 0.8 else b"{t}%s%d" % (kind, rng.randrange(2))
+
+
+class Bulk:
+    """Draws commands; remembers the tide and the last stream id."""
+
+    def __init__(self, rng: random.Random) -> None:
+        self._rng, self._drawn, self._last_id = rng, 0, 100
+
+    def command(self, kind: int) -> Command:
+        """A command on the kind of key with this number; any number will do."""
+        self._drawn += 1
+        kinds = (self._list, self._hash, self._set, self._zset, self._stream, self._string, self._document)
+        return kinds[kind % len(kinds)](self._rng)
+
+    def _grows(self) -> bool:
+        rising = self._drawn // TIDE_COMMANDS % 3 != 2
+        return self._rng.random() < (0.65 if rising else 0.15)
+
+    def _list(self, rng: random.Random) -> Command:
+        key, side = _key(rng, b"list"), rng.choice((b"L", b"R"))
+        if self._grows():
+            if rng.random() < 0.04:
+                return (side + b"PUSH", key, blob(rng))
+            return (side + b"PUSH", key, *(members(rng) if rng.random() < 0.3 else self._elements()))
+        return rng.choice(
+            (
+                (side + b"POP", key, b"%d" % count(rng)),
+                (b"LTRIM", key, b"%d" % count(rng), b"-%d" % count(rng)),
+                (b"LSET", key, _span(rng, 1)[0], element(rng)),
+                (b"LINSERT", key, b"BEFORE", member(rng), element(rng)),
+                (b"LREM", key, _number(rng, -1, 1), member(rng)),
+                (b"LMOVE", key, _key(rng, b"list"), b"LEFT", rng.choice((b"LEFT", b"RIGHT"))),
+                (b"LRANGE", key, *_span(rng, 60)),
+                (b"LINDEX", key, _span(rng, 1)[0]),
+                (b"LLEN", key),
+            )
+        )
+
+    def _elements(self) -> list[bytes]:
+        return [element(self._rng) for _ in range(count(self._rng))]
+
+    def _hash(self, rng: random.Random) -> Command:
+        key, fields = _key(rng, b"hash"), members(rng)
+        if self._grows():
+            return (b"HSET", key, *(word for field in fields for word in (field, element(rng))))
+        return rng.choice(((b"HDEL", key, *fields), (b"HDEL", key, *fields), (b"HMGET", key, *fields), (b"HLEN", key)))
+
+    def _set(self, rng: random.Random) -> Command:
+        key, other = _key(rng, b"set"), b"{t}set%d" % rng.randrange(3)
+        if self._grows():
+            return (b"SADD", key, *members(rng))
+        return rng.choice(
+            (
+                (b"SREM", key, *members(rng)),
+                (b"SPOP", key, b"%d" % count(rng)),
+                (b"SMOVE", key, other, member(rng)),
+                (rng.choice((b"SDIFFSTORE", b"SUNIONSTORE")), key, key, other),
+                (b"SINTERCARD", b"2", key, other),
+                (b"SCARD", key),
+            )
+        )
+
+    def _zset(self, rng: random.Random) -> Command:
+        key = _key(rng, b"zset")
+        if self._grows():
+            return (b"ZADD", key, *(word for name in members(rng) for word in (b"%d" % rng.getrandbits(9), name)))
+        low = rng.randrange(512)
+        return rng.choice(
+            (
+                (b"ZREM", key, *members(rng)),
+                (b"ZREMRANGEBYRANK", key, *_span(rng, 200)),
+                (b"ZREMRANGEBYSCORE", key, b"%d" % low, b"%d" % (low + rng.randrange(40))),
+                (rng.choice((b"ZPOPMIN", b"ZPOPMAX")), key, b"%d" % count(rng)),
+                (b"ZINCRBY", key, _number(rng, 1, 99), member(rng)),
+                (b"ZRANGE", key, *_span(rng, 60), b"WITHSCORES"),
+                (b"ZRANK", key, member(rng)),
+                (b"ZCOUNT", key, b"%d" % low, b"+inf"),
+            )
+        )
+
+    def stream_id(self) -> bytes:
+        """One that may have been added lately."""
+        return b"%d-0" % max(1, self._last_id - self._rng.randrange(self._rng.choice((10, 200))))
+
+    def _stream(self, rng: random.Random) -> Command:
+        key, group, name = rng.choice(LARGE_KEYS[-2:]), rng.choice((b"g", b"h")), rng.choice((b"anna", b"bert"))
+        if self._grows():
+            self._last_id += 1
+            return (b"XADD", key, b"%d-0" % self._last_id, b"n", element(rng), b"pad", b"p" * rng.randrange(300))
+        read = (b"XREADGROUP", b"GROUP", group, name, b"COUNT", _number(rng, 1, 9), b"STREAMS")
+        return rng.choice(
+            (
+                (b"XGROUP", b"CREATE", key, group, b"0", b"MKSTREAM"),
+                (*read, key, b">"),
+                (b"XACK", key, group, *(self.stream_id() for _ in range(9))),
+                (b"XAUTOCLAIM", key, group, name, b"0", self.stream_id(), b"COUNT", b"5"),
+                (b"XDEL", key, self.stream_id(), self.stream_id()),
+                (b"XTRIM", key, b"MAXLEN", _number(rng, 20, 400)),
+                (b"XPENDING", key, group),
+            )
+        )
+
+    def _string(self, rng: random.Random) -> Command:
+        key, value = b"{t}text%d" % rng.randrange(8), blob(rng)
+        return rng.choice(
+            (
+                (b"SET", key, value),
+                (b"SET", key, value, b"KEEPTTL", b"GET"),
+                (b"APPEND", key, value[:3000]),
+                (b"SETRANGE", key, _number(rng, 0, 70_000), value[:100]),
+                (b"GETRANGE", key, *_span(rng, 3000)),
+                (b"MSET", key, value[:5000], b"{t}text%d" % rng.randrange(8), value[:50]),
+                (b"GETDEL", key),
+            )
+        )
+
+    def _document(self, rng: random.Random) -> Command:
+        """Hashes with the fields that indexes and tables read."""
+        key, other = rng.sample(DOCUMENTS, 2)
+        return rng.choice(
+            (
+                (b"HSET", key, b"colour", rng.choice(COLOURS), b"price", _number(rng, 0, 999)),
+                (b"HSET", rng.choice((key, b"{t}bighash", b"{t}hash0")), b"colour", rng.choice(COLOURS)),
+                (b"HINCRBY", key, b"price", _number(rng, 1, 9)),
+                (b"HDEL", key, rng.choice((b"colour", b"price"))),
+                (b"RENAME", key, other),
+                (b"COPY", key, other, b"REPLACE"),
+            )
+        )
+
+
+def read_both_streams(rng: random.Random) -> list[Command]:
+    """XREADGROUP of two streams, behind commands that make sure that both have the group."""
+    logs, group = LARGE_KEYS[-2:], rng.choice((b"g", b"h"))
+    made: list[Command] = [(b"XGROUP", b"CREATE", key, group, b"0", b"MKSTREAM") for key in logs]
+    return [*made, (b"XREADGROUP", b"GROUP", group, b"anna", b"COUNT", b"3", b"STREAMS", *logs, b">", b">")]
+
+
+def whole_value(rng: random.Random, keys: Sequence[bytes]) -> Command:
+    """A command that moves, copies or deletes any of these keys, whatever its type."""
+    key, other, db = rng.choice(keys), rng.choice(keys), b"%d" % rng.choice(DATABASES)
+    return rng.choice(
+        (
+            (b"RENAME", key, other),
+            (b"RENAMENX", key, other),
+            (b"COPY", key, other, b"REPLACE"),
+            (b"COPY", key, other, b"DB", db, b"REPLACE"),
+            (b"MOVE", key, db),
+            (b"DEL", key),
+            (b"UNLINK", key, other),
+            (b"PEXPIREAT", key, b"%d" % rng.choice((1, 4_102_444_800_000 + rng.randrange(10**9)))),
+        )
+    )
+
+
+def round_trip(rng: random.Random, key: bytes) -> list[Command]:
+    """Commands that take a value to other slots and back, so that it keeps its key and its type."""
+    away = b"{t}away%d" % rng.randrange(4)
+    if rng.random() < 0.5:
+        return [(b"DEL", away), (b"RENAME", key, away), (b"RENAME", away, key)]
+    return [(b"DEL", away), (b"COPY", key, away), (b"DEL", key), (b"COPY", away, key)]

@@ -1,0 +1,52 @@
+"""Commands that Redis 7.0 has too, from the generators of the differential tests.
+
+Those generators assume small collections and short runs. This file adapts their commands to keys that grow large and
+change their types, and leaves out what docs/differences.md accepts as different.
+"""
+
+import random
+
+from tests.clients import differential, differential_streams, differential_types
+from tools.torturing.events import Command
+from tools.torturing.keys import keys_of
+
+HUGE_OFFSETS = (b"1342177", b"1677721")  # make values of 16 MiB
+WHOLE = b"8000"  # more members than a collection gets, so that a random draw or a scan returns all
+LARGE_KEYS = {b"{t}%s0" % kind: b"{t}big%s" % kind for kind in (b"list", b"hash", b"set", b"zset")}
+# Keys that may take any type. Sketches, places and sorted sets with equal scores must keep theirs.
+MIXED_KEYS = (*differential.KEYS, b"{t}list1", b"{t}list2", b"{t}set1", b"{t}hash2", b"{t}zset1", b"{t}stream1")
+
+
+def restart() -> None:
+    """Make what follows depend on the seed alone."""
+    differential_streams.new_id.last = 0  # type: ignore[attr-defined]
+
+
+def command(rng: random.Random) -> Command:
+    while True:
+        drawn = differential.command(rng)
+        if not any(word.startswith(HUGE_OFFSETS) for word in drawn[2:3]):
+            return _adapted(drawn, rng)
+
+
+def needs_transaction(command: Command) -> bool:
+    """Outside of MULTI a node reads several streams one by one, and an error of a later one does not undo that."""
+    streams = keys_of(command)
+    return command[0].upper().startswith(b"XREAD") and len(streams) > 1 and b"log" not in streams[0]
+
+
+def _adapted(drawn: Command, rng: random.Random) -> Command:
+    name = drawn[0].upper()
+    if name == b"SPOP":
+        return (*drawn[:2], *rng.choice(((), (b"1",), (b"7",), (b"300",))))
+    if name in differential_types.RANDOM:
+        drawn = _replaced(drawn, {b"1000": WHOLE})
+    elif name in (b"XADD", b"XTRIM"):
+        drawn = _replaced(drawn, {b"~": b"="})
+    elif name.startswith(b"PF"):
+        drawn = _replaced(drawn, {b"{t}hash1": b"{t}hll3"})
+    return _replaced(drawn, LARGE_KEYS) if rng.random() < 0.1 else drawn
+
+
+def _replaced(drawn: Command, words: dict[bytes, bytes]) -> Command:
+    return tuple([words.get(word, word) for word in drawn])

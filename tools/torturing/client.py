@@ -1,0 +1,80 @@
+"""A client of the node that sends steps as a pipeline and reports what the node ran."""
+
+import time
+from collections.abc import Sequence
+
+from tools.torturing import ways
+from tools.torturing.events import Command, Finding, Step, Way, spell
+from tools.torturing.link import Link, encode
+from tools.torturing.ways import Ran, Retry
+
+RETRY_PAUSE_S = 0.05
+
+
+class Client:
+    """One connection. A step that is refused for the moment is sent again after the rest of its pipeline."""
+
+    def __init__(self, port: int, patience_s: float) -> None:
+        self._port, self._patience_s = port, patience_s
+        self._link: Link | None = None
+        self._db = 0
+        self._sent: list[tuple[Step, int]] = []  # with the number of requests of each
+
+    def close(self) -> None:
+        if self._link:
+            self._link.close()
+        self._link = None
+
+    def send(self, steps: Sequence[Step], db: int) -> None:
+        """Start a pipeline; `receive` must follow."""
+        requests = [ways.requests(step, db) for step in steps]
+        self._sent = [(step, len(some)) for step, some in zip(steps, requests, strict=True)]
+        try:
+            if not self._link:
+                self._link, self._db = Link(self._port, self._patience_s), 0
+            if db != self._db:
+                self._link.send([encode((b"SELECT", b"%d" % db))])
+                self._link.reply()
+                self._db = db
+            self._link.send(encode(request) for some in requests for request in some)
+        except OSError as error:
+            raise Finding("the connection broke", repr(error)) from error
+
+    def receive(self) -> list[Ran]:
+        """The commands that ran, in their order."""
+        ran, refused, why = self._receive()
+        deadline = time.monotonic() + self._patience_s
+        while refused:
+            if time.monotonic() > deadline:
+                first = refused[0].commands[0]
+                raise Finding("refused for good", f"{why}\n  {refused[0].way.value}: {spell(first)}", first)
+            time.sleep(RETRY_PAUSE_S)
+            self.send(refused, self._db)
+            more, refused, why = self._receive()
+            ran += more
+        return ran
+
+    def _receive(self) -> tuple[list[Ran], list[Step], str]:
+        assert self._link
+        ran: list[Ran] = []
+        refused, why = [], ""
+        for step, count in self._sent:
+            try:
+                ran += ways.outcome(step, self._db, [self._link.reply() for _ in range(count)])
+            except Retry as retry:
+                refused.append(step)
+                why = str(retry)
+            except (OSError, ValueError) as error:
+                kind = "the connection broke" if isinstance(error, ConnectionError) else "no whole reply"
+                lines = [f"{error!r}, {step.way.value}", *map(spell, step.commands)]
+                raise Finding(kind, "\n  ".join(lines), step.commands[0]) from error
+        return ran, refused, why
+
+    def ask(self, commands: Sequence[Command], db: int = 0) -> list[bytes]:
+        """The replies to commands whose order does not matter."""
+        self.send([Step(Way.PLAIN, (command,)) for command in commands], db)
+        found = {ran.command: ran.reply for ran in self.receive()}
+        return [found.get(command) or b"-ERR beyond a limit\r\n" for command in commands]
+
+    def call(self, *command: bytes) -> bytes:
+        return self.ask([command])[0]

@@ -1,0 +1,108 @@
+"""Search indexes and SQL tables over all keys of database 0, compared with what the witnesses have in these keys."""
+
+import json
+from collections.abc import Mapping
+
+from tools.torturing import keys
+from tools.torturing.audit import types_of
+from tools.torturing.bulk import COLOURS
+from tools.torturing.client import Client
+from tools.torturing.events import Command, Finding
+from tools.torturing.link import ARRAY, ERROR, elements, text, texts
+from tools.torturing.witness import Witnesses
+
+INDEXES = {
+    b"hashes": b"ON HASH PREFIX 1 %s SCHEMA colour TAG price NUMERIC",
+    b"documents": b"ON JSON PREFIX 1 %s SCHEMA $.colour AS colour TAG $.price AS price NUMERIC",
+}
+TABLES = {
+    b"hashes": b"(colour text, price bigint) WITH (prefix = '%s')",
+    b"documents": b"(colour text, price bigint) WITH (prefix = '%s', type = 'json')",
+    b"samples": b"(room text) WITH (prefix = '%s', type = 'series')",
+}
+
+Row = tuple[bytes | None, ...]
+Rows = dict[bytes, Row]  # by key
+
+
+def declare(client: Client, tables: bool) -> None:
+    for name, rest in (TABLES if tables else INDEXES).items():
+        index = (b"FT.CREATE", name, *(rest % keys.PREFIX).split())
+        _succeed(
+            client, (b"SQL", b"CREATE TABLE IF NOT EXISTS %s %s" % (name, rest % keys.PREFIX)) if tables else index
+        )
+
+
+def drop(client: Client) -> None:
+    for name in texts(client.call(b"FT._LIST")):
+        _succeed(client, (b"FT.DROPINDEX", name))
+    _succeed(client, (b"SQL", b"DROP TABLE IF EXISTS " + b", ".join(TABLES)))
+
+
+def _succeed(client: Client, command: Command) -> bytes:
+    reply = client.call(*command)
+    if reply[0] == ERROR:
+        raise Finding("unexpected reply", f"{command} got {reply!r}")
+    return reply
+
+
+def audit_derived(client: Client, witnesses: Witnesses, mark: bytes, indexes: bool, tables: bool) -> None:
+    types = {key: kind for key, kind in types_of(witnesses, 0).items() if key.startswith(keys.PREFIX)}
+    expected = {b"hashes": _hashes(witnesses, types), b"documents": _documents(witnesses, types)}
+    for name, rows in expected.items():
+        if indexes:
+            _search(client, name, rows, mark)
+        if tables:
+            _select(client, b"SELECT key, colour, price FROM " + name, rows, mark)
+    if tables:
+        statement = b"SELECT key, room, count(*) FROM samples WHERE room IS NOT NULL GROUP BY key, room"
+        _select(client, statement, _samples(witnesses), mark)
+
+
+def _hashes(witnesses: Witnesses, types: Mapping[bytes, bytes]) -> Rows:
+    names = [key for key, kind in types.items() if kind == b"hash"]
+    replies = witnesses.ask([(b"HMGET", key, b"colour", b"price") for key in names], 0)
+    rows = {key: tuple(map(text, elements(reply))) for key, reply in zip(names, replies, strict=True)}
+    return {key: row for key, row in rows.items() if any(row)}
+
+
+def _documents(witnesses: Witnesses, types: Mapping[bytes, bytes]) -> Rows:
+    names = [key for key, kind in types.items() if kind == b"ReJSON-RL"]
+    replies = witnesses.ask([(b"JSON.GET", key, b"$.colour", b"$.price") for key in names], 0)
+    rows = {}
+    for key, reply in zip(names, replies, strict=True):
+        found = json.loads(text(reply) or b"")
+        rows[key] = tuple(str(found[path][0]).encode() if found[path] else None for path in ("$.colour", "$.price"))
+    return {key: row for key, row in rows.items() if any(row)}
+
+
+def _samples(witnesses: Witnesses) -> Rows:
+    query = (b"TS.MRANGE", b"-", b"+", b"SELECTED_LABELS", b"room", b"FILTER", b"room=(hall,attic,cellar)")
+    rows: Rows = {}
+    for key, labels, samples in map(elements, elements(witnesses.ask([query], 0)[0])):
+        if not samples.startswith(b"*0\r"):
+            rows[text(key) or b""] = (texts(elements(labels)[0])[1], samples[1 : samples.index(b"\r")])
+    return rows
+
+
+def _search(client: Client, index: bytes, rows: Rows, mark: bytes) -> None:
+    queries = {b"*": set(rows)}
+    queries |= {b"@colour:{%s}" % one: {key for key, row in rows.items() if row[0] == one} for one in COLOURS}
+    queries[b"@price:[0 499]"] = {key for key, row in rows.items() if row[1] and int(row[1]) < 500}
+    for query, expected in queries.items():
+        reply = _succeed(client, (b"FT.SEARCH", index, query, b"NOCONTENT", b"LIMIT", b"0", b"1000"))
+        found = {key: () for key in texts(reply)[1:] if mark in key}
+        _compare(f"index {index.decode()}, {query.decode()}", found, dict.fromkeys(expected, ()))
+
+
+def _select(client: Client, statement: bytes, rows: Rows, mark: bytes) -> None:
+    reply = _succeed(client, (b"SQL", statement))
+    lines = [tuple(map(text, elements(line))) for line in elements(reply)[1:] if line[0] == ARRAY]
+    _compare(statement.decode(), {key: tuple(row) for key, *row in lines if key and mark in key}, rows)
+
+
+def _compare(what: str, found: Mapping[bytes, Row], expected: Mapping[bytes, Row]) -> None:
+    for key in sorted(found.keys() | expected.keys()):
+        if found.get(key) != expected.get(key):
+            ours, theirs = ("no row" if key not in rows else f"row {rows[key]}" for rows in (found, expected))
+            raise Finding("derived data differs", f"{what} has {ours} for {key!r}; expected {theirs}", (b"TYPE", key))

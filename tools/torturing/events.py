@@ -1,0 +1,116 @@
+"""What a round consists of, as plain data that does not depend on any reply."""
+
+from collections.abc import Iterator
+from enum import Enum
+
+import msgspec
+
+Command = tuple[bytes, ...]
+
+DATABASES = (0, 1, 9)
+
+
+class Way(Enum):
+    """How the commands of a step reach the node."""
+
+    PLAIN = "plain"  # one command
+    UNCHECKED = "unchecked"  # one read of keys that the other client is changing
+    ONCE = "behind ONCE"  # one command, sent twice with the same token
+    MULTI = "in MULTI"
+    WATCHED = "in MULTI after WATCH"
+    ABORTED = "in MULTI that WATCH aborts"
+    SCRIPT = "in a script"
+    READ_SCRIPT = "in EVAL_RO"
+    FUNCTION = "in a function"
+    FAILING_SCRIPT = "in a script that then fails"
+    UNDONE_SCRIPT = "in a script that then exceeds a limit"
+    SCRIPT_IN_MULTI = "in MULTI, partly in a script"
+
+
+class Step(msgspec.Struct, frozen=True, array_like=True):
+    """Commands that the node runs at one moment."""
+
+    way: Way
+    commands: tuple[Command, ...]
+    salt: int = 0  # chooses among the variants of the way
+
+
+class Batch(msgspec.Struct, frozen=True, tag=True):
+    """A pipeline of each client. Both are in flight at once; the clients write different keys of the same vShards."""
+
+    steps: tuple[Step, ...]
+    rival: tuple[Step, ...] = ()
+    db: int = 0
+    salt: int = 0  # chooses the nodes that the clients talk to
+
+
+class Expiry(msgspec.Struct, frozen=True, tag=True):
+    """A key, or a field of a hash, really expires."""
+
+    key: bytes
+    field: bytes | None = None
+
+
+class Declare(msgspec.Struct, frozen=True, tag=True):
+    """Search indexes, or SQL tables, cover the keys from now on."""
+
+    tables: bool
+
+
+class Audit(msgspec.Struct, frozen=True, tag=True):
+    """Indexes and tables are compared with the keys; with `keys`, all keys are first compared with the witnesses'."""
+
+    keys: bool = True
+
+
+class Disruption(msgspec.Struct, frozen=True, tag=True):
+    """The end of a phase: something of subject.DISRUPTIONS happens to the node."""
+
+    name: str
+    salt: int
+
+
+Event = Batch | Expiry | Declare | Audit | Disruption
+
+
+class Finding(Exception):
+    """The node did something wrong. Findings of one `kind` count as the same while a round is shrunk."""
+
+    def __init__(self, kind: str, details: str, command: Command = ()) -> None:
+        super().__init__(f"{kind}: {details}")
+        self.kind, self.command = kind, command
+
+
+class Inconclusive(Exception):
+    """The node has rightly said that it does not know whether a write was done, so the round cannot be judged."""
+
+
+def save(round_number: int, events: list[Event]) -> bytes:
+    return msgspec.msgpack.encode((round_number, events))
+
+
+def load(data: bytes) -> tuple[int, list[Event]]:
+    return msgspec.msgpack.decode(data, type=tuple[int, list[Event]])
+
+
+def spell(command: Command, words_max: int = 16) -> str:
+    """A command for people, with long arguments abbreviated."""
+    words = [repr(word[:60])[1:] + (f"...({len(word)} bytes)" if len(word) > 60 else "") for word in command]
+    more = f" ...({len(words)} words)" if len(words) > words_max else ""
+    return " ".join(words[:words_max]) + more
+
+
+def describe(events: list[Event]) -> Iterator[str]:
+    """Lines for people."""
+    for event in events:
+        if not isinstance(event, Batch):
+            yield repr(event)
+            continue
+        for who, steps in ((f"pipeline in database {event.db}", event.steps), ("beside it, the rival", event.rival)):
+            if steps:
+                yield f"{who}:"
+            for step in steps:
+                if step.way is not Way.PLAIN:
+                    yield f"  {step.way.value} (variant {step.salt}):"
+                indent = "  " if step.way is Way.PLAIN else "    "
+                yield from (indent + spell(command) for command in step.commands)

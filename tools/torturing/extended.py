@@ -1,0 +1,193 @@
+"""Commands that Redis 7.0 lacks: JSON, series, vector sets, suggestions, expiring fields and newer commands.
+
+Their witness is a second node. Times are absolute and far away, so that both nodes store the same.
+"""
+
+import json
+import random
+
+from tools.torturing.bulk import COLOURS, LARGE_KEYS, Bulk, blob, count, element, member, members
+from tools.torturing.events import Command
+
+KINDS = (b"json", b"series", b"vectors", b"timed", b"words")
+KEYS = tuple(b"{t}%s%d" % (kind, i) for kind in KINDS for i in range(3))
+ROOMS = (b"hall", b"attic", b"cellar")
+FAR_MS = 4_102_444_800_000
+PATHS = (b"$.a", b"$.a[0]", b"$.a[-1]", b"$.a[*]", b"$.o", b"$.o.x", b"$.o.*", b"$.o..x", b"$.s", b"$.n", b"$.new")
+SOURCE, TARGET, MOVED = b"{t}{rule}raw", b"{t}{rule}sums", b"{t}moved"  # a rule within one slot
+FAR_SOURCE, FAR_TARGET = b"{t}raw", b"{t}later"  # a rule between slots, whose target follows a moment later
+
+
+def _key(rng: random.Random, kind: bytes) -> bytes:
+    return b"{t}%s%d" % (kind, rng.randrange(3))
+
+
+def _json(rng: random.Random, depth: int = 2) -> object:
+    which = rng.randrange(7 if depth else 5)
+    if which == 5:
+        return [_json(rng, depth - 1) for _ in range(rng.randrange(5))]
+    if which == 6:
+        return {name: _json(rng, depth - 1) for name in rng.sample("xyz", rng.randrange(4))}
+    text = "é" * 35_000 if rng.random() < 0.02 else "t" * rng.choice((0, 3, 40, 1200))
+    return (rng.randrange(-99, 99), rng.uniform(-1e6, 1e6), text, rng.random() < 0.5, None)[which]
+
+
+def _document(rng: random.Random) -> bytes:
+    indexed = {"colour": rng.choice(COLOURS).decode(), "price": rng.randrange(1000)}
+    return json.dumps({**indexed, "a": [_json(rng)], "o": {"x": _json(rng)}, "s": "text", "n": 1}).encode()
+
+
+def _labels(rng: random.Random) -> Command:
+    note = (b"note", b"n" * rng.choice((1, 900, 1000, 5000))) if rng.random() < 0.5 else ()
+    return (b"LABELS", b"room", rng.choice(ROOMS), *note)
+
+
+def _fields(rng: random.Random) -> Command:
+    names = members(rng) if rng.random() < 0.5 else [rng.choice((b"colour", b"price", member(rng)))]
+    return (b"FIELDS", b"%d" % len(names), *names)
+
+
+class Extended:
+    """Draws commands; remembers the time of the newest sample."""
+
+    def __init__(self, rng: random.Random, bulk: Bulk) -> None:
+        self._rng, self._bulk, self._now = rng, bulk, 1000
+
+    def command(self, kind: int) -> Command:
+        """A command on the kind of key with this number; any number will do."""
+        kinds = (self._json, self._series, self._vectors, self._timed, self._newer, self._series, self._json)
+        return kinds[kind % len(kinds)](self._rng)
+
+    def _json(self, rng: random.Random) -> Command:
+        key, path, value = _key(rng, b"json"), rng.choice(PATHS), json.dumps(_json(rng)).encode()
+        if rng.random() < 0.2:
+            # JSON.MSET is not all-or-none across slots when one key has another type, so it has keys of its own.
+            pair = (b"JSON.MSET", b"{t}pair0", b"$", _document(rng), b"{t}pair1", b"$", _document(rng))
+            return pair if rng.random() < 0.2 else (b"JSON.SET", key, b"$", _document(rng))
+        return rng.choice(
+            (
+                (b"JSON.SET", key, path, value, *rng.choice(((), (b"NX",), (b"XX",)))),
+                (b"JSON.SET", key, b"$.colour", b'"%s"' % rng.choice(COLOURS)),
+                (b"JSON.NUMINCRBY", key, rng.choice((b"$.price", b"$.n", b"$.o..x")), b"%d" % rng.randrange(9)),
+                (b"JSON.MERGE", key, b"$.o", value),
+                (b"JSON.DEL", key, rng.choice((path, path, b"$.price", b"$.colour", b"$"))),
+                (b"JSON.ARRAPPEND", key, b"$.a", value, value),
+                (b"JSON.ARRINSERT", key, b"$.a", b"0", value),
+                (b"JSON.ARRTRIM", key, b"$.a", b"1", b"20"),
+                (b"JSON.STRAPPEND", key, path, b'"more"'),
+                (rng.choice((b"JSON.ARRPOP", b"JSON.TOGGLE", b"JSON.CLEAR")), key, path),
+                (rng.choice((b"JSON.GET", b"JSON.TYPE", b"JSON.ARRLEN", b"JSON.OBJKEYS", b"JSON.STRLEN")), key, path),
+                (b"JSON.MGET", key, _key(rng, b"json"), path),
+            )
+        )
+
+    def _time(self) -> bytes:
+        """Mostly a new time; sometimes that of a late sample."""
+        self._now += self._rng.randrange(1, 20)
+        return b"%d" % (self._now if self._rng.random() < 0.95 else self._rng.randrange(self._now))
+
+    def _range(self) -> Command:
+        first = self._rng.randrange(self._now)
+        return (b"%d" % first, b"%d" % (first + self._rng.choice((50, 2000))))
+
+    def _samples(self, *keys: bytes) -> Command:
+        rng = self._rng
+        samples = [(rng.choice(keys), self._time(), b"%d" % rng.getrandbits(30)) for _ in range(count(rng))]
+        return (b"TS.MADD", *(word for sample in samples for word in sample))
+
+    def _series(self, rng: random.Random) -> Command:
+        key, other = _key(rng, b"series"), _key(rng, b"series")
+        if rng.random() < 0.3:
+            return self._samples(key, key, other)
+        return rng.choice(
+            (
+                (b"TS.CREATE", key, b"DUPLICATE_POLICY", rng.choice((b"LAST", b"SUM", b"BLOCK")), *_labels(rng)),
+                (b"TS.ADD", key, self._time(), b"%d" % rng.randrange(99), *_labels(rng)),
+                (b"TS.ALTER", key, *rng.choice((_labels(rng), (b"RETENTION", rng.choice((b"0", b"30000")))))),
+                (b"TS.INCRBY", key, b"2", b"TIMESTAMP", self._time()),
+                (b"TS.DEL", key, *self._range()),
+                (rng.choice((b"TS.RANGE", b"TS.REVRANGE")), key, *self._range()),
+                (b"TS.RANGE", key, b"-", b"+", b"AGGREGATION", b"max", b"5000"),
+                (b"TS.NRANGE", b"2", key, other, *self._range()),
+                (rng.choice((b"TS.GET", b"TS.INFO")), key),
+            )
+        )
+
+    def by_label(self) -> Command:
+        """A query of the index of labels; it cannot be part of a transaction."""
+        wanted = b"room=" + self._rng.choice(ROOMS)
+        ranges = (b"TS.MRANGE", *self._range(), b"FILTER", wanted)
+        return self._rng.choice(((b"TS.QUERYINDEX", wanted), (b"TS.MGET", b"WITHLABELS", b"FILTER", wanted), ranges))
+
+    def rules(self) -> list[Command]:
+        """Commands that set up the series with rules, or restore them; they cannot be part of a transaction."""
+        made = [(b"TS.CREATE", key, b"DUPLICATE_POLICY", b"LAST") for key in (SOURCE, TARGET, FAR_SOURCE, FAR_TARGET)]
+        pairs = ((SOURCE, TARGET), (FAR_SOURCE, FAR_TARGET))
+        return [*made, *((b"TS.CREATERULE", *pair, b"AGGREGATION", b"sum", b"100") for pair in pairs)]
+
+    def with_rule(self) -> Command:
+        """A command on series with rules. None reads the target that follows later; the audit waits for that one."""
+        rng = self._rng
+        source = rng.choice((SOURCE, SOURCE, FAR_SOURCE))
+        return rng.choice(
+            (
+                (b"TS.ADD", source, self._time(), b"%d" % rng.randrange(99)),
+                self._samples(source, SOURCE),
+                (b"TS.DEL", SOURCE, *self._range()),
+                (b"TS.GET", TARGET, *rng.choice(((), (b"LATEST",)))),
+                (b"TS.REVRANGE", TARGET, b"-", b"+", b"COUNT", b"5"),
+                rng.choice(((b"RENAME", SOURCE, MOVED), (b"COPY", SOURCE, MOVED, b"REPLACE"), (b"TS.INFO", SOURCE))),
+            )
+        )
+
+    def _vectors(self, rng: random.Random) -> Command:
+        key, name = _key(rng, b"vectors"), member(rng) if rng.random() < 0.3 else b"v%d" % rng.randrange(60)
+        vector = (b"VALUES", b"24", *(b"%d" % (rng.getrandbits(10) - 512) for _ in range(24)))
+        attributes = b'{"year":%d,"pad":"%s"}' % (rng.randrange(50), b"p" * rng.choice((0, 0, 2000)))
+        if rng.random() < 0.5:
+            form = {b"0": (), b"1": (b"NOQUANT",), b"2": (b"BIN",)}[key[-1:]]
+            return (b"VADD", key, *vector, name, *form, *rng.choice(((), (b"SETATTR", attributes))))
+        return rng.choice(
+            (
+                (rng.choice((b"VREM", b"VREM", b"VEMB", b"VGETATTR", b"VISMEMBER")), key, name),
+                (b"VSETATTR", key, name, attributes),
+                (b"VSIM", key, *vector, b"WITHSCORES", b"COUNT", b"5", *rng.choice(((), (b"FILTER", b".year > 20")))),
+                (b"VRANGE", key, b"[" + name, b"+", b"10"),
+                (rng.choice((b"VCARD", b"VDIM")), key),
+            )
+        )
+
+    def _timed(self, rng: random.Random) -> Command:
+        key, fields = rng.choice((_key(rng, b"timed"), b"{t}bighash", b"{t}doc0")), _fields(rng)
+        time = b"%d" % (FAR_MS + rng.randrange(10**6) if rng.random() < 0.8 else 1)
+        valid = {b"colour": rng.choice(COLOURS), b"price": b"%d" % rng.randrange(999)}
+        pairs = [word for name in fields[2:] for word in (name, valid.get(name) or element(rng))]
+        return rng.choice(
+            (
+                (b"HSETEX", key, *rng.choice(((b"PXAT", time), (b"KEEPTTL",))), *fields[:2], *pairs),
+                (b"HSET", key, *pairs),
+                (b"HPEXPIREAT", key, time, *rng.choice(((), (b"NX",), (b"GT",))), *fields),
+                (b"HGETEX", key, *rng.choice(((b"PXAT", time), (b"PERSIST",))), *fields),
+                (rng.choice((b"HPERSIST", b"HGETDEL", b"HPEXPIRETIME")), key, *fields),
+                (b"HLEN", key),
+            )
+        )
+
+    def _newer(self, rng: random.Random) -> Command:
+        key, other, words = b"{t}%d" % rng.randrange(8), b"{t}%d" % rng.randrange(8), _key(rng, b"words")
+        log, ids = rng.choice(LARGE_KEYS[-2:]), (b"IDS", b"2", self._bulk.stream_id(), self._bulk.stream_id())
+        references, small = rng.choice((b"KEEPREF", b"DELREF", b"ACKED")), b"%d" % rng.randrange(3)
+        condition = rng.choice(((), (b"NX",), (b"XX",)))
+        return rng.choice(
+            (
+                (b"SET", key, small, rng.choice((b"IFEQ", b"IFNE")), b"1"),
+                rng.choice(((b"DELEX", key, b"IFNE", small), (b"DELIFEQ", key, small), (b"DIGEST", key))),
+                (b"MSETEX", b"2", key, small, b"{t}text0", blob(rng), *condition, b"PXAT", b"%d" % FAR_MS),
+                (b"INCREX", key, b"BYINT", b"3", b"UBOUND", b"50"),
+                (b"BITOP", rng.choice((b"DIFF", b"ANDOR", b"ONE")), key, other, b"{t}1"),
+                (b"XDELEX", log, references, *ids),
+                (b"XACKDEL", log, b"g", references, *ids),
+                (b"FT.SUGADD", words, b"word%d" % rng.randrange(200), b"%d" % rng.randrange(1, 10**6)),
+                rng.choice(((b"FT.SUGGET", words, b"word1"), (b"FT.SUGDEL", words, b"word1" + small))),
+            )
+        )

@@ -1,0 +1,48 @@
+"""The names of keys, which also say which witness has a key.
+
+Generators write names as `{t}name`; a family puts its prefix in the place of `{t}`. The prefixes contain the number of
+the round, so a write that arrives late cannot disturb the next round.
+"""
+
+from typing import NamedTuple
+
+from tools.torturing.events import Command
+
+PLACEHOLDER = b"{t}"
+PREFIX = b"key"  # of all keys that indexes and tables cover
+PEER = b"key<"  # of keys that the second node witnesses; Redis has all others
+UNTAGGED, TAGGED = b"key<w>", b"key{w}"  # the second node has these keys in one slot, where nothing has to be borrowed
+RIVAL = b":rival"  # ends the names of the second client's keys
+GUARD = b"guard"  # a watched key that no witness has
+
+
+class Families(NamedTuple):
+    """The prefixes of one round. The keys of a command belong to one family."""
+
+    round: bytes  # is part of every name
+    classic: tuple[bytes, ...]
+    tagged: bytes
+    extended: bytes
+    rules: bytes  # series with rules, whose names are the same on the second node because their slots matter
+
+
+def families(number: int) -> Families:
+    mark = b"~%d~" % number
+    classic = (PREFIX + mark + b"a:", PREFIX + mark + b"b:")
+    return Families(mark, classic, PREFIX + b"{%s}" % mark, UNTAGGED + mark, PEER + b"r>" + mark)
+
+
+def placed(command: Command, prefix: bytes) -> Command:
+    """The command on the keys of a family."""
+    return tuple([prefix + word[3:] if word[:3] == PLACEHOLDER else word for word in command])
+
+
+def keys_of(command: Command) -> list[bytes]:
+    """The arguments that are keys, or patterns of keys."""
+    return [word for word in command if word.startswith((b"key~", b"key{", PEER)) or word.endswith(RIVAL)]
+
+
+def beside(key: bytes) -> bytes:
+    """A key of the rival in the slot of this key."""
+    tag = key.partition(b"{")[2].partition(b"}")[0]
+    return b"{%s}%s%s" % (tag, key, RIVAL) if tag else b"{%s}%s" % (key, RIVAL)

@@ -1,0 +1,43 @@
+"""Send random commands of all types to a node under stress and to witnesses, and compare every reply and every key.
+
+    tools/torture --minutes 5 --workers 2
+    tools/torture --minutes 5 --nodes 3
+    tools/torture --replay FILE              run a saved failure again
+
+The witnesses are Redis and, for what Redis lacks, a second node that is left in peace. The node gets commands alone, in
+pipelines, in MULTI, behind ONCE, and in scripts that read, write or fail, while a second client contends for the same
+vShards. It has tiny limits, and its fresh and freed memory is filled with junk. Between phases it is killed, stopped,
+given another number of workers or restored from a backup; a cluster loses or wipes a member. All keys are compared
+before and after that, and search indexes and SQL tables are compared with the keys.
+
+Exit code 1: something differed, or the run saw no checkpoint or no cold read. A failure is shrunk and saved, and the
+nodes' directory is kept. A seed repeats the commands, but not their timing.
+"""
+
+# This file imports only the standard library: tools/torture runs it for --help before anything is set up.
+import argparse
+import random
+
+
+def parse() -> argparse.Namespace:
+    """The command line, with `seed` and `seconds` filled in."""
+    parser = argparse.ArgumentParser(prog="tools/torture", formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.description = __doc__
+    parser.add_argument("--seed", type=int, help="default: a new one")
+    length = parser.add_mutually_exclusive_group()
+    length.add_argument("--seconds", type=float, default=120, help="how long to run (default: 120)")
+    length.add_argument("--minutes", type=float)
+    parser.add_argument("--workers", type=int, default=2, choices=range(1, 9), metavar="1..8", help="default: 2")
+    parser.add_argument("--nodes", type=int, default=1, choices=(1, 3))
+    parser.add_argument("--shrink-seconds", type=float, default=120, help="how long to shrink (default: 120)")
+    parser.add_argument("--replay", metavar="FILE", help="run the events in this file instead of random ones")
+    options = parser.parse_args()
+    if options.minutes is not None:
+        options.seconds = 60 * options.minutes
+    if options.seed is None:
+        options.seed = random.SystemRandom().randrange(1, 1 << 31)
+    return options
+
+
+if __name__ == "__main__":
+    parse()

@@ -1,0 +1,162 @@
+"""Draws the events of a round from a seed.
+
+A round starts with an empty database and has a few phases, each of which ends with a disruption. The commands of a
+batch mostly share a family of keys and a type, so that neighbours depend on each other and a wrong order shows.
+"""
+
+import random
+from collections.abc import Iterator, Sequence
+
+from tools.torturing import bulk, classic, extended, keys
+from tools.torturing.events import DATABASES, Audit, Batch, Command, Declare, Disruption, Event, Expiry, Step, Way
+from tools.torturing.ways import only_reads, writes
+
+PHASES = 3
+AUDITS = 3  # of all keys, in a phase
+BATCHES = 120  # between two of them
+BATCH_STEPS = (1, 1, 4, 12, 30, 60)
+STEP_COMMANDS = (1, 1, 2, 2, 3, 6)
+WAYS = {
+    Way.PLAIN: 40,
+    Way.ONCE: 4,
+    Way.MULTI: 10,
+    Way.WATCHED: 2,
+    Way.ABORTED: 1,
+    Way.SCRIPT: 14,
+    Way.READ_SCRIPT: 2,
+    Way.FUNCTION: 2,
+    Way.FAILING_SCRIPT: 4,
+    Way.UNDONE_SCRIPT: 1,
+    Way.SCRIPT_IN_MULTI: 6,
+}
+MIXED_KEYS = (*classic.MIXED_KEYS, *bulk.DOCUMENTS[:3], b"{t}text0", b"{t}text1")
+EXTENDED_MIXED_KEYS = (*extended.KEYS, *MIXED_KEYS[::3])
+
+
+def _single(command: Command, once: bool) -> Way:
+    if classic.needs_transaction(command):
+        return Way.MULTI
+    return Way.ONCE if once and writes(command) else Way.PLAIN
+
+
+class Plan:
+    """The events of one round."""
+
+    def __init__(self, seed: int, number: int, disruptions: Sequence[str]) -> None:
+        self._rng = random.Random(f"{seed} {number}")
+        self._families, self._disruptions = keys.families(number), disruptions
+        self._bulk = bulk.Bulk(self._rng)
+        self._extended = extended.Extended(self._rng, self._bulk)
+        self._number = number
+        self._family, self._kind = b"", 0  # what the current batch is mostly about
+        classic.restart()
+
+    def events(self) -> Iterator[Event]:
+        rng = self._rng
+        yield self._rules()
+        yield Declare(tables=False)
+        tables_from = rng.randrange(PHASES + 1)  # SQL processes are slow to start, so not every phase has them
+        for phase in range(PHASES):
+            if phase == tables_from:
+                yield Declare(tables=True)
+            for _ in range(AUDITS):
+                yield from self._traffic()
+                yield Audit()
+            yield from (self._batch() for _ in range(10))  # the disruption meets a checkpoint under way
+            turn = (self._number * PHASES + phase) % len(self._disruptions)
+            yield Disruption(self._disruptions[turn], rng.getrandbits(30))
+            yield Audit()
+
+    def _traffic(self) -> Iterator[Event]:
+        rng = self._rng
+        for number in range(1, BATCHES):
+            yield self._batch()
+            if number % 40 == 0:
+                yield Audit(keys=False)
+            if rng.random() < 0.05:
+                yield self._expiry()
+
+    def _rules(self) -> Batch:
+        made = [keys.placed(command, self._families.rules) for command in self._extended.rules()]
+        return Batch(tuple(Step(Way.PLAIN, (command,)) for command in made))
+
+    def _expiry(self) -> Expiry:
+        rng, families = self._rng, self._families
+        if rng.random() < 0.4:
+            key = rng.choice((b"timed0", b"doc0", b"doc1", b"bighash"))
+            return Expiry(families.extended + key, rng.choice((b"colour", b"price")))
+        family, names = rng.choice(((families.classic[0], MIXED_KEYS), (families.extended, EXTENDED_MIXED_KEYS)))
+        return Expiry(keys.placed((rng.choice((*names, *bulk.LARGE_KEYS)),), family)[0])
+
+    def _batch(self) -> Batch:
+        rng = self._rng
+        self._family, self._kind = self._any_family(), rng.getrandbits(16)
+        db = 0 if rng.random() < 0.85 or self._family == self._families.rules else rng.choice(DATABASES)
+        ways = [rng.choice((Way.PLAIN, Way.SCRIPT))] if rng.random() < 0.3 else list(WAYS)
+        drawn = rng.choices(ways, [WAYS[way] for way in ways], k=rng.choice(BATCH_STEPS))
+        steps = [step for way in drawn for step in self._steps(way, db)]
+        if db and rng.random() < 0.03:
+            steps.insert(rng.randrange(len(steps) + 1), Step(Way.PLAIN, ((b"FLUSHDB",),)))
+        if self._family == self._families.extended:
+            steps.insert(rng.randrange(len(steps) + 1), Step(Way.PLAIN, (self._extended.by_label(),)))
+        used = [key for step in steps for command in step.commands for key in keys.keys_of(command[:3])]
+        rival = self._rival(used, 1 + len(steps) // 4) if used and rng.random() < 0.4 else ()
+        return Batch(tuple(steps), rival, db, rng.getrandbits(16))
+
+    def _any_family(self) -> bytes:
+        families = self._families
+        choices = (*families.classic, families.tagged, families.extended, families.rules)
+        return self._rng.choices(choices, (8, 3, 1, 8, 1))[0]
+
+    def _steps(self, way: Way, db: int) -> list[Step]:
+        rng, salt = self._rng, self._rng.getrandbits(16)
+        if way in (Way.PLAIN, Way.ONCE):  # FLUSHDB would delete the replies that ONCE keeps in other databases
+            return [Step(_single(one, way is Way.ONCE and db == 0), (one,), salt) for one in self._commands()]
+        wanted = rng.choice(STEP_COMMANDS)
+        commands = [one for _ in range(wanted) for one in self._commands()]
+        if way is Way.READ_SCRIPT:
+            commands = [one for one in commands if only_reads(one)]
+        elif way is Way.FAILING_SCRIPT:  # its replies are lost, and the witness needs those of SPOP
+            commands = [one for one in commands if one[0].upper() != b"SPOP"]
+        return [Step(way, tuple(commands), salt)] if commands else []
+
+    def _commands(self) -> list[Command]:
+        """One command, or a few that belong together."""
+        rng = self._rng
+        family = self._family if rng.random() < 0.9 else self._any_family()
+        kind = self._kind if rng.random() < 0.6 else rng.getrandbits(16)
+        is_extended, which = family == self._families.extended, rng.random()
+        if family == self._families.rules:
+            drawn = [self._extended.with_rule()]
+        elif which < 0.03:
+            drawn = [bulk.whole_value(rng, EXTENDED_MIXED_KEYS if is_extended else MIXED_KEYS)]
+        elif which < 0.045:
+            drawn = bulk.round_trip(
+                rng, rng.choice((*bulk.LARGE_KEYS, *(extended.KEYS if is_extended else MIXED_KEYS)))
+            )
+        elif which < 0.055:  # a key that was given another type gets its own back
+            drawn = [(b"DEL", rng.choice(extended.KEYS if is_extended else MIXED_KEYS))]
+        elif which < 0.06:
+            drawn = bulk.read_both_streams(rng)
+        elif is_extended and which < 0.7:
+            drawn = [self._extended.command(kind)]
+        elif which < (0.9 if is_extended else 0.5):
+            drawn = [self._bulk.command(kind)]
+        else:
+            drawn = [classic.command(rng)]
+        return [keys.placed(command, family) for command in drawn]
+
+    def _rival(self, used: list[bytes], count: int) -> tuple[Step, ...]:
+        """Steps that lock the vShards of these keys, by writes to keys beside them or by reads of the keys."""
+        rng, steps = self._rng, []
+        for _ in range(count):
+            theirs = rng.choices(used, k=2)
+            one, other = map(keys.beside, theirs)
+            if rng.random() < 0.2:
+                steps.append(Step(Way.UNCHECKED, ((b"EXISTS", *theirs),)))
+                continue
+            commands = [(b"INCR", one), rng.choice(((b"RENAME", one, other), (b"MSET", one, b"1", other, b"2")))]
+            way = rng.choice((Way.PLAIN, Way.PLAIN, Way.MULTI, Way.SCRIPT))
+            parts = [(command,) for command in commands] if way is Way.PLAIN else [tuple(commands)]
+            steps += [Step(way, part, rng.getrandbits(16)) for part in parts]
+        return tuple(steps)

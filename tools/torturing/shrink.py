@@ -1,0 +1,70 @@
+"""Reduces the events of a failed round to fewer that still fail. Pure: the caller runs the candidates."""
+
+from collections.abc import Callable, Iterator
+
+import msgspec
+
+from tools.torturing.events import Batch, Command, Event, Step
+from tools.torturing.keys import keys_of
+
+# Runs events from an empty database; returns them up to the one that failed, or None if none did.
+Attempt = Callable[[list[Event]], list[Event] | None]
+
+
+def shrink(events: list[Event], culprit: Command, attempt: Attempt, has_time: Callable[[], bool]) -> list[Event] | None:
+    """None: the failure did not come again. `culprit` is the command whose reply was wrong, if there is one."""
+    smallest = next(filter(None, (attempt(one) for one in _guesses(events, culprit) if has_time())), None)
+    if smallest is None:
+        return None
+    for count, without in ((len, _without_events), (_count_commands, _without_commands)):
+        size = count(smallest) // 2
+        while size and has_time():
+            at = 0
+            while at < count(smallest) and has_time():
+                failed = attempt(without(smallest, range(at, at + size)))
+                smallest, at = (failed, at) if failed else (smallest, at + size)
+            size //= 2
+    return smallest
+
+
+def _guesses(events: list[Event], culprit: Command) -> Iterator[list[Event]]:
+    """Candidates that are quick to run come first."""
+    quick = [event for event in events[:-1] if isinstance(event, Batch)] + events[-1:]
+    yield events[-1:]
+    if wanted := set(keys_of(culprit)):
+        yield _only_steps(quick, lambda step: any(wanted.intersection(command) for command in step.commands))
+    yield quick
+    yield events
+
+
+def _only_steps(events: list[Event], keep: Callable[[Step], bool]) -> list[Event]:
+    return _rewritten(events, lambda step: step.commands if keep(step) else ())
+
+
+def _without_events(events: list[Event], gone: range) -> list[Event]:
+    return events[: gone.start] + events[gone.stop :]
+
+
+def _count_commands(events: list[Event]) -> int:
+    batches = [event for event in events if isinstance(event, Batch)]
+    return sum(len(step.commands) for batch in batches for step in (*batch.steps, *batch.rival))
+
+
+def _without_commands(events: list[Event], gone: range) -> list[Event]:
+    numbers = iter(range(_count_commands(events)))
+    return _rewritten(events, lambda step: tuple(one for one in step.commands if next(numbers) not in gone))
+
+
+def _rewritten(events: list[Event], remaining: Callable[[Step], tuple[Command, ...]]) -> list[Event]:
+    """The events with the commands that remain of each step; empty steps and batches are left out."""
+
+    def rewrite(steps: tuple[Step, ...]) -> tuple[Step, ...]:
+        return tuple(Step(step.way, commands, step.salt) for step in steps if (commands := remaining(step)))
+
+    kept: list[Event] = []
+    for event in events:
+        if isinstance(event, Batch):
+            event = msgspec.structs.replace(event, steps=rewrite(event.steps), rival=rewrite(event.rival))
+        if not isinstance(event, Batch) or event.steps or event.rival:
+            kept.append(event)
+    return kept

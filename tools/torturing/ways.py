@@ -1,0 +1,192 @@
+"""Turns a step into requests for the node, and the node's replies into the commands that it says it ran.
+
+The witnesses then get these commands one by one. So the node's MULTI, scripts and ONCE are compared with plain
+commands, and what the node refused is left out at the witnesses too.
+"""
+
+import os
+import time
+import uuid
+from typing import NamedTuple
+
+from tools.torturing import keys
+from tools.torturing.events import DATABASES, Command, Finding, Inconclusive, Step, Way, spell
+from tools.torturing.link import ARRAY, ERROR, elements
+from workers.commands import table
+from workers.commands.row import Flag
+
+# Runs the commands in ARGV, each of which follows its number of words.
+RUN = b"""local replies, at = {}, 1
+while at <= #ARGV do
+    local words = tonumber(ARGV[at])
+    replies[#replies + 1] = redis.pcall(unpack(ARGV, at + 1, at + words))
+    at = at + words + 1
+end
+"""
+LIBRARY = b"#!lua name=torture\nredis.register_function('run', function(KEYS, ARGV)\n%sreturn replies end)" % RUN
+FAILURES = (b"error('on purpose')", b"return redis.error_reply('on purpose')", b"redis.call('on purpose')")
+FAILED = (b"on purpose", b"Unknown Redis command")
+# The last concatenation asks for 100 MB at once, which fails without taking any time.
+EXCEEDS = b"local s = string.rep('x', 100) for _ = 1, 3 do s = %s end" % b"..".join([b"s"] * 100)
+RETRYABLE = (b"-TRYAGAIN", b"-DEADLINE", b"-OVERLOAD", b"-CLUSTERDOWN")
+LIMITS = (b"nothing of it is done", b"than 17 MiB")
+RULE_APART = b"-CROSSSLOT a series with rules"
+MALFORMED = (b"wrong number of arguments", b"unknown command", b"unknown subcommand")
+OK, NIL = b"+OK\r\n", b"*-1\r\n"
+
+_FLAGS = {row.name.upper().encode(): row.flags for row in table.ROWS}
+
+
+class Ran(NamedTuple):
+    """A command that the node ran."""
+
+    command: Command
+    db: int
+    reply: bytes | None  # None: the client did not get it
+    scripted: bool = False  # the reply has passed through Lua
+
+
+class Retry(Exception):
+    """The node did nothing of the step, and asks for it again."""
+
+
+def writes(command: Command) -> bool:
+    return bool(_FLAGS.get(command[0].upper(), 0) & Flag.WRITE)
+
+
+def only_reads(command: Command) -> bool:
+    return bool(_FLAGS.get(command[0].upper(), 0) & Flag.READ) and not writes(command)
+
+
+def requests(step: Step, db: int) -> list[Command]:
+    way, commands = step.way, _visiting(step, db)
+    if way in (Way.PLAIN, Way.UNCHECKED):
+        return commands
+    if way is Way.ONCE:
+        return [(b"ONCE", _token(), *commands[0])] * 2
+    if way is Way.SCRIPT_IN_MULTI:
+        first, end = _scripted_part(step)
+        commands[first:end] = [_script(Way.SCRIPT, commands[first:end], step.salt)]
+    elif way not in (Way.MULTI, Way.WATCHED, Way.ABORTED):
+        return [_script(way, commands, step.salt)]
+    before: list[Command] = []
+    if way in (Way.WATCHED, Way.ABORTED):
+        before.append((b"WATCH", keys.GUARD, *keys.keys_of(step.commands[0])[:2]))
+    if way is Way.ABORTED:
+        before.append((b"INCR", keys.GUARD))
+    return [*before, (b"MULTI",), *commands, (b"EXEC",)]
+
+
+def _token() -> bytes:
+    bits = time.time_ns() // 10**6 << 80 | 7 << 76 | 2 << 62 | int.from_bytes(os.urandom(7), "big")
+    return str(uuid.UUID(int=bits)).encode()
+
+
+def _other_database(step: Step) -> int | None:
+    """Where the last command of a script or a transaction runs, if the step selects a database for it."""
+    if step.way not in (Way.MULTI, Way.SCRIPT, Way.FAILING_SCRIPT) or step.salt % 23:
+        return None
+    return DATABASES[step.salt // 23 % len(DATABASES)]
+
+
+def _visiting(step: Step, db: int) -> list[Command]:
+    other = _other_database(step)
+    if other is None:
+        return list(step.commands)
+    return [*step.commands[:-1], (b"SELECT", b"%d" % other), step.commands[-1], (b"SELECT", b"%d" % db)]
+
+
+def _scripted_part(step: Step) -> tuple[int, int]:
+    first = step.salt // 16 % len(step.commands)
+    return first, first + 1 + step.salt // 256 % (len(step.commands) - first)
+
+
+def _script(way: Way, commands: list[Command], salt: int) -> Command:
+    named = list(dict.fromkeys(key for command in commands for key in keys.keys_of(command) if b"*" not in key))
+    declared = (named, named, named[-1:], [])[salt % 4]
+    arguments = [word for command in commands for word in (b"%d" % len(command), *command)]
+    # The node tries a script as a read if its last run changed nothing, so readers and writers mostly have their own.
+    reads = all(map(only_reads, commands)) != (salt % 7 == 0)
+    endings = {Way.FAILING_SCRIPT: FAILURES[salt % len(FAILURES)], Way.UNDONE_SCRIPT: EXCEEDS}
+    text = RUN + endings.get(way, b"return replies") + (b" -- reads" if reads else b"")
+    call = (b"FCALL", b"run") if way is Way.FUNCTION else (b"EVAL_RO" if way is Way.READ_SCRIPT else b"EVAL", text)
+    return (*call, b"%d" % len(declared), *declared, *arguments)
+
+
+def outcome(step: Step, db: int, replies: list[bytes]) -> list[Ran]:
+    """What the node ran, by the replies to `requests`. Raises Retry, Inconclusive or Finding."""
+    if step.way is Way.ONCE:
+        return _once(step, db, replies)
+    last = replies[-1]
+    if last[0] == ERROR:
+        _raise_if_undecided(last)
+        if any(words in last for words in LIMITS):
+            return []
+    if step.way is Way.PLAIN:
+        return [Ran(step.commands[0], db, last)]
+    if step.way is Way.UNCHECKED:
+        return []
+    if step.way in (Way.MULTI, Way.WATCHED, Way.ABORTED, Way.SCRIPT_IN_MULTI):
+        return _transaction(step, db, replies)
+    if step.way is Way.FAILING_SCRIPT and last[0] == ERROR and any(words in last for words in FAILED):
+        return _paired(step, db, None, range(0))
+    if step.way in (Way.FAILING_SCRIPT, Way.UNDONE_SCRIPT) or last[0] != ARRAY:
+        raise _unexpected(step, replies)
+    return _paired(step, db, elements(last), range(len(step.commands)))
+
+
+def _raise_if_undecided(reply: bytes) -> None:
+    if reply.startswith(b"-UNKNOWN"):
+        raise Inconclusive(reply.decode().strip())
+    if reply.startswith(RETRYABLE):
+        raise Retry(reply.decode().strip())
+
+
+def _once(step: Step, db: int, replies: list[bytes]) -> list[Ran]:
+    first, second = replies
+    if first.startswith((b"-UNKNOWN", *RETRYABLE)) and not second.startswith(RETRYABLE):
+        raise Inconclusive(first.decode().strip())  # the command may have run between other steps of the pipeline
+    _raise_if_undecided(first)
+    if first != second and not second.startswith((b"-UNKNOWN", *RETRYABLE)):
+        raise _unexpected(step, replies)
+    refused = first[0] == ERROR and (first.startswith(b"-CROSSSLOT") or b"ONCE" in first)
+    return [] if refused else [Ran(step.commands[0], db, first)]
+
+
+def _transaction(step: Step, db: int, replies: list[bytes]) -> list[Ran]:
+    *before, last = replies
+    errors = [reply for reply in before if reply[0] == ERROR]
+    for reply in errors:
+        if reply.startswith((b"-UNKNOWN", *RETRYABLE)):  # of WATCH or the guard: EXEC may do either
+            raise Inconclusive(reply.decode().strip())
+    if last.startswith(b"-EXECABORT") and errors and all(any(w in one for w in MALFORMED) for one in errors):
+        return []
+    if last == NIL and step.way in (Way.WATCHED, Way.ABORTED):  # a watch may also end with a change of leaders
+        return []
+    if last.startswith(RULE_APART):  # docs/differences.md
+        return []
+    if errors or last[0] != ARRAY or step.way is Way.ABORTED:
+        raise _unexpected(step, replies)
+    found = elements(last)
+    if step.way is not Way.SCRIPT_IN_MULTI:
+        return _paired(step, db, found, range(0))
+    first, end = _scripted_part(step)
+    if len(found) <= first or found[first][0] != ARRAY:
+        raise _unexpected(step, replies)
+    found[first : first + 1] = elements(found[first])
+    return _paired(step, db, found, range(first, end))
+
+
+def _paired(step: Step, db: int, replies: list[bytes] | None, scripted: range) -> list[Ran]:
+    other, last = _other_database(step), len(step.commands) - 1
+    if replies and other is not None and replies[-3::2] == [OK, OK]:
+        replies = [*replies[:-3], replies[-2]]
+    if replies is not None and len(replies) != len(step.commands):
+        raise _unexpected(step, replies)
+    dbs = [*[db] * last, db if other is None else other]
+    return [Ran(one, dbs[at], replies[at] if replies else None, at in scripted) for at, one in enumerate(step.commands)]
+
+
+def _unexpected(step: Step, replies: list[bytes]) -> Finding:
+    lines = [f"{step.way.value}", *map(spell, step.commands), *(f"got {reply[:300]!r}" for reply in replies)]
+    return Finding("unexpected reply", "\n  ".join(lines), step.commands[0])

@@ -1,0 +1,121 @@
+"""The servers that say what is right: Redis, and a second node for the keys whose types Redis lacks.
+
+They get plain commands, one after the other. The second node has one worker, keeps all rows in memory and is never
+disrupted.
+"""
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from tests.clients import differential, reference
+from tools.bench.servers import free_ports
+from tools.cluster import Local
+from tools.torturing import keys
+from tools.torturing.events import Command, Finding
+from tools.torturing.link import ARRAY, BULK, Link, elements, encode, text, texts
+from tools.torturing.subject import PATIENT, REPLY_S, end_all, start_all
+from tools.torturing.ways import Ran
+
+REDIS_OPTIONS = ("--proto-max-bulk-len", "16777216", "--hz", "200")  # hz: how soon a blocking command times out
+AT_PEACE = {"NODEDB_STORE_DIRTY_BYTES_MAX": "512MB", "NODEDB_STORE_MEMORY_BYTES_MAX": "1GB"}
+BY_LABEL = (b"TS.QUERYINDEX", b"TS.MGET", b"TS.MRANGE")
+_PEER = b"\r\n" + keys.PEER
+
+
+class Witnesses:
+    """Both servers as one."""
+
+    def __init__(self, redis_port: int, peer_port: int) -> None:
+        self._ports = (redis_port, peer_port)
+        self._links: list[Link] = []
+        self._dbs = [0, 0]
+
+    def reset(self) -> None:
+        """Start again with no keys."""
+        self.close()
+        self._links, self._dbs = [Link(port, REPLY_S) for port in self._ports], [0, 0]
+        self._on_both((b"FLUSHALL",), 0)
+
+    def close(self) -> None:
+        for link in self._links:
+            link.close()
+
+    def keys(self, db: int) -> list[bytes]:
+        return sorted(key for reply in self._on_both((b"KEYS", b"*"), db) for key in texts(reply))
+
+    def ask(self, commands: Sequence[Command], db: int) -> list[bytes]:
+        return self.repeat([Ran(command, db, None) for command in commands])
+
+    def repeat(self, ran: Sequence[Ran]) -> list[bytes]:
+        """Run what the node ran; returns the replies that it should have given."""
+        requests: list[list[bytes]] = [[], []]
+        places = [self._queue(one, requests) for one in ran]
+        replies = self._exchange(requests)
+        found = [replies[server][at] for server, at in places]
+        return [_as_popped(one, reply) if _popped(one) else reply for one, reply in zip(ran, found, strict=True)]
+
+    def _queue(self, ran: Ran, requests: list[list[bytes]]) -> tuple[int, int]:
+        command, name = ran.command, ran.command[0].upper()
+        if popped := _popped(ran):
+            command = (b"SREM", command[1], *popped)
+        encoded = encode(command)
+        server = int(_PEER in encoded or name in BY_LABEL)
+        for one in (0, 1) if name == b"FLUSHDB" else (server,):
+            self._select(one, ran.db, requests)
+            if name.startswith(b"SORT") and not one:
+                requests[one].append(encode(differential.settled([command])[0]))
+            requests[one].append(encoded.replace(keys.UNTAGGED, keys.TAGGED) if one else encoded)
+        return server, len(requests[server]) - 1
+
+    def _select(self, server: int, db: int, requests: list[list[bytes]]) -> None:
+        if self._dbs[server] != db:
+            self._dbs[server] = db
+            requests[server].append(encode((b"SELECT", b"%d" % db)))
+
+    def _on_both(self, command: Command, db: int) -> list[bytes]:
+        requests: list[list[bytes]] = [[], []]
+        for server in (0, 1):
+            self._select(server, db, requests)
+            requests[server].append(encode(command))
+        return [replies[-1] for replies in self._exchange(requests)]
+
+    def _exchange(self, requests: list[list[bytes]]) -> list[list[bytes]]:
+        redis, peer = self._links
+        try:
+            peer.send(requests[1])
+            redis.send(requests[0])
+            first = [redis.reply() for _ in requests[0]]
+            return [first, [peer.reply().replace(keys.TAGGED, keys.UNTAGGED) for _ in requests[1]]]
+        except (OSError, ValueError) as error:
+            raise Finding("a witness failed", repr(error)) from error
+
+
+def _popped(ran: Ran) -> list[bytes]:
+    """The members that SPOP drew at the node. The witness removes the same ones."""
+    if not ran.reply or ran.command[0].upper() != b"SPOP":
+        return []
+    if ran.reply[0] == ARRAY:
+        return texts(ran.reply)
+    member = text(ran.reply) if ran.reply[0] == BULK else None
+    return [] if member is None else [member]
+
+
+def _as_popped(ran: Ran, removed: bytes) -> bytes:
+    """The node's own reply if the witness had all those members, else the witness's count of them."""
+    assert ran.reply
+    count = len(elements(ran.reply)) if ran.reply[0] == ARRAY else 1
+    return ran.reply if removed == b":%d\r\n" % count else removed
+
+
+@contextlib.contextmanager
+def witnesses(directory: Path) -> Iterator[Witnesses]:
+    directory.mkdir()
+    peer = Local(str(directory), 1, 1, free_ports(100) - 100, "mtls", PATIENT | AT_PEACE)
+    with reference.redis_server(*REDIS_OPTIONS) as redis_port:
+        try:
+            start_all(peer)
+            with contextlib.closing(Witnesses(redis_port, peer.port(1))) as both:
+                yield both
+        finally:
+            end_all(peer)
