@@ -21,7 +21,7 @@ from nodedb_node.host.boot import Boot
 from nodedb_node.ids import NodeNumber
 from nodedb_node.multiraft import books
 from nodedb_node.native.engine import Engine, EngineConfig
-from nodedb_node.native.move import Mover, put_group
+from nodedb_node.native.move import copy_vshard, put_group
 from nodedb_node.native.store import GroupHeader, Store
 from nodedb_node.raft import configuration as configurations
 from nodedb_node.raft.configuration import founding
@@ -87,11 +87,11 @@ def _move_worker(boot: Boot, targets: list[Store]) -> int:
                 raise StartError(Exit.DATA, line)
             _checkpoint(checkpointer(boot, groups, source, old, engine), source)
             old.close(mark=True)
-        mover, rows = Mover(), 0
+        rows = 0
         for group in groups:
             target = targets[worker_of_group(group, boot.groups, boot.to_workers)]
             for vshard in vshards_of_group(group, boot.groups):
-                rows += mover.copy(source, target, vshard, group)
+                rows += copy_vshard(source, target, vshard, group)
             header = source.group(group)
             put_group(target, group, _alone(header, boot.member) if boot.forsakes_others else header)
         return rows

@@ -7,7 +7,6 @@
 #define ND_ONCE_H
 #include "base/database.h"
 
-#define ND_TYPE_ANSWER 2         /* beside ND_TYPE_STRING */
-#define ND_ANSWER_FRAME_BYTES 64 /* at most so much more than the value in it */
+#define ND_TYPE_ANSWER 2 /* beside ND_TYPE_STRING */
 #define ND_ONCE_OWNS_TEXT "ERR keys that begin with \\0once\\0 are the node's own"
 #endif

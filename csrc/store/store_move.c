@@ -168,10 +168,7 @@ static uint64_t chunk_take(const uint8_t *buf, uint64_t len, nd_disk_row *row)
     memcpy(&row->len, buf + 4, 4);
     row->type = buf[8];
     memcpy(&row->expire_ms, buf + 12, 8);
-    uint32_t len_max = row->type == ND_TYPE_STRING   ? ND_VALUE_BYTES_MAX
-                       : row->type == ND_TYPE_ANSWER ? ND_VALUE_BYTES_MAX + ND_ANSWER_FRAME_BYTES
-                                                     : ND_ENTRY_BYTES_MAX;
-    if (row->key.len > ND_KEY_BYTES_MAX || row->len > len_max || row->type == 0)
+    if (row->key.len > ND_KEY_BYTES_MAX || row->type == 0)
         return 0;
     row->key.ptr = buf + CHUNK_ROW_BYTES;
     row->val = row->key.ptr + row->key.len;

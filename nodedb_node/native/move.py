@@ -10,7 +10,9 @@ from typing import Any, NamedTuple, Self
 from nodedb_node._native import ffi, lib
 from nodedb_node.native.store import GroupHeader, Store, check
 
-ROW_BYTES_MAX = (16 << 20) + (1 << 17)  # holds the largest row
+MOVE_BYTES = 16 << 20  # rows that copy_vshard moves in one transaction
+
+_allocate = ffi.new_allocator(should_clear_after_alloc=False)
 
 
 class Seal(NamedTuple):
@@ -37,10 +39,15 @@ class Cut:
     def __exit__(self, *_: object) -> None:
         lib.nd_cut_close(self._handle)
 
-    def read(self, buffer: Any) -> int:
-        """Whole rows into a C buffer: bytes written, 0 = there are no more; -1 = the buffer is smaller than one row."""
-        length = lib.nd_cut_next(self._handle, buffer, ffi.sizeof(buffer))
-        return -1 if length == -errno.ENOBUFS else check(length, self._what)
+    def read(self, size_bytes: int) -> bytes:
+        """Returns the next whole rows, b"" after the last. They take more than size_bytes only if the first one does:
+        a row has no bound of its own, since a reply that ONCE keeps may hold any number of values."""
+        while True:
+            buffer = _allocate("uint8_t[]", size_bytes)
+            length = lib.nd_cut_next(self._handle, buffer, size_bytes)
+            if length != -errno.ENOBUFS:
+                return bytes(ffi.buffer(buffer, check(length, self._what)))
+            size_bytes *= 2
 
 
 class Install:
@@ -59,10 +66,9 @@ class Install:
         if self._handle is not None:
             lib.nd_install_abort(self._handle)
 
-    def write(self, data: Any, length: int) -> None:
-        """Rows as Cut.read gave them: the C buffer itself, or bytes."""
-        rows = data if isinstance(data, ffi.CData) else ffi.from_buffer("uint8_t[]", data)
-        check(lib.nd_install_chunk(self._handle, rows, length), self._what)
+    def write(self, rows: bytes) -> None:
+        """Takes rows as Cut.read gave them."""
+        check(lib.nd_install_chunk(self._handle, ffi.from_buffer("uint8_t[]", rows), len(rows)), self._what)
 
     def commit(self, seal: Seal) -> None:
         """OSError EBADMSG: the rows are not what the seal says, and nothing was switched."""
@@ -70,23 +76,16 @@ class Install:
         check(lib.nd_install_commit(handle, *seal), self._what)
 
 
-class Mover:
-    """Copies vShards between stores; one buffer for all of them."""
-
-    def __init__(self) -> None:
-        self._buffer = ffi.new("uint8_t[]", ROW_BYTES_MAX)
-
-    def copy(self, source: Store, target: Store, vshard: int, group: int) -> int:
-        """The number of keys. An empty vShard needs no copy: the group's header says what it has seen. One without keys
-        may still hold pages, as of a transaction that is not done everywhere."""
-        with Cut(source, vshard) as cut:
-            if cut.seal.rows or cut.seal.digest:
-                with Install(target, vshard, group) as install:
-                    while length := cut.read(self._buffer):
-                        assert length > 0, "the buffer holds the largest row"
-                        install.write(self._buffer, length)
-                    install.commit(cut.seal)
-            return cut.seal.rows
+def copy_vshard(source: Store, target: Store, vshard: int, group: int) -> int:
+    """Returns the number of keys. An empty vShard needs no copy: the group's header says what it has seen. One without
+    keys may still hold pages, as of a transaction that is not done everywhere."""
+    with Cut(source, vshard) as cut:
+        if cut.seal.rows or cut.seal.digest:
+            with Install(target, vshard, group) as install:
+                while rows := cut.read(MOVE_BYTES):
+                    install.write(rows)
+                install.commit(cut.seal)
+        return cut.seal.rows
 
 
 def put_group(target: Store, group: int, header: GroupHeader) -> None:

@@ -178,3 +178,16 @@ def test_move_and_copy_reach_the_database_that_they_name(node: Node) -> None:
         assert first.execute_command("ONCE", new_token(), "COPY", "{a}copied", "{a}copy", "DB", 3) == 1
         assert first.keys() == [b"{a}copied"]
         assert other.mget("{a}moved", "{a}copy") == [b"1", b"2"]
+
+
+def test_a_kept_reply_larger_than_any_value_moves_to_another_number_of_workers(node: Node) -> None:
+    command = ("ONCE", new_token(), "HGETDEL", "parts", "FIELDS", 3, *"abc")
+    values = [field.encode() * (8 << 20) for field in "abc"]
+    with node.client() as client:
+        for field, value in zip("abc", values, strict=True):
+            client.hset("parts", field, value)
+        assert client.execute_command(*command) == values
+    assert node.stop() == 0
+    node.workers = 2
+    with node.start().client() as client:
+        assert client.execute_command(*command) == values

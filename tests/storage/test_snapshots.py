@@ -87,6 +87,19 @@ def test_what_arrives_is_what_was_cut(tmp_path: Path, spool: Spool, source: Stor
     assert not (tmp_path / "in").exists()
 
 
+def test_a_row_larger_than_a_log_entry_arrives(tmp_path: Path, source: Store, target: Store) -> None:
+    fill(source, GROUP, [(keys_of_group(GROUP, 1)[0], bytes(24 << 20))], 42)
+    spool = Spool(str(tmp_path / "large.snap"))
+    for _ in spool.build(source, GROUP, vshards_of(GROUP), 1 << 20):
+        pass
+    assert manifest(spool).size_bytes > 24 << 20
+    incoming = receive(spool, tmp_path / "in", shuffled(spool))
+    install(incoming, target)
+    assert contents(target, GROUP) == contents(source, GROUP)
+    incoming.close(remove=True)
+    spool.close()
+
+
 def test_an_installed_snapshot_survives_a_checkpoint_and_a_restart(
     tmp_path: Path, spool: Spool, source: Store, target: Store
 ) -> None:

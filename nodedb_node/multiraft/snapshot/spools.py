@@ -17,11 +17,10 @@ from typing import Any
 
 import msgspec
 
-from nodedb_node._native import ffi
 from nodedb_node.multiraft.snapshot.messages import DIGEST_BYTES, Manifest
 from nodedb_node.multiraft.snapshot.work import SnapshotDamaged
 from nodedb_node.native import kernels
-from nodedb_node.native.move import ROW_BYTES_MAX, Cut, Install, Seal, put_group
+from nodedb_node.native.move import Cut, Install, Seal, put_group
 from nodedb_node.native.store import GROUP_STATE_BYTES_MAX, GroupHeader, Store
 
 MAGIC = b"NDSNAP01"
@@ -197,17 +196,13 @@ def _stream(store: Store, group: int, vshards: list[int], header: GroupHeader) -
     """The snapshot's bytes, in pieces."""
     head = HEAD.pack(MAGIC, group, len(vshards), header.applied_index, header.applied_term, len(header.state))
     yield head + header.state
-    buffer = ffi.new("uint8_t[]", STEP_BYTES)
     for vshard in vshards:
         while (opened := _cut(store, vshard)) is None:
             yield b""
         with opened as cut:
             yield SECTION.pack(vshard, *cut.seal)
-            while length := cut.read(buffer):
-                if length < 0:  # a row larger than usual
-                    buffer = ffi.new("uint8_t[]", ROW_BYTES_MAX)
-                    continue
-                yield PIECE.pack(length) + bytes(ffi.buffer(buffer, length))
+            while rows := cut.read(STEP_BYTES):
+                yield PIECE.pack(len(rows)) + rows
             yield PIECE.pack(0)
 
 
@@ -258,9 +253,7 @@ def _until_no_checkpoint_runs(store: Store) -> Iterator[None]:
 def _install_vshard(reader: _Reader, store: Store, vshard: int, group: int, seal: Seal) -> Iterator[None]:
     with Install(store, vshard, group) as install:
         while length := PIECE.unpack(reader.take(PIECE.size))[0]:
-            if length > ROW_BYTES_MAX:
-                raise SnapshotDamaged(f"a piece of {length} bytes")
-            install.write(reader.take(length), length)
+            install.write(reader.take(length))
             yield
         yield from _until_no_checkpoint_runs(store)
         try:
