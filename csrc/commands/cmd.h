@@ -40,6 +40,9 @@
 /* The highest that this version knows; the header of an entry has the highest of its commands. It rises with what older
  * versions would misunderstand: nodedb_node/membership/levels.py. */
 #define ND_APPLY_LEVEL 8
+/* From this level on, writes read elements that follow one of more than 64 KiB correctly (store/coll.c). Any write may do so, so
+ * every entry of a cluster at this level has at least this level. */
+#define ND_LEVEL_LONG_OFFSETS 8
 #define ND_ACL_READ 1 /* the access of a command to a key, as access rules see it */
 #define ND_ACL_WRITE 2
 
@@ -133,6 +136,7 @@ struct nd_cmd {
     uint64_t seed;      /* of an entry's command the same on every replica; a read has its own */
     uint64_t place;     /* of a transaction's reads: the last entry of the group's log that the vShard may have */
     uint32_t number;    /* of the command in its entry: with the stamp a name that nothing else in the group has */
+    uint32_t level;     /* the apply level of a write's entry; 0 for a read */
     const nd_arg *argv; /* argv[0] is the name as sent; borrowed for the call */
     uint32_t argc;
     nd_reply *reply;

@@ -147,7 +147,10 @@ double cmd_arg_double(nd_cmd *c, uint32_t i, const char *text)
 
 /* ---- collections ---- */
 
-nd_origin cmd_origin(nd_cmd *c) { return (nd_origin){c->stamp, c->number, nd_mix64(c->seed), &c->paged}; }
+nd_origin cmd_origin(nd_cmd *c)
+{
+    return (nd_origin){c->stamp, c->number, nd_mix64(c->seed), &c->paged, c->level && c->level < ND_LEVEL_LONG_OFFSETS};
+}
 
 void cmd_coll(nd_cmd *c, uint32_t i, uint8_t type, nd_coll *h)
 {

@@ -143,19 +143,20 @@ struct nd_engine {
     uint32_t command;      /* number in its entry of the one that runs */
     size_t made;           /* bytes of replies made since the turn, or its second half, began */
     int fatal;
-    int refuse;          /* text kind, -1 = none */
-    uint32_t level;      /* commands of a higher one are refused */
-    bool owes;           /* something may be owed to other vShards (groups/rules.h) */
-    uint8_t lacks;       /* the command that ran last needs what is not here, and has done nothing (groups/cold.h) */
-    bool late;           /* a write waited too long for the log: until there is room they are refused */
-    uint32_t rounds;     /* how often those who waited went on: each time another is first */
-    uint64_t gather_max; /* above it writes wait: gather_bytes_max, half of it while somebody does */
-    uint64_t window;     /* bytes of replies that a worker sends another's client before it hears that it took some */
-    bool leaving;        /* nd_engine_leave */
-    bool tells;          /* something was added to room.taken since the rings were last looked at */
-    bool store_full;     /* those that need space wait for the checkpoint too, or for the index process */
-    bool feed_full;      /* nd_engine_feed_hold */
-    conn **conns;        /* by index */
+    int refuse;           /* text kind, -1 = none */
+    uint32_t entry_level; /* the apply level of the entry that is being applied, 0 = none is */
+    uint32_t level;       /* commands of a higher one are refused */
+    bool owes;            /* something may be owed to other vShards (groups/rules.h) */
+    uint8_t lacks;        /* the command that ran last needs what is not here, and has done nothing (groups/cold.h) */
+    bool late;            /* a write waited too long for the log: until there is room they are refused */
+    uint32_t rounds;      /* how often those who waited went on: each time another is first */
+    uint64_t gather_max;  /* above it writes wait: gather_bytes_max, half of it while somebody does */
+    uint64_t window;      /* bytes of replies that a worker sends another's client before it hears that it took some */
+    bool leaving;         /* nd_engine_leave */
+    bool tells;           /* something was added to room.taken since the rings were last looked at */
+    bool store_full;      /* those that need space wait for the checkpoint too, or for the index process */
+    bool feed_full;       /* nd_engine_feed_hold */
+    conn **conns;         /* by index */
     const struct conn_hooks *hooks;
     list free_conns, dirty, resume, py_queue;
     struct {

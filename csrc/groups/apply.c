@@ -38,6 +38,9 @@ size_t reply_max(const nd_engine *e)
     return e->cfg.output_bytes_max < most ? e->cfg.output_bytes_max : most;
 }
 
+/* A write that runs outside apply is tried out for an entry that is yet to be written. */
+static uint32_t write_level(const nd_engine *e) { return e->entry_level ? e->entry_level : e->level; }
+
 void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const moment *when,
          nd_reply *reply)
 {
@@ -51,6 +54,7 @@ void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv
                 .seed = when->seed,
                 .place = e->place,
                 .number = e->command,
+                .level = row->flags & ND_CMD_WRITE ? write_level(e) : 0,
                 .argv = argv,
                 .argc = argc,
                 .found = 0,
@@ -241,8 +245,10 @@ static void apply_batch(nd_engine *e, group *g, batch *b)
 {
     uint32_t done = b->before;
     nd_placed near[LOOK_AHEAD];
+    e->entry_level = b->level;
     if (__builtin_expect(b->is_part, 0)) {
         txns_apply(e, b);
+        e->entry_level = 0;
         return;
     }
     reads_follow(e, b);
@@ -273,6 +279,7 @@ static void apply_batch(nd_engine *e, group *g, batch *b)
             deliver(e, &o->to, e->reply.buf, e->reply.len);
     }
     nd_store_expect(e->store, &(nd_placed){0});
+    e->entry_level = 0;
     e->clients->served = NULL;
 }
 
@@ -397,7 +404,9 @@ static int replay_entry(nd_engine *e, const nd_wal_rec *rec)
         if (row == e->time_row)
             now_ms = moment_told(&e->argv[1]);
         const moment when = {stamp, now_ms, command_seed(seed, k)};
+        e->entry_level = get16(rec->data);
         run_write(e, row, g, vshard, argc, &when, rec->index, &e->reply);
+        e->entry_level = 0;
         e->reply.discard = false;
         if (e->fatal)
             return e->fatal;

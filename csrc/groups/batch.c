@@ -3,7 +3,7 @@
  * Entry (little-endian, unaligned):
  *
  *   offset size
- *        0    2  apply level: the highest of its commands (cmd.h); a version that does not know it halts the group
+ *        0    2  apply level: the highest of its commands, at least 8 once the cluster is there (cmd.h); a version that does not know it halts the group
  *        2    2  flags (0)
  *        4    4  number of commands
  *        8    8  stamp: hybrid logical clock, milliseconds << 16 | logical; rises from each entry of a group to the next
@@ -362,6 +362,8 @@ static void finish_entry(nd_engine *e, batch *b, uint64_t stamp, uint64_t seed)
     stamp = stamp > g->stamp ? stamp : g->stamp + 1;
     g->stamp = stamp;
     moment_begin(e, b, stamp);
+    if (e->level >= ND_LEVEL_LONG_OFFSETS && b->level < ND_LEVEL_LONG_OFFSETS)
+        b->level = ND_LEVEL_LONG_OFFSETS;
     uint8_t *p = b->entry.p;
     put16(p, b->level);
     put16(p + 2, 0);

@@ -82,7 +82,11 @@ static inline size_t nd_rec_bytes(const nd_rec *r)
 
 static inline uint8_t *nd_rec_key(const nd_rec *r) { return (uint8_t *)r->data + (r->flags & ND_REC_EXPIRY ? 8 : 0); }
 
-static inline uint8_t *nd_rec_val(const nd_rec *r) { return nd_rec_key(r) + r->klen; }
+static inline uint8_t *nd_rec_val(const nd_rec *r)
+{
+    ND_ASSERT(!(r->flags & ND_REC_TOMB)); /* a tombstone has no value */
+    return nd_rec_key(r) + r->klen;
+}
 
 static inline int64_t nd_rec_expire(const nd_rec *r)
 {

@@ -28,7 +28,7 @@ static inline void scratch_remove(const scratch *d)
     static const char *const names[] = {"data.mdb", "lock.mdb"};
     char file[96];
     for (int i = 0; i < 2; i++) {
-        snprintf(file, sizeof file, "%s/%s", d->path, names[i]);
+        snprintf(file, sizeof file, "%.63s/%s", d->path, names[i]);
         unlink(file);
     }
     ND_ASSERT(rmdir(d->path) == 0);

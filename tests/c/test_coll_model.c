@@ -1,5 +1,6 @@
 /* Random changes of collections and of plain arrays, with checkpoints, evictions and reopenings in between: after each the two
- * agree. Two stores that are given the same changes, one of them short of memory, hold the same bytes.
+ * agree. Two stores that are given the same changes, one of them short of memory, hold the same bytes. Checkpoints run
+ * beside the changes, so many of these meet frozen pages.
  */
 #include "store/coll.h"
 #include "store_test.h"
@@ -15,6 +16,7 @@ typedef struct world {
     nd_store_cfg cfg;
     nd_store *s;
     int fatal;
+    bool frozen; /* a checkpoint has begun, and its end was not taken yet */
 } world;
 
 static uint64_t stamp = 1000;
@@ -23,8 +25,9 @@ static nd_coll open_coll(world *w, const char *name, uint8_t type)
 {
     nd_coll h;
     nd_arg key = {(const uint8_t *)name, (uint32_t)strlen(name)};
-    int rc =
-        nd_coll_open(&h, w->s, 1, &key, type, 0, (nd_origin){++stamp, 0, stamp * 0x9e3779b97f4a7c15u, NULL}, &w->fatal);
+    stamp++;
+    const nd_origin origin = {.stamp = stamp, .seed = stamp * 0x9e3779b97f4a7c15u};
+    int rc = nd_coll_open(&h, w->s, 1, &key, type, 0, origin, &w->fatal);
     ND_ASSERT(rc == 0 || rc == 1);
     return h;
 }
@@ -202,8 +205,23 @@ static void list_check(world *w, const sequence *m, uint64_t *seed)
 
 /* ---- the world around them ---- */
 
+static void thaw(world *w)
+{
+    ND_ASSERT(!w->frozen || checkpoint_await(w->s) == 1);
+    w->frozen = false;
+}
+
+/* Freezes the pages that changed since the last call. The following steps change them again. */
+static void freeze(world *w, uint64_t index)
+{
+    thaw(w);
+    ND_ASSERT(checkpoint_begin(w->s, VSHARDS, index) == 0);
+    w->frozen = true;
+}
+
 static void world_step(world *w, uint64_t index, bool reopen)
 {
+    thaw(w);
     checkpoint(w->s, VSHARDS, index);
     if (!reopen)
         return;
@@ -240,6 +258,8 @@ static void play(uint64_t seed, uint32_t range)
         hash_step(w, &m, &seed, range, "hash", ND_TYPE_HASH);
         hash_step(w, &sorted, &seed, range, "sorted", ND_TYPE_STREAM);
         list_step(w, &l, &seed, range);
+        if (i % 100 == 50)
+            freeze(&w[i / 100 % 2], i);
         if (i % 1000 == 0) {
             world_step(&w[i / 1000 % 2], i, i % 3000 == 0);
             hash_check(&w[i / 1000 % 2], &m);
@@ -264,6 +284,7 @@ static void play(uint64_t seed, uint32_t range)
     orphans_free(w);
     for (int i = 0; i < 2; i++) {
         ND_ASSERT(nd_store_hash(w[i].s, 1) == 0 && w[i].fatal == 0); /* nothing is left, no page either */
+        thaw(&w[i]);
         nd_store_close(w[i].s);
         scratch_remove(&w[i].dir);
     }

@@ -18,7 +18,8 @@ static void change_collection(nd_store *s, const nd_arg *key, uint32_t k)
 {
     nd_coll h;
     char text[16];
-    ND_ASSERT(nd_coll_open(&h, s, k % 2, key, ND_TYPE_HASH, 0, (nd_origin){++stamp, 0, rnd(&seed), NULL}, &fatal) >= 0);
+    ND_ASSERT(nd_coll_open(&h, s, k % 2, key, ND_TYPE_HASH, 0, (nd_origin){.stamp = ++stamp, .seed = rnd(&seed)},
+                           &fatal) >= 0);
     for (uint32_t i = 0, n = (uint32_t)(rnd(&seed) % 200); i < n; i++) {
         nd_arg member = key_of(text, (uint32_t)(rnd(&seed) % 900));
         nd_place p;

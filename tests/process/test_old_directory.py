@@ -13,13 +13,17 @@ import redis
 from tests.process.node import Node
 
 pytestmark = pytest.mark.process
-GOLDEN = Path(__file__).parents[1] / "golden" / "data-v1.tar.xz"
+GOLDEN = Path(__file__).parents[1] / "golden"
+
+
+def unpack(name: str, directory: Path) -> None:
+    with tarfile.open(GOLDEN / f"{name}.tar.xz") as packed:
+        packed.extractall(directory, filter="tar")
 
 
 @pytest.mark.parametrize("workers", [2, 1])
 def test_a_directory_of_the_first_version_opens_whole_and_goes_on(tmp_path: Path, workers: int) -> None:
-    with tarfile.open(GOLDEN) as packed:
-        packed.extractall(tmp_path, filter="tar")
+    unpack("data-v1", tmp_path)
     with Node(tmp_path, workers=workers) as node:
         for _ in range(2):
             node.start()
@@ -37,8 +41,7 @@ def test_a_directory_of_the_first_version_opens_whole_and_goes_on(tmp_path: Path
 
 def test_a_directory_of_the_second_release_opens_whole_and_goes_on(tmp_path: Path) -> None:
     """It has three databases with collections; rows in the store, changes of them in the log."""
-    with tarfile.open(GOLDEN.with_name("data-v2.tar.xz")) as packed:
-        packed.extractall(tmp_path, filter="tar")
+    unpack("data-v2", tmp_path)
     with Node(tmp_path, workers=2) as node:
         for _ in range(2):
             node.start()
@@ -60,8 +63,7 @@ def test_a_directory_of_the_second_release_opens_whole_and_goes_on(tmp_path: Pat
 
 def test_a_directory_of_the_third_release_opens_whole_and_goes_on(tmp_path: Path) -> None:
     """It has streams, documents, series with rules, fields that expire, an index, a table and a function."""
-    with tarfile.open(GOLDEN.with_name("data-v3.tar.xz")) as packed:
-        packed.extractall(tmp_path, filter="tar")
+    unpack("data-v3", tmp_path)
     with Node(tmp_path, workers=2) as node:
         for _ in range(2):
             node.start()
@@ -76,3 +78,42 @@ def test_a_directory_of_the_third_release_opens_whole_and_goes_on(tmp_path: Path
                 totals = client.execute_command("SQL", "SELECT city, sum(age) FROM users GROUP BY city ORDER BY city")
                 assert totals[1:] == [[0, 1860], [1, 1908], [2, 1956], [3, 2004], [4, 2052]]
             assert node.stop() == 0
+
+
+def test_a_directory_of_the_fourth_release_opens_whole_and_goes_on(tmp_path: Path) -> None:
+    """It has apply level 7 and store format 5, with collections of several pages. Its log holds an LREM that answered 0
+    because it misread the element after one of 70 KB: the replay removes nothing either, but a new LREM does."""
+    unpack("data-v4", tmp_path)
+    with Node(tmp_path) as node:
+        for removed in (0, 1):
+            node.start()
+            with node.client(decode_responses=True) as client:
+                assert client.dbsize() == 209 and client.mget("key:0", "key:1", "key:2") == [None, "changed", "value 2"]
+                assert client.lrange("list", 0, -1) == ["first", *map(str, range(1000))]
+                assert client.hgetall("hash") == {f"f{n}": str(n) for n in range(1, 500)}
+                assert client.smembers("set") == set(map(str, range(500))) and client.zrank("zset", "m0") == 499
+                assert client.hexpiretime("timed", "f1", "f3") == [4102444800, -1] and client.xlen("stream") == 300
+                assert client.ts().range("series", "-", "+") == [(n, n * n % 977 / 7) for n in range(1, 2001)]
+                assert client.execute_command("VCARD", "vectors") == 100
+                assert client.json().get("doc") == {"a": [1, 2, 3]}
+                assert client.lrange("jobs", 1, -1) == [f"job number {n:09}" for n in reversed(range(49 - removed))]
+                assert client.lrem("jobs", 0, "job number 000000048") == 1 - removed
+            node.kill()
+
+
+def test_a_directory_starts_whose_log_renames_a_series_with_a_long_label(tmp_path: Path) -> None:
+    """The fourth release gave the series and the index of series the same pages, and died at each replay."""
+    unpack("data-v4-renamed", tmp_path)
+    with Node(tmp_path).start() as node, node.client(protocol=2) as client:
+        assert sorted(client.keys()) == [b"before", b"temperature"]
+        assert client.ts().range("temperature", "-", "+") == [(1, 21), (2, 22), (3, 23)]
+        assert client.execute_command("TS.QUERYINDEX", "room=kitchen") == ["temperature"]
+        assert client.delete("temperature") == 1
+
+
+def test_a_directory_starts_whose_log_writes_over_a_deleted_list(tmp_path: Path) -> None:
+    """The fourth release took the list's tombstone for an owner of pages, and died at each replay."""
+    unpack("data-v4-tombstone", tmp_path)
+    with Node(tmp_path).start() as node, node.client() as client:
+        assert client.lrange("{t}l00", 0, -1) == [b"b"] and client.lrange("{t}l01", 0, -1) == [b"a" * 40]
+        assert client.lrange("{t}kept", 0, -1) == [b"%d" % n for n in range(1000)] and client.dbsize() == 21
