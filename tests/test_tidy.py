@@ -216,20 +216,20 @@ def test_the_walk_of_a_write_names_functions_where_they_are() -> None:
             assert not name or re.search(defined, text, re.MULTILINE), f"{name} is not in {file}"
 
 
-# The rooms of csrc/, lowest first: what stands in one may use what stands in those before it.
-ROOMS = ["base", "order", "wal", "store", "json", "series", "search", "commands", "script", "raft", "net", "load"]
-ROOMS += ["engine", "clients", "channels", "waiting", "groups", "peers", "turn"]
+# The layers of csrc/, lowest first: what stands in one may use what stands in those before it.
+LAYERS = ["base", "sequencer", "wal", "store", "json", "series", "search", "commands", "lua", "raft", "net"]
+LAYERS += ["load", "engine", "clients", "channels", "waiting", "groups", "peers", "turn"]
 
 
-def room_of(path: Path) -> str:
+def layer_of(path: Path) -> str:
     return path.relative_to(ROOT / "csrc").parts[0]
 
 
-def test_the_rooms_are_described_in_their_order() -> None:
+def test_the_layers_are_described_in_their_order() -> None:
     text = (ROOT / "ARCHITECTURE.md").read_text()
-    table = text[text.index("| room | what |") :].partition("\n\n")[0]
+    table = text[text.index("| layer | what |") :].partition("\n\n")[0]
     rows = re.findall(r"^\| ([a-z/, ]+)/ \|", table, re.MULTILINE)
-    assert [name for row in rows for name in row.split("/, ")] == ROOMS
+    assert [name for row in rows for name in row.split("/, ")] == LAYERS
 
 
 def test_includes_go_one_way() -> None:
@@ -237,11 +237,11 @@ def test_includes_go_one_way() -> None:
         f"{place(path)} includes {name}"
         for path in sorted((ROOT / "csrc").rglob("*.[ch]"))
         for name in re.findall(r'^#include "(\w+/[\w/]+\.h)"', path.read_text(), re.MULTILINE)
-        if ROOMS.index(name.partition("/")[0]) > ROOMS.index(room_of(path))
+        if LAYERS.index(name.partition("/")[0]) > LAYERS.index(layer_of(path))
     ]
-    order = " < ".join(ROOMS)
+    order = " < ".join(LAYERS)
     assert not bad, (
-        f"a lower room may not know a higher one ({order}): return a value, or have the higher one set a hook"
+        f"a lower layer may not know a higher one ({order}): return a value, or have the higher one set a hook"
     )
 
 
@@ -252,18 +252,18 @@ C_DECLARED = re.compile(
 C_DEFINED = re.compile(r"^(?!typedef|static)[a-z][\w \*]*?\b(\w+)\([^;{}]*\)\s*\{", re.MULTILINE)
 
 
-def test_a_room_declares_what_it_defines() -> None:
-    """A prototype of another room's function would be an include upstairs by another name."""
+def test_a_layer_declares_what_it_defines() -> None:
+    """A prototype of another layer's function would be an include upstairs by another name."""
     code = {path: re.sub(r"/\*.*?\*/", "", path.read_text(), flags=re.S) for path in (ROOT / "csrc").rglob("*.[ch]")}
-    defined = {(name, room_of(path)) for path, text in code.items() for name in C_DEFINED.findall(text)}
+    defined = {(name, layer_of(path)) for path, text in code.items() for name in C_DEFINED.findall(text)}
     names = {name for name, _ in defined}
     bad = [
         f"{place(path)}: {name}"
         for path, text in sorted(code.items())
         for name in C_DECLARED.findall(text)
-        if name in names and (name, room_of(path)) not in defined
+        if name in names and (name, layer_of(path)) not in defined
     ]
-    assert not bad, "declare it in a header of the room that defines it"
+    assert not bad, "declare it in a header of the layer that defines it"
 
 
 def test_a_header_begins_with_its_name_and_what_it_is() -> None:

@@ -1,11 +1,11 @@
 /* notify.c: see notify.h. The order of a command's events is that of Redis 7.0. */
 #include "channels/notify.h"
-#include "commands/stream.h"
+#include "commands/stream/stream.h"
 
 #include <string.h>
 
 #include "channels/pubsub.h"
-#include "clients/numbered.h"
+#include "clients/databases.h"
 #include "commands/cmd_util.h"
 #include "store/coll.h"
 #include "store/rowhash.h"
@@ -110,7 +110,7 @@ void notify_before(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd
     for (uint32_t i = 0, k; (k = nd_cmdrow_key(inner, argv + at, argc - at, i)) != 0; i++)
         note(e, vshard, &argv[at + k], now_ms);
     nd_arg to;
-    if (e->notify->n == 1 && numbered_moves_to(inner, argv + at, argc - at, &to))
+    if (e->notify->n == 1 && databases_moves_to(inner, argv + at, argc - at, &to))
         note(e, vshard, &to, now_ms);
     const nd_keyevent *event = nd_cmdtab_event_of(e->tab, inner);
     for (uint32_t i = 0; looks_into_streams(event) && i < e->notify->n; i++) {

@@ -2,7 +2,7 @@
  *
  *   MSG_TOPICS   u64 number of the change, u8 kind, u32 subscribers, u32 those on other nodes, u32 length, name
  *   MSG_HEARD    u64 number of the last change taken in
- *   MSG_PUBLISH  u8 kind (channel or shard channel; between nodes also those of lines.h), u32 length, u32 length, name, message
+ *   MSG_PUBLISH  u8 kind (channel or shard channel; between nodes also those of wait_queue.h), u32 length, u32 length, name, message
  *
  * and between nodes also PUBSUB_TOPIC, whose message is u8 kind of the name, u32 who tells, u32 its subscribers. Kind ALL_ANEW: forget what
  * it has told.
@@ -11,8 +11,8 @@
 
 #include <string.h>
 
+#include "clients/backpressure.h"
 #include "clients/moved.h"
-#include "clients/room.h"
 #include "commands/cmd_util.h"
 #include "engine/entry.h"
 #include "engine/remotes.h"

@@ -46,7 +46,7 @@ typedef struct pubsub { /* of the engine */
     bool monitored; /* somebody on the node wants to see all commands */
     bytes called;   /* what scripts have called, for them */
     size_t ended;   /* of it: by scripts that have ended */
-    /* A message between nodes for lines.c. False: it is none. */
+    /* A message between nodes for wait_queue.c. False: it is none. */
     bool (*hear_lines)(nd_engine *e, uint8_t kind, const nd_arg *key, const nd_arg *message);
 } pubsub;
 
@@ -68,7 +68,7 @@ bool pubsub_holds(nd_engine *e, conn *c);
 void pubsub_tick(nd_engine *e); /* every 100 ms or so */
 void pubsub_free(nd_engine *e);
 
-/* Messages of another node: published there, or of lines.h. False: they are none. */
+/* Messages of another node: published there, or of wait_queue.h. False: they are none. */
 bool pubsub_hear(nd_engine *e, const uint8_t *p, size_t n);
 /* To one member alone. False: it cannot be reached, or does not keep up. */
 bool pubsub_send(nd_engine *e, uint32_t member, uint8_t kind, const nd_arg *name, const nd_arg *message);

@@ -14,8 +14,8 @@
 #include <string.h>
 
 #include "base/database.h"
+#include "clients/backpressure.h"
 #include "clients/clients.h"
-#include "clients/room.h"
 #include "engine/entry.h"
 #include "store/rowhash.h"
 

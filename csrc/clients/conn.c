@@ -10,9 +10,9 @@
 #include <unistd.h>
 
 #include "clients/access.h"
+#include "clients/backpressure.h"
 #include "clients/budget.h"
 #include "clients/clients.h"
-#include "clients/room.h"
 #include "clients/tls.h"
 #include "clients/window.h"
 

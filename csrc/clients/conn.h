@@ -5,9 +5,9 @@
 #ifndef ND_CONN_H
 #define ND_CONN_H
 #include "clients/acl.h"
+#include "clients/resp.h"
 #include "engine/dest.h"
 #include "engine/engine.h"
-#include "clients/resp.h"
 
 /* cffi:begin */
 typedef struct nd_conn_info {
@@ -31,7 +31,7 @@ typedef struct slot {
     uint16_t peer; /* forwarded to worker peer - 1; 0 = here */
     uint32_t start_ms;
     uint32_t len;
-    uint32_t forwarded; /* bytes of the command at its peer, counted in room.outstanding while it is pending */
+    uint32_t forwarded; /* bytes of the command at its peer, counted in backpressure.outstanding while it is pending */
     union {
         uint8_t small[20];
         uint8_t *big;
@@ -72,7 +72,7 @@ struct conn {
     struct subscriptions *subscriptions; /* NULL = it has never listened */
     struct tracker *tracker;             /* of tracking.c; NULL = it does not track keys */
     bytes late;                          /* messages that came in the middle of a reply */
-    bytes lists;                         /* of keys, for the script at work (listed.h) */
+    bytes lists;                         /* of keys, for the script at work (scripts/keyspace.h) */
     nd_resp scan;
     bytes in; /* bytes not yet scanned into commands */
     nd_reply out;
@@ -111,7 +111,7 @@ enum {                   /* where the scripts are that a connection waits for (e
 enum { PY_NONE = 0, PY_WAITS = 1, PY_RUNS = 2 };
 enum { SOLO_NONE = 0, SOLO_WAITS = 1, SOLO_RUNS = 2, SOLO_WATCHES = 3, SOLO_BLOCKS = 4 }; /* multi.h, blocking.h */
 
-/* The part of the higher rooms in the life of a connection. */
+/* The part of the higher layers in the life of a connection. */
 typedef struct conn_hooks {
     void (*ended)(nd_engine *e, conn *c); /* nothing waits for it or listens for it any more */
     /* A reply to a command that stands alone, which may become another one. True: there is none yet, and the client waits on. */

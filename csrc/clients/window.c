@@ -11,7 +11,7 @@
  */
 #include "clients/window.h"
 
-#include "clients/room.h"
+#include "clients/backpressure.h"
 #include "engine/entry.h"
 
 #define PARKED_HEADER 4  /* u32 bytes of the command */
@@ -22,7 +22,7 @@
 
 static void tell(nd_engine *e, uint32_t worker, const conn *c, uint32_t n)
 {
-    bytes *b = &e->rooms[worker].taken;
+    bytes *b = &e->backpressure[worker].taken;
     uint8_t *p = bytes_room(b, TAKEN_BYTES);
     put32(p, c->idx);
     put32(p + 4, c->origin.gen);
@@ -74,7 +74,7 @@ bool window_is_stuck(const nd_engine *e, const conn *c)
         const slot *s = &c->slots[q & (c->slots_cap - 1)];
         if (s->state != SLOT_PENDING || s->peer == 0)
             continue;
-        if (e->rooms[s->peer - 1].held.n)
+        if (e->backpressure[s->peer - 1].held.n)
             return true;
         waits = true;
     }
@@ -114,7 +114,7 @@ bool window_parks(const nd_engine *e, origin *from, const uint8_t *p, size_t n)
 void window_reopen(nd_engine *e, uint32_t worker, uint32_t conn_idx, origin *from)
 {
     if (from->parked.len && from->waiting == 0 && is_open(e, from))
-        list_push(&e->rooms[worker].reopened, conn_idx);
+        list_push(&e->backpressure[worker].reopened, conn_idx);
 }
 
 const uint8_t *window_unpark(const nd_engine *e, origin *from, size_t *n)
@@ -143,7 +143,7 @@ void window_forget(origin *from)
 /* Bytes that find no room are offered again: the ring tells when it has some. */
 void window_push(nd_engine *e, uint32_t worker)
 {
-    bytes *b = &e->rooms[worker].taken;
+    bytes *b = &e->backpressure[worker].taken;
     nd_arg part = {b->p, (uint32_t)b->len};
     if (b->len && nd_ringset_push(e->rings, worker + 1, MSG_TAKEN, 0, &part, 1) != 0)
         b->len = 0; /* sent, or nobody is there to read it */

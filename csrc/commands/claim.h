@@ -1,4 +1,4 @@
-/* claim.h: what the rows say of transactions over several groups (groups/spread.h): pages beside clients' rows, which go wherever
+/* claim.h: what the rows say of transactions over several groups (groups/txn/coordinator.h): pages beside clients' rows, which go wherever
  * those go: into checkpoints, snapshots and other layouts. FLUSHALL leaves them.
  *
  * Each vShard that was ever claimed has one page: the last transaction that claimed it, and whether that claim is open. vShard 0 has
@@ -6,7 +6,7 @@
  */
 #ifndef ND_CLAIM_H
 #define ND_CLAIM_H
-#include "order/order.h"
+#include "sequencer/sequencer.h"
 #include "store/store.h"
 
 #define ND_TX_BYTES 16

@@ -27,12 +27,12 @@
 #define ND_CMD_SPLIT 16384          /* may have keys of several vShards: done key by key, the replies are joined */
 #define ND_CMD_TXN 32768            /* internal: a transaction, or marks of watched keys, for another worker's client */
 #define ND_CMD_PUBSUB 65536         /* of channels: pubsub.c does it */
-#define ND_CMD_GROWS 131072         /* may make a row much larger than its arguments are (growth.c) */
+#define ND_CMD_GROWS 131072         /* may make a row much larger than its arguments are (row_growth.c) */
 #define ND_CMD_LEADER 262144        /* internal: a call of it is taken to whoever leads the group */
 #define ND_CMD_BLOCKS 524288        /* waits for its keys: blocking.c; its function never does */
 #define ND_CMD_CHANGES 1048576      /* is held while writes are paused: also what Python does, and messages */
 #define ND_CMD_TIMED 2097152        /* may take long: the slow ones are noted (clients.h) */
-#define ND_CMD_TO_DB 4194304        /* may name another database: numbered.c understands it */
+#define ND_CMD_TO_DB 4194304        /* may name another database: databases.c understands it */
 #define ND_CMD_SCRIPT 8388608       /* runs a script: eval.c does it */
 #define ND_CMD_PATTERNS 16777216    /* its arguments may name keys by patterns: cmd_util.h */
 #define ND_CMD_ADMIN 33554432       /* of operators: MONITOR does not show it */
@@ -132,7 +132,7 @@ struct nd_cmd {
     uint32_t vshard;                    /* the vShard of the command's keys */
     uint32_t vshard_first, vshard_last; /* of the group, for a read with GROUP_ALL; inclusive */
     uint64_t stamp;     /* HLC of the entry (writes) or of the reading turn (reads): ms << 16 | logical */
-    int64_t now_ms;     /* by which expiry is judged: groups/moment.h */
+    int64_t now_ms;     /* by which expiry is judged: groups/entry_time.h */
     uint64_t seed;      /* of an entry's command the same on every replica; a read has its own */
     uint64_t place;     /* of a transaction's reads: the last entry of the group's log that the vShard may have */
     uint32_t number;    /* of the command in its entry: with the stamp a name that nothing else in the group has */
@@ -145,8 +145,8 @@ struct nd_cmd {
     size_t reply_max;       /* bytes; a command that answers with any number of values says an error instead */
     int fatal;              /* set to the store's -errno when a store call fails: the worker stops */
     bool stopped;           /* an error was replied (typed.h) */
-    bool owes;              /* something is to be carried to other vShards (series_owed.h) */
-    bool reads;           /* it may look into what replicas need not have: parts of series in objects (series_cold.h) */
+    bool owes;              /* something is to be carried to other vShards (series/outbox.h) */
+    bool reads;           /* it may look into what replicas need not have: parts of series in objects (series/cold.h) */
     uint8_t lacks;        /* it needs some that are not here, and has done nothing */
     size_t parts_bytes;   /* of those that it needs */
     struct nd_cold *cold; /* where they are; NULL = nowhere */

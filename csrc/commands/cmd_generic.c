@@ -1,8 +1,8 @@
 /* cmd_generic.c: commands on keys of any type. Replies and error texts are those of Redis 7.0. */
 #include "base/database.h"
 #include "commands/hash.h"
-#include "commands/series_index.h"
-#include "commands/series_rules.h"
+#include "commands/series/index.h"
+#include "commands/series/rules.h"
 
 /* ---- existence ---- */
 
@@ -246,7 +246,7 @@ static bool database(nd_cmd *c, const nd_arg *arg)
     return false;
 }
 
-/* COPY's options; false after the reply. The destination's key has the database's number already (numbered.c). */
+/* COPY's options; false after the reply. The destination's key has the database's number already (databases.c). */
 static bool parse_copy_options(nd_cmd *c, bool *replace)
 {
     *replace = false;
@@ -286,7 +286,7 @@ static void cmd_copy(nd_cmd *c)
         nd_reply_int(c->reply, copied);
 }
 
-/* MOVE key db, which the engine has made MOVE from to unless something is wrong with it (numbered.c). 1, or 0 when there is nothing
+/* MOVE key db, which the engine has made MOVE from to unless something is wrong with it (databases.c). 1, or 0 when there is nothing
  * to move or something where it would go. */
 static void cmd_move(nd_cmd *c)
 {

@@ -3,10 +3,10 @@
  * The internal ones (their names begin with "nd.") are parts that Python composes: an expiry delete, a flush of one group, and
  * pieces of DBSIZE, RANDOMKEY, KEYS and SCAN over the vShards of one group. Each is bounded: no loop is stalled.
  */
-#include "commands/cmd_util.h"
 #include "base/database.h"
 #include "base/slot.h"
-#include "commands/series_index.h"
+#include "commands/cmd_util.h"
+#include "commands/series/index.h"
 #include "commands/state.h"
 #include "store/coll.h"
 
@@ -34,7 +34,7 @@ static void cmd_nd_expire(nd_cmd *c)
         nd_reply_int(c->reply, due);
 }
 
-/* nd.time ms: the time of the commands behind it in its entry, which the engine gives them (moment.h). It changes no row. */
+/* nd.time ms: the time of the commands behind it in its entry, which the engine gives them (entry_time.h). It changes no row. */
 static void cmd_nd_time(nd_cmd *c) { nd_reply_raw(c->reply, "+OK\r\n", 5); }
 
 /* nd.flush: drops every row of the vShards given by the caller. */

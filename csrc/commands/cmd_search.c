@@ -1,6 +1,6 @@
 /* cmd_search.c: what search reads of the documents that it has found. */
-#include "commands/document.h"
 #include "commands/hash.h"
+#include "commands/json/document.h"
 
 static void reply_hash(nd_cmd *c)
 {

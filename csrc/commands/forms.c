@@ -4,8 +4,8 @@
  * Not so for XADD, whose fields may have any name.
  */
 #include "commands/cmd_util.h"
-#include "commands/rdb.h"
-#include "commands/rdb_vset.h"
+#include "commands/rdb/rdb.h"
+#include "commands/rdb/vset.h"
 
 #define LEVEL_OF_CONDITIONS 7 /* and of all others below but RESTORE */
 

@@ -1,4 +1,4 @@
-/* buffers.h: the two containers that the engine's rooms share: bytes, and a list of numbers. Both grow and are freed by their owner. */
+/* buffers.h: the two containers that the engine's layers share: bytes, and a list of numbers. Both grow and are freed by their owner. */
 #ifndef ND_BUFFERS_H
 #define ND_BUFFERS_H
 #include "base/nd.h"

@@ -1,18 +1,18 @@
-/* engine.h: the state that a worker's rooms share: what it is, what it is told to say, whom it knows.
+/* engine.h: the state that a worker's layers share: what it is, what it is told to say, whom it knows.
  *
- * Each part of it belongs to one room, whose headers define it. turn/turn.h tells what a worker does with all of this.
+ * Each part of it belongs to one layer, whose headers define it. turn/turn.h tells what a worker does with all of this.
  */
 #ifndef ND_ENGINE_H
 #define ND_ENGINE_H
-#include "commands/cmd.h"
 #include "base/metrics.h"
 #include "base/nd.h"
 #include "base/page.h"
 #include "base/ringset.h"
 #include "base/shm.h"
+#include "commands/cmd.h"
+#include "engine/dest.h"
 #include "store/store.h"
 #include "wal/wal.h"
-#include "engine/dest.h"
 
 /* cffi:begin */
 typedef struct nd_engine nd_engine;
@@ -95,12 +95,12 @@ uint64_t nd_engine_events_dropped(nd_engine *e, uint32_t kind); /* since the las
 /* cffi:end */
 
 /* Parts of it, by the headers that define them. */
-typedef struct conn conn;     /* clients/conn.h */
-typedef struct room room;     /* clients/room.h */
-typedef struct group group;   /* group.h */
-typedef struct batch batch;   /* groups/batch.h */
-typedef struct remote remote; /* remotes.h */
-typedef struct peer peer;     /* peers/peer.h */
+typedef struct conn conn;                 /* clients/conn.h */
+typedef struct backpressure backpressure; /* clients/backpressure.h */
+typedef struct group group;               /* group.h */
+typedef struct batch batch;               /* groups/batch.h */
+typedef struct remote remote;             /* remotes.h */
+typedef struct peer peer;                 /* peers/peer.h */
 
 #define READ_BYTES 65536                 /* one read of a socket */
 #define MOVED_BYTES (ND_HOST_BYTES + 32) /* of the error that names a host */
@@ -134,11 +134,11 @@ struct nd_engine {
     int listen_fd[4]; /* by port kind, | ND_LISTEN_TLS */
     uint64_t now_us;
     uint64_t stamp;        /* the time for reads, and for clients that wait for a key */
-    uint64_t *ends;        /* nd_engine_ends; NULL: all entries count */
+    uint64_t *ends;        /* nd_engine_set_replay_limits; NULL: all entries count */
     uint64_t place;        /* of a transaction's reads at work: nd_cmd.place */
     const nd_reach *reach; /* of the workspace in which a command runs: nd_cmd.reach */
     uint64_t newest;       /* of all stamps seen: entries' rise */
-    int64_t seal_ms;       /* nd_engine_judge */
+    int64_t seal_ms;       /* nd_engine_set_expiry_time */
     uint64_t reads;        /* counts them: each has a seed of its own */
     uint32_t command;      /* number in its entry of the one that runs */
     size_t made;           /* bytes of replies made since the turn, or its second half, began */
@@ -146,17 +146,17 @@ struct nd_engine {
     int refuse;           /* text kind, -1 = none */
     uint32_t entry_level; /* the apply level of the entry that is being applied, 0 = none is */
     uint32_t level;       /* commands of a higher one are refused */
-    bool owes;            /* something may be owed to other vShards (groups/rules.h) */
-    uint8_t lacks;        /* the command that ran last needs what is not here, and has done nothing (groups/cold.h) */
-    bool late;            /* a write waited too long for the log: until there is room they are refused */
-    uint32_t rounds;      /* how often those who waited went on: each time another is first */
-    uint64_t gather_max;  /* above it writes wait: gather_bytes_max, half of it while somebody does */
-    uint64_t window;      /* bytes of replies that a worker sends another's client before it hears that it took some */
-    bool leaving;         /* nd_engine_leave */
-    bool tells;           /* something was added to room.taken since the rings were last looked at */
-    bool store_full;      /* those that need space wait for the checkpoint too, or for the index process */
-    bool feed_full;       /* nd_engine_feed_hold */
-    conn **conns;         /* by index */
+    bool owes;            /* something may be owed to other vShards (groups/txn/series_rules.h) */
+    uint8_t lacks;   /* the command that ran last needs what is not here, and has done nothing (groups/cold_fetch.h) */
+    bool late;       /* a write waited too long for the log: until there is room they are refused */
+    uint32_t rounds; /* how often those who waited went on: each time another is first */
+    uint64_t gather_max; /* above it writes wait: gather_bytes_max, half of it while somebody does */
+    uint64_t window;     /* bytes of replies that a worker sends another's client before it hears that it took some */
+    bool leaving;        /* nd_engine_leave */
+    bool tells;          /* something was added to backpressure.taken since the rings were last looked at */
+    bool store_full;     /* those that need space wait for the checkpoint too, or for the index process */
+    bool feed_full;      /* nd_engine_feed_hold */
+    conn **conns;        /* by index */
     const struct conn_hooks *hooks;
     list free_conns, dirty, resume, py_queue;
     struct {
@@ -183,8 +183,8 @@ struct nd_engine {
     nd_wal_rec *recs;
     batch **rec_batches;
     uint32_t recs_n;
-    room *rooms; /* by worker number */
-    peer *peers; /* likewise */
+    backpressure *backpressure; /* by worker number */
+    peer *peers;                /* likewise */
     call *calls;
     uint32_t calls_n, calls_cap;
     call_done *done;
@@ -205,9 +205,9 @@ struct nd_engine {
     const nd_cmdrow *expire_row, *hexpire_row, *evict_row, *free_row, *time_row, *spread_row, *empty_row;
     struct access_state *access;
     struct txn_state *txns;
-    struct claims *claims;
-    struct spreads *spreads;
-    struct stales *stales;
+    struct locks *locks;
+    struct coordinator *coordinator;
+    struct follower_reads *follower_reads;
     struct script_state *script;
     struct pubsub *pubsub;
     struct notify *notify;
@@ -215,8 +215,8 @@ struct nd_engine {
     struct evictor *evictor;
     struct blocking *blocking;
     struct clients *clients;
-    struct numbered *numbered;
-    uint8_t *noop_credits; /* noop.h */
+    struct databases *databases;
+    uint8_t *noop_credits; /* noop_writes.h */
     struct tls_state *tls;
     struct feed *feed;
     struct colds *colds;

@@ -14,26 +14,26 @@ typedef struct nd_state_hash {
 } nd_state_hash;
 /* cffi:end */
 
-typedef struct tail_entry tail_entry;
-typedef struct remote_cmd remote_cmd;
+typedef struct log_tail_entry log_tail_entry;
+typedef struct forward_cmd forward_cmd;
 
-typedef struct tail {
-    tail_entry *v; /* ring of cap entries, a power of two */
+typedef struct log_tail {
+    log_tail_entry *v; /* ring of cap entries, a power of two */
     uint32_t cap, head, n;
     uint64_t first; /* index of the oldest */
-} tail;
+} log_tail;
 
 typedef struct away { /* commands of one group, oldest first */
-    remote_cmd *first, *last;
-    remote_cmd *unsent;   /* before it all are with the leader; NULL = all are */
-    remote_cmd *returned; /* up to it they are from batches that the log returned, which were here first */
-    uint32_t sent;        /* how many are with the leader */
-    uint32_t member;      /* the member they were sent to: `leader`, or one that passes them on to it */
-    uint32_t leader;      /* when they were */
-    uint64_t term;        /* in which */
-    bool guests;          /* some came from other nodes: they wait until this one may do them, or were passed on */
-    bool declined;        /* the log takes nothing now, though the group is led here: not to be offered at once again */
-    uint64_t refused;     /* the newest term in which the leader said that it is none */
+    forward_cmd *first, *last;
+    forward_cmd *unsent;   /* before it all are with the leader; NULL = all are */
+    forward_cmd *returned; /* up to it they are from batches that the log returned, which were here first */
+    uint32_t sent;         /* how many are with the leader */
+    uint32_t member;       /* the member they were sent to: `leader`, or one that passes them on to it */
+    uint32_t leader;       /* when they were */
+    uint64_t term;         /* in which */
+    bool guests;           /* some came from other nodes: they wait until this one may do them, or were passed on */
+    bool declined;    /* the log takes nothing now, though the group is led here: not to be offered at once again */
+    uint64_t refused; /* the newest term in which the leader said that it is none */
 } away;
 
 struct group {
@@ -55,7 +55,7 @@ struct group {
     uint32_t leader; /* the member that takes commands; 0 = nobody is known */
     uint64_t term;
     away away; /* commands for it that wait for who leads it */
-    tail tail;
+    log_tail tail;
 };
 
 /* Returns the error for the vShard's commands because its group is halted; NULL = they are served. */

@@ -1,22 +1,22 @@
 /* apply.c: runs commands: reads, and what the log says is committed, in log order. The entry format is at the top of batch.c. */
-#include "groups/spread.h"
 #include "groups/apply.h"
+#include "groups/txn/coordinator.h"
 
 #include <errno.h>
 #include <string.h>
 
 #include "base/clock.h"
 #include "channels/notify.h"
+#include "clients/backpressure.h"
 #include "clients/clients.h"
-#include "clients/room.h"
 #include "clients/window.h"
-#include "groups/cold.h"
+#include "groups/cold_fetch.h"
 #include "groups/evict.h"
-#include "groups/noop.h"
-#include "groups/remote.h"
-#include "groups/statehash.h"
-#include "groups/tail.h"
-#include "groups/txn.h"
+#include "groups/forward.h"
+#include "groups/log_tail.h"
+#include "groups/noop_writes.h"
+#include "groups/state_hash.h"
+#include "groups/txn/txn.h"
 #include "waiting/blocking.h"
 
 #define RUNS_TIMED 64 /* of so many runs of a quick command one is timed */
@@ -41,7 +41,7 @@ size_t reply_max(const nd_engine *e)
 /* A write that runs outside apply is tried out for an entry that is yet to be written. */
 static uint32_t write_level(const nd_engine *e) { return e->entry_level ? e->entry_level : e->level; }
 
-void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const moment *when,
+void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const entry_time *when,
          nd_reply *reply)
 {
     nd_cmd c = {.store = e->store, /* all fields are named: else the whole is zeroed first, for each command */
@@ -114,8 +114,8 @@ origin *origin_of(nd_engine *e, const dest *to)
     } else if (to->src == SRC_LOCAL && !(to->conn & CONN_CALL)) {
         conn *c = e->conns[to->conn];
         from = c ? &c->origin : NULL;
-    } else if (to->src != SRC_LOCAL && to->conn < e->rooms[to->src - 1].origins_cap) {
-        from = &e->rooms[to->src - 1].origins[to->conn];
+    } else if (to->src != SRC_LOCAL && to->conn < e->backpressure[to->src - 1].origins_cap) {
+        from = &e->backpressure[to->src - 1].origins[to->conn];
     }
     return from && from->gen == to->gen ? from : NULL;
 }
@@ -141,7 +141,7 @@ bool run_leased(nd_engine *e, const group *g, const nd_cmdrow *row, uint32_t vsh
                 nd_reply *reply)
 {
     size_t before = reply->len;
-    const moment when = read_moment(e);
+    const entry_time when = read_moment(e);
     run(e, row, vshard, argv, argc, &when, reply);
     if (!g || is_leased(g)) {
         if (__builtin_expect(e->notify->classes & ND_NOTIFY_MISS, 0))
@@ -165,18 +165,18 @@ void run_read(nd_engine *e, batch *b, const op *o, bool committed)
     size_t at = o->offset + 4;
     uint32_t argc = decode_args(e, b->reads.p, b->reads.len, &at);
     ND_ASSERT(argc);
-    if (__builtin_expect(e->colds->first != NULL, 0) && cold_follows(e, o->row, o->vshard, e->argv, argc, &o->to))
+    if (__builtin_expect(e->colds->first != NULL, 0) && cold_fetch_follows(e, o->row, o->vshard, e->argv, argc, &o->to))
         return;
     e->reply.len = 0;
     e->reply.resp = o->to.resp;
     group *g = shared_group(e, o->vshard);
     const bool leased = run_leased(e, committed && o->early ? NULL : g, o->row, o->vshard, e->argv, argc, &e->reply);
     if (__builtin_expect(e->lacks == LACKS_PARTS, 0))
-        cold_keep(e, o->row, o->vshard, e->argv, argc, &o->to);
+        cold_fetch_keep(e, o->row, o->vshard, e->argv, argc, &o->to);
     else if (leased)
         deliver(e, &o->to, e->reply.buf, e->reply.len);
     else
-        remote_depose(e, g, o->row, o->vshard, e->argv, argc, &o->to);
+        forward_depose(e, g, o->row, o->vshard, e->argv, argc, &o->to);
 }
 
 /* ---- apply ---- */
@@ -190,8 +190,8 @@ uint64_t command_seed(uint64_t seed, uint32_t n)
 }
 
 /* index_min: at replay, vShards whose rows already hold the entry are passed over; 0 = none are. */
-static void run_write(nd_engine *e, const nd_cmdrow *row, group *g, uint32_t vshard, uint32_t argc, const moment *when,
-                      uint64_t replay_index, nd_reply *reply)
+static void run_write(nd_engine *e, const nd_cmdrow *row, group *g, uint32_t vshard, uint32_t argc,
+                      const entry_time *when, uint64_t replay_index, nd_reply *reply)
 {
     uint32_t first = vshard, last = vshard;
     if (vshard == ND_VSHARD_NONE) {
@@ -270,11 +270,11 @@ static void apply_batch(nd_engine *e, group *g, batch *b)
         e->reply.len = 0;
         e->reply.resp = o->to.resp;
         e->command = done++;
-        const moment when = {b->stamp, b->now_ms, command_seed(b->seed, e->command)};
+        const entry_time when = {b->stamp, b->now_ms, command_seed(b->seed, e->command)};
         run_write(e, o->row, g, written_to(o->row, o->vshard), argc, &when, g->shared ? b->index : 0, &e->reply);
         noop_learn(e, o->row, o->vshard, argc);
         if (__builtin_expect(e->lacks == LACKS_PARTS, 0))
-            cold_keep(e, o->row, o->vshard, e->argv, argc, &o->to);
+            cold_fetch_keep(e, o->row, o->vshard, e->argv, argc, &o->to);
         else
             deliver(e, &o->to, e->reply.buf, e->reply.len);
     }
@@ -289,7 +289,7 @@ static int replay_entry(nd_engine *e, const nd_wal_rec *rec);
  * stands an entry of a later term, behind which none of theirs can be committed any more. */
 static int apply_shared(nd_engine *e, group *g, uint32_t number, uint64_t index)
 {
-    tail_entry *x = tail_at(&g->tail, index);
+    log_tail_entry *x = log_tail_at(&g->tail, index);
     ND_ASSERT(x && index == g->applied + 1);
     while (g->flying && (g->flying->term < x->term || g->flying->index < index)) {
         batch *b = g->flying;
@@ -350,14 +350,14 @@ int nd_engine_commit(nd_engine *e, const nd_commit *commits, uint32_t n, uint64_
             stopped = ND_TURN_STOPPED;
     }
     blocking_look(e);
-    spread_look(e);
+    coordinator_look(e);
     free_orphans(e);
     return stopped | (e->open_groups.n || e->txns->first ? ND_TURN_PROPOSE : 0);
 }
 
 /* ---- replay ---- */
 
-void nd_engine_ends(nd_engine *e, const uint64_t *indexes)
+void nd_engine_set_replay_limits(nd_engine *e, const uint64_t *indexes)
 {
     e->ends = malloc(ND_VSHARDS * sizeof *e->ends);
     ND_ASSERT(e->ends);
@@ -402,8 +402,8 @@ static int replay_entry(nd_engine *e, const nd_wal_rec *rec)
         e->reply.discard = true;
         e->command = k;
         if (row == e->time_row)
-            now_ms = moment_told(&e->argv[1]);
-        const moment when = {stamp, now_ms, command_seed(seed, k)};
+            now_ms = entry_time_told(&e->argv[1]);
+        const entry_time when = {stamp, now_ms, command_seed(seed, k)};
         e->entry_level = get16(rec->data);
         run_write(e, row, g, vshard, argc, &when, rec->index, &e->reply);
         e->entry_level = 0;

@@ -1,9 +1,9 @@
 /* apply.h: runs commands: reads, and what the log says is committed. */
 #ifndef ND_APPLY_H
 #define ND_APPLY_H
-#include "store/rowhash.h"
 #include "groups/batch.h"
-#include "groups/moment.h"
+#include "groups/entry_time.h"
+#include "store/rowhash.h"
 
 /* cffi:begin */
 int nd_engine_commit(nd_engine *e, const nd_commit *commits, uint32_t n, uint64_t now_us);
@@ -13,7 +13,7 @@ int nd_engine_commit(nd_engine *e, const nd_commit *commits, uint32_t n, uint64_
  * is full, and a checkpoint should come before the rest. */
 int nd_engine_replay(nd_engine *e, const nd_wal_rec *recs, uint32_t n);
 /* Leave out what entries behind these indexes do, by vShard: before replay. */
-void nd_engine_ends(nd_engine *e, const uint64_t *indexes);
+void nd_engine_set_replay_limits(nd_engine *e, const uint64_t *indexes);
 uint64_t nd_engine_stopped_at(nd_engine *e, uint32_t group); /* index of that entry, 0 = none */
 /* The newest stamp seen: a restarted worker's clock must not go back behind what it applied. */
 uint64_t nd_engine_stamp(nd_engine *e);
@@ -22,7 +22,7 @@ uint64_t nd_engine_applied_term(nd_engine *e, uint32_t group);
 void nd_engine_applied_set(nd_engine *e, uint32_t group, uint64_t index, uint64_t term);
 /* cffi:end */
 
-void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const moment *when,
+void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const entry_time *when,
          nd_reply *reply);
 bool run_leased(nd_engine *e, const group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                 nd_reply *reply); /* a read; false: its value may be stale, nothing was written */
@@ -42,5 +42,8 @@ static inline void see_stamp(nd_engine *e, uint64_t stamp)
     e->newest = stamp > e->newest ? stamp : e->newest;
 }
 
-static inline moment read_moment(nd_engine *e) { return (moment){e->stamp, (int64_t)(e->stamp >> 16), read_seed(e)}; }
+static inline entry_time read_moment(nd_engine *e)
+{
+    return (entry_time){e->stamp, (int64_t)(e->stamp >> 16), read_seed(e)};
+}
 #endif

@@ -8,7 +8,7 @@
  *        4    4  number of commands
  *        8    8  stamp: hybrid logical clock, milliseconds << 16 | logical; rises from each entry of a group to the next
  *       16    8  seed, drawn at random: the only randomness a command may use
- *       24       commands; the first may be nd.time, for the others (moment.h)
+ *       24       commands; the first may be nd.time, for the others (entry_time.h)
  *
  * Command:
  *        0    2  id of the command (workers/commands; never reused)
@@ -16,9 +16,9 @@
  *        4    4  number of arguments, the name included
  *        8       arguments: u32 length, bytes
  */
-#include "groups/claims.h"
-#include "groups/spread.h"
 #include "groups/batch.h"
+#include "groups/txn/coordinator.h"
+#include "groups/txn/locks.h"
 
 #include "commands/hash.h"
 
@@ -30,12 +30,12 @@
 #include "clients/clients.h"
 #include "clients/window.h"
 #include "groups/apply.h"
-#include "groups/cold.h"
-#include "groups/noop.h"
-#include "groups/remote.h"
-#include "groups/stale.h"
-#include "groups/tail.h"
-#include "groups/txn.h"
+#include "groups/cold_fetch.h"
+#include "groups/follower_read.h"
+#include "groups/forward.h"
+#include "groups/log_tail.h"
+#include "groups/noop_writes.h"
+#include "groups/txn/txn.h"
 #include "waiting/blocking.h"
 
 #define POOL_MAX 64
@@ -86,7 +86,7 @@ void batch_done(nd_engine *e, batch *b)
     e->gathered_bytes -= b->entry.len - ENTRY_HEADER + b->grows;
     e->deferred_bytes -= b->reads.len;
     if (b->index)
-        tail_take_over(e, &e->groups[b->group], b);
+        log_tail_take_over(e, &e->groups[b->group], b);
     size_t held = b->entry.cap + b->reads.cap;
     if (e->pool_n >= POOL_MAX || e->pool_bytes + held > e->cfg.gather_bytes_max / 2) {
         batch_drop(b);
@@ -112,7 +112,7 @@ void batches_free(nd_engine *e)
     for (uint32_t i = 0; i < e->cfg.groups; i++) {
         chain_free(e->groups[i].open);
         chain_free(e->groups[i].sealed);
-        tail_free(e, &e->groups[i]);
+        log_tail_free(e, &e->groups[i]);
         chain_free(e->groups[i].flying);
         free(e->groups[i].halted);
     }
@@ -158,7 +158,7 @@ static void raise_level(const nd_engine *e, batch *b, const nd_cmdrow *row, cons
     const nd_cmdrow *inner = row->flags & ND_CMD_ONCE ? nd_cmdtab_inner(e->tab, row, argv, argc, &at) : row;
     uint8_t wanted = inner ? nd_cmdrow_level(inner, argv + at, argc - at) : 0;
     uint8_t level = wanted > row->level ? wanted : row->level;
-    if (row == e->claims->slice_row)
+    if (row == e->locks->slice_row)
         level = slice_level(e, &argv[2], level);
     if (inner && __builtin_expect(has_numbered(inner, argv + at, argc - at), 0))
         level = LEVEL_NUMBERED;
@@ -212,7 +212,7 @@ void submit_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_
     b->commands++;
     b->needs_space |= (row->flags & ND_CMD_DENYOOM) != 0;
     raise_level(e, b, row, argv, argc);
-    uint64_t grows = row->flags & (ND_CMD_GROWS | ND_CMD_ONCE) ? growth(e, row, vshard, argv, argc) : 0;
+    uint64_t grows = row->flags & (ND_CMD_GROWS | ND_CMD_ONCE) ? row_growth(e, row, vshard, argv, argc) : 0;
     b->grows += grows;
     e->gathered_bytes += size + grows;
     e->pending++;
@@ -260,8 +260,8 @@ const char *leader_text(nd_engine *e, const group *g, const nd_cmdrow *row, cons
 
 void txn_or_part(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to)
 {
-    if (!claims_take(e, row, vshard, argv, argc, to) && !spread_take(e, row, vshard, argv, argc, to) &&
-        !stale_take(e, row, to))
+    if (!locks_take(e, row, vshard, argv, argc, to) && !coordinator_take(e, row, vshard, argv, argc, to) &&
+        !follower_read_take(e, row, to))
         txn_take(e, row, argv, argc, to);
 }
 
@@ -273,8 +273,8 @@ void submit(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *a
         const bool waits = shared && (!shared->leads || !shared->lease_us || shared->away.first);
         if (row->flags & ND_CMD_PYTHON)
             clients_ask(e, argv, argc, to);
-        else if (waits && spread_goes_on(e, row))
-            remote_keep(e, shared, row, vshard, argv, argc, to);
+        else if (waits && coordinator_goes_on(e, row))
+            forward_keep(e, shared, row, vshard, argv, argc, to);
         else
             txn_or_part(e, row, vshard, argv, argc, to);
         return;
@@ -288,10 +288,10 @@ void submit(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *a
     /* A new leader has no lease until its first entry is committed, behind which all others wait anyway. */
     bool elsewhere = shared && (!shared->leads || !shared->lease_us || shared->away.first);
     if (__builtin_expect(to->stale && elsewhere && !shared->leads, 0) &&
-        stale_read(e, shared, row, vshard, argv, argc, to))
+        follower_read_serve(e, shared, row, vshard, argv, argc, to))
         return;
     if (elsewhere && (to->patient || shared->leads)) /* what is claimed is known only with the lease */
-        remote_keep(e, shared, row, vshard, argv, argc, to);
+        forward_keep(e, shared, row, vshard, argv, argc, to);
     else if (elsewhere && !shared->leads)
         deliver_text(e, to, leader_text(e, shared, row, argv, argc, to->tls, (char[MOVED_BYTES]){0}));
     else
@@ -302,16 +302,17 @@ void submit_led(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_ar
                 origin *from)
 {
     const group *shared = shared_group(e, vshard);
-    uint32_t claimed = __builtin_expect(e->claims->n != 0, 0) ? claims_bar(e, row, vshard) : ND_VSHARD_NONE;
+    uint32_t claimed = __builtin_expect(e->locks->n != 0, 0) ? locks_bar(e, row, vshard) : ND_VSHARD_NONE;
     if (__builtin_expect(claimed != ND_VSHARD_NONE, 0)) {
-        claims_keep(e, claimed, row, vshard, argv, argc, to);
+        locks_keep(e, claimed, row, vshard, argv, argc, to);
         return;
     }
-    if (__builtin_expect(e->colds->first != NULL, 0) && cold_follows(e, row, vshard, argv, argc, to))
+    if (__builtin_expect(e->colds->first != NULL, 0) && cold_fetch_follows(e, row, vshard, argv, argc, to))
         return;
     if (row->flags & ND_CMD_WRITE) {
-        if (cold_may_lack(e, row, vshard, argv) && noop_lacks(e, row, vshard, argv, argc, to)) {
-            cold_keep(e, row, vshard, argv, argc, to); /* before the log has it: what its client sends next waits too */
+        if (cold_fetch_may_lack(e, row, vshard, argv) && noop_lacks(e, row, vshard, argv, argc, to)) {
+            cold_fetch_keep(e, row, vshard, argv, argc,
+                            to); /* before the log has it: what its client sends next waits too */
             return;
         }
         const bool refused = e->refuse >= 0 && (row->flags & ND_CMD_DENYOOM);
@@ -345,11 +346,11 @@ void submit_led(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_ar
     bool leased = run_leased(e, shared, row, vshard, argv, argc, r);
     e->clients->served = before;
     if (__builtin_expect(e->lacks == LACKS_PARTS, 0))
-        cold_keep(e, row, vshard, argv, argc, to);
+        cold_fetch_keep(e, row, vshard, argv, argc, to);
     else if (leased)
         deliver(e, to, r->buf, r->len);
     else if (to->patient || to->src & SRC_REMOTE)
-        remote_keep(e, &e->groups[vshard * e->cfg.groups / ND_VSHARDS], row, vshard, argv, argc, to);
+        forward_keep(e, &e->groups[vshard * e->cfg.groups / ND_VSHARDS], row, vshard, argv, argc, to);
     else
         deliver_text(e, to, e->texts[ND_TEXT_DEPOSED]);
 }
@@ -361,7 +362,7 @@ static void finish_entry(nd_engine *e, batch *b, uint64_t stamp, uint64_t seed)
     group *g = &e->groups[b->group];
     stamp = stamp > g->stamp ? stamp : g->stamp + 1;
     g->stamp = stamp;
-    moment_begin(e, b, stamp);
+    entry_time_begin(e, b, stamp);
     if (e->level >= ND_LEVEL_LONG_OFFSETS && b->level < ND_LEVEL_LONG_OFFSETS)
         b->level = ND_LEVEL_LONG_OFFSETS;
     uint8_t *p = b->entry.p;
@@ -403,7 +404,7 @@ static void return_old(nd_engine *e, group *g)
     while (g->sealed && g->sealed->term && g->sealed->term != g->term) {
         batch *b = g->sealed;
         g->sealed = b->next;
-        remote_return(e, g, b, e->texts[ND_TEXT_DEPOSED]);
+        forward_return(e, g, b, e->texts[ND_TEXT_DEPOSED]);
         batch_done(e, b);
         e->went_on = true;
     }
@@ -443,7 +444,7 @@ int nd_engine_seal(nd_engine *e, uint64_t stamp, uint64_t seed, uint64_t now_us,
     take_turns(&e->open_groups, first);
     for (uint32_t i = 0; i < e->cfg.groups && e->went_on; i++)
         if (e->groups[i].away.returned)
-            remote_look(e, &e->groups[i]);
+            forward_look(e, &e->groups[i]);
     e->recs_n = n;
     if (n) {
         e->m->batches += n;
@@ -495,7 +496,7 @@ void depose_batch(nd_engine *e, batch *b)
         settle(e, o);
         uint32_t argc =
             o->read ? decode_args(e, b->reads.p, b->reads.len, &at) : decode_args(e, b->entry.p, b->entry.len, &at);
-        remote_depose(e, &e->groups[b->group], o->row, o->vshard, e->argv, argc, &o->to);
+        forward_depose(e, &e->groups[b->group], o->row, o->vshard, e->argv, argc, &o->to);
     }
     txns_return(e, b);
     batch_done(e, b);
@@ -525,7 +526,7 @@ uint32_t nd_engine_proposed(nd_engine *e, uint32_t n)
             if (b->is_part)
                 txns_return(e, b);
             else
-                remote_return(e, g, b, e->texts[text]);
+                forward_return(e, g, b, e->texts[text]);
             batch_done(e, b);
             continue;
         }
@@ -537,12 +538,12 @@ uint32_t nd_engine_proposed(nd_engine *e, uint32_t n)
             g->flying = b;
         g->flying_last = b;
         if (g->shared)
-            tail_add_own(e, g, b);
+            log_tail_add_own(e, g, b);
         nd_hist_add(&e->m->batch_commands, b->commands);
     }
     e->recs_n = 0;
     for (uint32_t i = 0; i < n && e->shared_n; i++)
-        remote_look(e, &e->groups[e->recs[i].group]);
+        forward_look(e, &e->groups[e->recs[i].group]);
     return refused;
 }
 
@@ -581,7 +582,7 @@ void nd_engine_halt(nd_engine *e, uint32_t number, const char *text)
 bool proposes_for(nd_engine *e, uint32_t vshard)
 {
     const group *g = shared_group(e, vshard);
-    bool claimed = e->claims->n && claims_bar(e, e->expire_row, vshard) != ND_VSHARD_NONE;
+    bool claimed = e->locks->n && locks_bar(e, e->expire_row, vshard) != ND_VSHARD_NONE;
     return !halted_text(e, vshard) && !claimed && (!g || (g->leads && g->lease_us));
 }
 

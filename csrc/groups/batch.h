@@ -11,8 +11,8 @@ nd_wal_rec *nd_engine_recs(nd_engine *e);
  * alone: the log will put them into one append and take all, as every group of this worker is its own only member: then a
  * transaction may write in several of them (txn.h). */
 int nd_engine_seal(nd_engine *e, uint64_t stamp, uint64_t seed, uint64_t now_us, uint32_t alone);
-/* The time by which commands of the entries sealed from now on judge expiry; 0: their stamp's (moment.h). */
-void nd_engine_judge(nd_engine *e, int64_t now_ms);
+/* The time by which commands of the entries sealed from now on judge expiry; 0: their stamp's (entry_time.h). */
+void nd_engine_set_expiry_time(nd_engine *e, int64_t now_ms);
 /* 1 if a command that needs disk space is among the sealed records. */
 int nd_engine_sealed_needs_space(nd_engine *e);
 /* Term and index of the records are now the batches'. A record whose index is 0 was refused: its term is the text that answers
@@ -39,7 +39,7 @@ typedef struct op {
 struct batch {
     struct batch *next;
     uint64_t index, term, stamp, seed, opened_us;
-    int64_t now_ms;  /* of its commands: moment.h */
+    int64_t now_ms;  /* of its commands: entry_time.h */
     uint32_t before; /* commands in front of those of its ops: nd.time, or none */
     bytes entry;     /* header and commands as the log carries them */
     bytes reads;
@@ -48,7 +48,7 @@ struct batch {
     uint32_t commands;
     uint32_t group;
     uint8_t level;  /* the highest of its commands */
-    uint64_t grows; /* counted in gathered_bytes beside the entry (growth.c) */
+    uint64_t grows; /* counted in gathered_bytes beside the entry (row_growth.c) */
     bool needs_space;
     /* of transactions (txn.h); else all is 0 */
     bool is_part;         /* carries commands of theirs: it has no ops, and is never in group.sealed */
@@ -97,6 +97,6 @@ void free_orphans(nd_engine *e);
 
 void batches_free(nd_engine *e);
 
-/* growth.c: bytes by which the command may make a row larger than its arguments are; 0 = hardly */
-uint64_t growth(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
+/* row_growth.c: bytes by which the command may make a row larger than its arguments are; 0 = hardly */
+uint64_t row_growth(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
 #endif

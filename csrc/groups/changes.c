@@ -2,10 +2,10 @@
 #include "groups/changes.h"
 
 #include "channels/tracking.h"
-#include "clients/numbered.h"
-#include "commands/series_rules.h"
+#include "clients/databases.h"
+#include "commands/series/rules.h"
 #include "groups/feed.h"
-#include "groups/txn.h"
+#include "groups/txn/txn.h"
 #include "store/rowhash.h"
 #include "waiting/blocking.h"
 
@@ -108,6 +108,6 @@ void changes_of_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const
         written++;
     }
     nd_arg to;
-    if (numbered_moves_to(inner, argv + at, argc - at, &to))
+    if (databases_moves_to(inner, argv + at, argc - at, &to))
         key_changed(e, vshard, &to, how);
 }

@@ -5,7 +5,7 @@
 
 #include "commands/cmd_util.h"
 #include "groups/batch.h"
-#include "groups/spread.h"
+#include "groups/txn/coordinator.h"
 #include "store/rowhash.h"
 
 #define SAMPLE 64           /* keys looked at, of which a quarter goes */
@@ -170,7 +170,7 @@ static void delete(nd_engine *e, const evict_candidate *c)
 {
     const dest nowhere = {.conn = CONN_CALL, .src = SRC_LOCAL};
     /* A member of an older version would halt its replica at nd.evict. */
-    const nd_cmdrow *row = e->evict_row->level <= e->level ? e->evict_row : e->spreads->delete_row;
+    const nd_cmdrow *row = e->evict_row->level <= e->level ? e->evict_row : e->coordinator->delete_row;
     const nd_arg argv[2] = {row_name(row), {c->key, c->len}};
     submit_write(e, row, c->vshard, argv, 2, &nowhere, NULL);
     e->m->keys_evicted++;

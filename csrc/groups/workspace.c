@@ -5,10 +5,10 @@
 #include <string.h>
 
 #include "base/slot.h"
-#include "clients/numbered.h"
+#include "clients/databases.h"
 #include "groups/apply.h"
-#include "groups/claims.h"
-#include "groups/spread.h"
+#include "groups/txn/coordinator.h"
+#include "groups/txn/locks.h"
 
 #define IDLE_BYTES_MAX (4u << 20)  /* that the engine's workspace keeps between two uses */
 #define COMMAND_NUMBERS (1u << 24) /* higher bits of a command's number are reserved for other pages */
@@ -45,7 +45,7 @@ void borrowed_add(const nd_engine *e, borrowed_keys *keys, const nd_cmdrow *row,
         return;
     for (uint32_t n = 0, k; (k = nd_cmdrow_key(inner, argv + at, argc - at, n)) != 0; n++)
         add_key(keys, &argv[at + k], nd_cmdrow_writes_key(inner, n));
-    if (numbered_moves_to(inner, argv + at, argc - at, &target))
+    if (databases_moves_to(inner, argv + at, argc - at, &target))
         add_key(keys, &target, true);
 }
 
@@ -90,7 +90,7 @@ void workspace_free(workspace *w)
 
 workspace *workspace_acquire(nd_engine *e, int64_t now_ms)
 {
-    workspace *w = &e->spreads->workspace;
+    workspace *w = &e->coordinator->workspace;
     workspace_open(w, now_ms);
     const size_t kept = nd_store_try(w->store);
     ND_ASSERT(kept == 0);
@@ -107,7 +107,7 @@ void workspace_release(nd_engine *e, workspace *w)
 
 bool workspace_run(nd_engine *e, workspace *w, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
 {
-    const moment when = {e->stamp, w->now_ms, read_seed(e)};
+    const entry_time when = {e->stamp, w->now_ms, read_seed(e)};
     nd_store *real = e->store;
     e->command = ++w->commands % COMMAND_NUMBERS;
     e->store = w->store;
@@ -123,7 +123,7 @@ bool workspace_run(nd_engine *e, workspace *w, const nd_cmdrow *row, const nd_ar
 
 void workspace_request(const nd_engine *e, const borrowed_key *key, bytes *reads)
 {
-    const nd_cmdrow *row = e->claims->copy_row;
+    const nd_cmdrow *row = e->locks->copy_row;
     log_encode(reads, row->id, key->vshard, (nd_arg[]){row_name(row), key->name, text(key->written ? "w" : "")}, 3);
 }
 
@@ -156,7 +156,7 @@ static const char *parse_copy(borrowed_key *key, const nd_arg *reply, char error
 static void restore_command(const nd_engine *e, const borrowed_key *key, char expires[24], nd_arg argv[6])
 {
     snprintf(expires, 24, "%lld", (long long)(key->expire_ms > 0 ? key->expire_ms : 0));
-    argv[0] = row_name(e->spreads->restore_row);
+    argv[0] = row_name(e->coordinator->restore_row);
     argv[1] = key->name;
     argv[2] = text(expires);
     argv[3] = key->value;
@@ -178,7 +178,7 @@ const char *workspace_load(nd_engine *e, workspace *w, borrowed_key *key, const 
     nd_arg argv[6];
     nd_reply_init(&restored);
     restore_command(e, key, expires, argv);
-    workspace_run(e, w, e->spreads->restore_row, argv, 6, &restored);
+    workspace_run(e, w, e->coordinator->restore_row, argv, 6, &restored);
     if (restored.len && restored.buf[0] == '-')
         problem = error_of(restored.buf, restored.len, error);
     nd_reply_free(&restored);
@@ -194,13 +194,13 @@ static bool is_unchanged(const borrowed_key *before, const borrowed_key *now)
 static void encode_write(const nd_engine *e, const borrowed_key *key, bytes *writes)
 {
     char expires[24];
-    nd_arg argv[6] = {row_name(e->spreads->delete_row), key->name};
+    nd_arg argv[6] = {row_name(e->coordinator->delete_row), key->name};
     if (key->value.len == 0) {
-        log_encode(writes, e->spreads->delete_row->id, key->vshard, argv, 2);
+        log_encode(writes, e->coordinator->delete_row->id, key->vshard, argv, 2);
         return;
     }
     restore_command(e, key, expires, argv);
-    log_encode(writes, e->spreads->restore_row->id, key->vshard, argv, 6);
+    log_encode(writes, e->coordinator->restore_row->id, key->vshard, argv, 6);
 }
 
 const char *workspace_write_back(nd_engine *e, workspace *w, const borrowed_key *key, bytes *writes,
@@ -208,7 +208,7 @@ const char *workspace_write_back(nd_engine *e, workspace *w, const borrowed_key 
 {
     nd_reply found;
     borrowed_key now = {.name = key->name, .vshard = key->vshard};
-    const nd_cmdrow *row = e->claims->copy_row;
+    const nd_cmdrow *row = e->locks->copy_row;
     nd_reply_init(&found);
     found.resp = 2;
     workspace_run(e, w, row, (nd_arg[]){row_name(row), key->name, text("w")}, 3, &found);

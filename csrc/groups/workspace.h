@@ -8,12 +8,12 @@
  *   3. Write back: each key that the command changed gets one RESTORE or UNLINK, for its own vShard. Only these are logged.
  *
  * The command table says which keys a command may change (nd_cmdrow_writes_key). The callers differ only in how requests and writes
- * travel: the coordinator sends them to participants (parts.h), a script on one worker runs them itself (apart.h), and distributed
- * scripts keep the borrowed values for later runs (copies.h).
+ * travel: the coordinator sends them to participants (txn/participants.h), a script on one worker runs them itself (scripts/multikey.h), and distributed
+ * scripts keep the borrowed values for later runs (scripts/key_cache.h).
  */
 #ifndef ND_WORKSPACE_H
 #define ND_WORKSPACE_H
-#include "groups/txn.h"
+#include "groups/txn/txn.h"
 
 #define WORKSPACE_ERROR_BYTES 160
 

@@ -7,7 +7,7 @@
 #define WORK_PER_BYTE 2
 #define WORK_PER_PLACE 2   /* that is remembered */
 #define WORK_PER_TERM 4    /* of a filter */
-#define WORK_PER_PATTERN 8 /* for each unit of pattern.h's */
+#define WORK_PER_PATTERN 8 /* for each unit of regex.h's */
 
 typedef struct walk {
     const json_path *path;
@@ -256,14 +256,14 @@ static bool matches(walk *w, const term *t, const uint8_t *a, const uint8_t *b)
         return false;
     nd_arg text = json_string(a), pattern = json_string(b);
     int64_t before = w->work / WORK_PER_PATTERN, left = before;
-    json_pattern *own = NULL; /* of a pattern in the document */
+    json_regex *own = NULL; /* of a pattern in the document */
     if (w->path->terms[t->b].what != TERM_VALUE) {
-        own = json_pattern_new(&pattern);
+        own = json_regex_new(&pattern);
         left -= 16 + 4 * (int64_t)pattern.len;
     }
-    const json_pattern *p = own ? own : t->pattern;
-    bool found = p && json_pattern_matches(p, &text, &left);
-    json_pattern_free(own);
+    const json_regex *p = own ? own : t->pattern;
+    bool found = p && json_regex_matches(p, &text, &left);
+    json_regex_free(own);
     w->work -= (before - left) * WORK_PER_PATTERN;
     return found;
 }

@@ -221,11 +221,11 @@ static uint32_t compared(parser *s)
     if (what == TERM_VALUE || s->bad)
         return left;
     uint32_t right = operand(s);
-    json_pattern *pattern = NULL;
+    json_regex *pattern = NULL;
     if (what == TERM_MATCHES && !s->bad && s->out->terms[right].what == TERM_VALUE) {
         const uint8_t *v = s->out->values.p + s->out->terms[right].a;
         nd_arg text = json_is_string(v) ? json_string(v) : (nd_arg){0};
-        pattern = json_is_string(v) ? json_pattern_new(&text) : NULL; /* a malformed one matches nothing */
+        pattern = json_is_string(v) ? json_regex_new(&text) : NULL; /* a malformed one matches nothing */
     }
     return add_term(s, (term){.what = what, .a = left, .b = right, .pattern = pattern});
 }
@@ -404,7 +404,7 @@ void json_path_free(json_path *p)
     if (!p)
         return;
     for (uint32_t i = 0; i < p->terms_n; i++)
-        json_pattern_free(p->terms[i].pattern);
+        json_regex_free(p->terms[i].pattern);
     if (p->steps != p->few_steps)
         free(p->steps);
     if (p->items != p->few_items)

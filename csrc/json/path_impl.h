@@ -2,7 +2,7 @@
 #ifndef ND_PATH_IMPL_H
 #define ND_PATH_IMPL_H
 #include "json/path.h"
-#include "json/pattern.h"
+#include "json/regex.h"
 
 #define NONE UINT32_MAX
 
@@ -39,7 +39,7 @@ typedef enum term_kind {
 typedef struct term {
     term_kind what;
     uint32_t a, b;
-    json_pattern *pattern; /* of a string in the path behind =~ */
+    json_regex *pattern; /* of a string in the path behind =~ */
 } term;
 
 #define FEW 6

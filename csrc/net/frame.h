@@ -19,10 +19,10 @@
 #define ND_APPEND_HEADER_BYTES 48
 #define ND_FRAME_CLASSES 4
 #define ND_FRAME_ONEWAY 8    /* flags */
-#define ND_FRAME_COMMANDS 34 /* types; these three: groups/remote.h */
+#define ND_FRAME_COMMANDS 34 /* types; these three: groups/forward.h */
 #define ND_FRAME_REPLIES 35
 #define ND_FRAME_MESSAGES 37
-#define ND_FRAME_BUNDLE 38 /* groups/bundle.h */
+#define ND_FRAME_BUNDLE 38 /* groups/raft_bundle.h */
 
 typedef struct nd_entry {
     uint64_t index, term;

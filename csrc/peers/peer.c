@@ -28,13 +28,13 @@
 #include <errno.h>
 #include <string.h>
 
-#include "groups/spread.h"
 #include "channels/pubsub.h"
 #include "channels/tracking.h"
 #include "clients/access.h"
 #include "clients/window.h"
 #include "engine/entry.h"
 #include "groups/batch.h"
+#include "groups/txn/coordinator.h"
 #include "waiting/blocking.h"
 
 #define PEER_MSG_BYTES 49152 /* commands or replies for a peer are cut into messages of about this size */
@@ -83,7 +83,7 @@ static bool is_full(const nd_engine *e) { return e->gathered_bytes > e->gather_m
 void log_expire(nd_engine *e)
 {
     const uint64_t deadline_us = e->cfg.deadline_ms * 1000ull;
-    const list *held = &e->rooms[e->cfg.self].held;
+    const list *held = &e->backpressure[e->cfg.self].held;
     for (uint32_t i = 0; i < held->n && !e->late; i++) {
         const conn *c = e->conns[held->v[i]];
         e->late = c && c->held == e->cfg.self + 1 && e->now_us - c->held_us > deadline_us;
@@ -105,7 +105,7 @@ void log_expire(nd_engine *e)
 /* NULL: a call, or a connection that has ended since. */
 static origin *peer_origin(nd_engine *e, uint32_t worker, uint32_t conn_idx, uint32_t gen)
 {
-    room *r = &e->rooms[worker];
+    backpressure *r = &e->backpressure[worker];
     if (conn_idx & CONN_CALL)
         return NULL;
     if (conn_idx >= r->origins_cap) {
@@ -201,7 +201,7 @@ static void push_replies(nd_engine *e, uint32_t worker)
         p->replies_at = end; /* sent, or nobody is there to read it */
     }
     consumed(&p->replies, &p->replies_at);
-    e->rooms[worker].behind = p->replies.len;
+    e->backpressure[worker].behind = p->replies.len;
 }
 
 void peer_reply(nd_engine *e, const dest *to, const uint8_t *bytes_, size_t n)
@@ -218,7 +218,7 @@ void peer_reply(nd_engine *e, const dest *to, const uint8_t *bytes_, size_t n)
     memcpy(q + 8, &to->seq, 4);
     memcpy(q + 12, &(uint32_t){(uint32_t)n}, 4);
     memcpy(q + REPLY_PREFIX, bytes_, n);
-    e->rooms[to->src - 1].behind = p->replies.len;
+    e->backpressure[to->src - 1].behind = p->replies.len;
 }
 
 /* Commands of the peer wait, and the first of them has room or is refused. */
@@ -239,7 +239,7 @@ bool peers_flush(nd_engine *e)
         pubsub_push(e, w);
         tracking_push(e, w);
         blocking_push(e, w);
-        more |= can_serve(e, &e->peers[w]) || e->rooms[w].reopened.n;
+        more |= can_serve(e, &e->peers[w]) || e->backpressure[w].reopened.n;
     }
     e->tells = false;
     nd_ringset_publish_all(e->rings);
@@ -350,7 +350,7 @@ static void serve_waiting(nd_engine *e, uint32_t worker)
 /* Go on for clients that have read what they were owed. */
 static void serve_parked(nd_engine *e, uint32_t worker)
 {
-    room *r = &e->rooms[worker];
+    backpressure *r = &e->backpressure[worker];
     for (uint32_t i = 0; i < r->reopened.n; i++) {
         origin *from = &r->origins[r->reopened.v[i]];
         const uint8_t *q;
@@ -435,7 +435,7 @@ static void fail_slots(nd_engine *e, conn *c, uint32_t worker)
 static void peer_died(nd_engine *e, uint32_t worker, uint64_t generation)
 {
     peer *p = &e->peers[worker];
-    room *r = &e->rooms[worker];
+    backpressure *r = &e->backpressure[worker];
     p->commands.len = p->replies.len = p->replies_at = p->waiting.len = p->waiting_at = 0;
     r->taken.len = r->behind = r->reopened.n = 0;
     e->pending -= p->waiting_n;
@@ -462,7 +462,7 @@ static void peer_died(nd_engine *e, uint32_t worker, uint64_t generation)
     pubsub_peer_died(e, worker);
     tracking_peer_died(e, worker);
     blocking_peer_died(e, worker);
-    spread_peer_died(e, worker);
+    coordinator_peer_died(e, worker);
     nd_engine_note(e, ND_EVENT_PEER_RESTARTED, worker, generation, "");
 }
 

@@ -1,7 +1,7 @@
 /* peer.h: commands for, and from, the other workers of the node. */
 #ifndef ND_PEER_H
 #define ND_PEER_H
-#include "clients/room.h"
+#include "clients/backpressure.h"
 
 struct peer {       /* of each worker */
     bytes commands; /* of this turn, not yet in the ring */

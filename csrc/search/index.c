@@ -73,7 +73,7 @@ void nd_index_free(nd_index *x)
         free(x->columns[i].given);
         free(x->columns[i].vector);
         free(x->columns[i].node);
-        graph_free(x->columns[i].graph);
+        hnsw_free(x->columns[i].hnsw);
     }
     best_free(x);
     free(x->terms);
@@ -555,7 +555,7 @@ void nd_index_stats_get(const nd_index *x, nd_index_stats *out)
                             .compactions = x->compactions,
                             .full = x->full};
     for (uint32_t i = 0; i < x->fields_n; i++)
-        out->drawn += x->columns[i].graph ? graph_size(x->columns[i].graph) : 0;
+        out->drawn += x->columns[i].hnsw ? hnsw_size(x->columns[i].hnsw) : 0;
     for (uint32_t v = 0; v < ND_VSHARDS; v++) {
         if (x->vshards[v / 8] >> v % 8 & 1) {
             out->documents += x->in_vshard[v];

@@ -1,7 +1,7 @@
-/* index_impl.h: the structures of an index, for the files of this room. */
+/* index_impl.h: the structures of an index, for the files of this layer. */
 #ifndef ND_INDEX_IMPL_H
 #define ND_INDEX_IMPL_H
-#include "search/graph.h"
+#include "search/hnsw.h"
 #include "search/index.h"
 
 #define WINDOW 4096u /* documents that a query looks at in one go */
@@ -49,7 +49,7 @@ typedef struct column { /* of a field, by document */
     uint64_t *kept;  /* in index.kept: where the text is << 24 | its length; 0 = none */
     uint64_t *given; /* of texts, as bits: documents that have one */
     float *vector;   /* `dimension` numbers each, the first one NaN = none */
-    graph *graph;    /* of vectors; NULL = there are few, or no memory for it */
+    hnsw *hnsw;      /* of vectors; NULL = there are few, or no memory for it */
     uint32_t *node;  /* in the graph; NONE = it is not there */
     uint32_t drawn;  /* documents below it that have a vector are in the graph, those from it on may be */
     uint8_t text;    /* the number among text fields */
@@ -92,7 +92,7 @@ uint32_t search_document(const nd_index *x, const uint8_t *key, uint32_t len); /
 uint32_t search_step(const buffer *posts, uint32_t *at);
 static inline bool has_bit(const uint64_t *bits, uint32_t i) { return bits[i / 64] >> (i % 64) & 1; }
 void best_free(nd_index *x);
-/* Graphs of vectors (graphs.c): a document with the vector of another one that has gone takes its node; */
+/* Graphs of vectors (hnsw_build.c): a document with the vector of another one that has gone takes its node; */
 void index_keep_nodes(nd_index *x, uint32_t gone, uint32_t number);
 void index_renumber_nodes(nd_index *x, const uint32_t *to);
 void index_drop_graphs(nd_index *x);

@@ -8,8 +8,8 @@
 
 bool near_applies(const nd_query *q)
 {
-    const graph *g = q->wanted.by == ND_BY_DISTANCE ? q->x->columns[q->wanted.field].graph : NULL;
-    return g && q->wanted.tries && q->wanted.hits_max && graph_size(g) >= EXACT_MAX;
+    const hnsw *g = q->wanted.by == ND_BY_DISTANCE ? q->x->columns[q->wanted.field].hnsw : NULL;
+    return g && q->wanted.tries && q->wanted.hits_max && hnsw_size(g) >= EXACT_MAX;
 }
 
 /* How many of the documents before `end` are left. */
@@ -28,10 +28,10 @@ static void ask_graph(nd_query *q)
     const column *c = &q->x->columns[q->wanted.field];
     const uint32_t wanted = q->wanted.hits_max, tries = q->wanted.tries > wanted ? q->wanted.tries : wanted;
     const uint64_t left = count(q->matches, c->drawn);
-    const graph_near *found;
-    if (left < EXACT_MAX || (double)tries * LINKS_USED * graph_size(c->graph) / (double)left > (double)left)
+    const hnsw_near *found;
+    if (left < EXACT_MAX || (double)tries * LINKS_USED * hnsw_size(c->hnsw) / (double)left > (double)left)
         return;
-    const int64_t n = graph_search(c->graph, q->wanted.vector, tries, q->matches, c->drawn, left, &found);
+    const int64_t n = hnsw_search(c->hnsw, q->wanted.vector, tries, q->matches, c->drawn, left, &found);
     if (n < wanted)
         return;
     for (int64_t i = 0; i < n; i++)

@@ -11,7 +11,7 @@
 /* In an entry of clients' commands: groups/batch.c. */
 #define STAMP_AT 8
 #define COMMANDS_AT 24
-#define TIME_ID 590 /* of nd.time, which stands first where the stamp does not tell the time: groups/moment.h */
+#define TIME_ID 590 /* of nd.time, which stands first where the stamp does not tell the time: groups/entry_time.h */
 #define TIME_AT (COMMANDS_AT + 8 + 4 + 7)
 
 int nd_store_copy(const char *path, int fd)

@@ -6,7 +6,7 @@
 #ifndef ND_ASKED_H
 #define ND_ASKED_H
 #include "engine/entry.h"
-#include "groups/txn.h"
+#include "groups/txn/txn.h"
 
 typedef struct asked { /* of a transaction */
     bytes commands;    /* u32 ASKED_*, u32 place among all commands, then each as in an entry */

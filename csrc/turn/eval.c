@@ -1,15 +1,15 @@
 /* eval.c: see eval.h. */
-#include "turn/eval.h"
 #include "base/num.h"
 #include "base/slot.h"
-#include "store/once.h"
+#include "clients/backpressure.h"
 #include "clients/moved.h"
-#include "clients/room.h"
 #include "engine/group.h"
-#include "groups/listed.h"
-#include "groups/spread.h"
-#include "groups/trial.h"
-#include "groups/txn.h"
+#include "groups/scripts/keyspace.h"
+#include "groups/scripts/speculate.h"
+#include "groups/txn/coordinator.h"
+#include "groups/txn/txn.h"
+#include "store/once.h"
+#include "turn/eval.h"
 #include "turn/front.h"
 #include "turn/multi.h"
 #include "turn/turn.h"
@@ -36,7 +36,7 @@ bool eval_asks(nd_engine *e, conn *c, const nd_cmdrow *row, script_call *call)
     if (!call->script)
         return !c->asked && (is_fcall(row) ? !e->script->functions : e->cfg.workers > 1);
     const dest to = front_dest(e, c);
-    return listed_lacks(e, c, call, &to);
+    return keyspace_lacks(e, c, call, &to);
 }
 
 /* ---- what is asked ---- */
@@ -160,7 +160,7 @@ static bool run_apart(nd_engine *e, conn *c, const script_call *call)
     const dest to = front_dest(e, c);
     conn_slot(e, c, true, 0);
     c->scripts = SCRIPTS_APART;
-    spread_script(e, call, NULL, &to);
+    coordinator_script(e, call, NULL, &to);
     return true;
 }
 
@@ -168,13 +168,13 @@ static bool run_apart(nd_engine *e, conn *c, const script_call *call)
 static bool run_somewhere(nd_engine *e, conn *c, const script_call *call)
 {
     const dest to = front_dest(e, c);
-    const trial *t = &e->script->trial;
-    switch (trial_probe(e, call, &to)) {
-    case TRIAL_RAN:
+    const speculation *t = &e->script->speculation;
+    switch (speculate_probe(e, call, &to)) {
+    case SPECULATE_RAN:
         conn_slot(e, c, false, 0);
         deliver(e, &to, t->answer.buf, t->answer.len);
         return true;
-    case TRIAL_LEAVES:
+    case SPECULATE_LEAVES:
         if (nd_page_route(e->page, t->vshard).here != e->cfg.self + 1)
             return forward(e, c, call, t->vshard * ND_SLOTS_PER_VSHARD, t->vshard);
         /* fall through */
@@ -239,7 +239,7 @@ bool eval_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *arg
 {
     const bool done = run_call(e, c, row, argv, argc);
     if (c->lists.p && c->python == PY_NONE)
-        listed_free(c);
+        keyspace_free(c);
     return done;
 }
 

@@ -1,7 +1,7 @@
-/* eval.h: EVAL, EVALSHA, FCALL and those with _RO: a client's side of scripts, which groups/trial.h runs; and the scripts that a worker keeps.
+/* eval.h: EVAL, EVALSHA, FCALL and those with _RO: a client's side of scripts, which groups/scripts/speculate.h runs; and the scripts that a worker keeps.
  *
  * A script goes to the worker of its first key. A pipeline of scripts whose keys are this worker's keeps its order by itself. So does one
- * that begins with a script over several workers (joint.h), wherever the others have their keys. Any other script, and any other
+ * that begins with a script over several workers (scripts/distributed.h), wherever the others have their keys. Any other script, and any other
  * command behind one, waits until everything before it is answered.
  *
  * Each worker keeps the scripts that it was given. A hash that it does not know is handed to Python, which asks the node's other
@@ -10,7 +10,7 @@
 #ifndef ND_EVAL_H
 #define ND_EVAL_H
 #include "clients/conn.h"
-#include "groups/trial.h"
+#include "groups/scripts/speculate.h"
 
 /* cffi:begin */
 /* Sets the CPU time that a script, and compiling one, may take of the thread. */
@@ -34,7 +34,7 @@ void nd_engine_function(nd_engine *e, const uint8_t *library, uint64_t n, const 
  * while this worker does not know the hash. */
 const char *eval_read(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
                       script_call *call);
-/* Python has to be asked for the script, unless it was (conn.asked), or for lists of keys (listed.h). */
+/* Python has to be asked for the script, unless it was (conn.asked), or for lists of keys (scripts/keyspace.h). */
 bool eval_asks(nd_engine *e, conn *c, const nd_cmdrow *row, script_call *call);
 /* A command with the flag SCRIPT. False: not now, as in front.c. */
 bool eval_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);

@@ -18,15 +18,15 @@
 #include "channels/tracking.h"
 #include "clients/access.h"
 #include "clients/budget.h"
+#include "clients/databases.h"
 #include "clients/moved.h"
-#include "clients/numbered.h"
 #include "clients/tls.h"
 #include "commands/cmd_util.h"
 #include "engine/group.h"
-#include "groups/claims.h"
-#include "groups/spread.h"
 #include "groups/apply.h"
-#include "groups/txn.h"
+#include "groups/txn/coordinator.h"
+#include "groups/txn/locks.h"
+#include "groups/txn/txn.h"
 #include "peers/peer.h"
 #include "store/once.h"
 #include "turn/eval.h"
@@ -75,7 +75,7 @@ static void protocol_error(nd_engine *e, conn *c)
 
 static void answer_now(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
-    const moment when = read_moment(e);
+    const entry_time when = read_moment(e);
     if (c->head == c->tail) {
         run(e, row, 0, argv, argc, &when, &c->out);
         conn_dirty(e, c);
@@ -116,7 +116,7 @@ static enum way read_now(nd_engine *e, conn *c, const nd_cmdrow *row, uint32_t v
 {
     if (!(row->flags & ND_CMD_READ) || c->head != c->tail || c->waiting || halted_text(e, vshard))
         return OTHERWISE;
-    if (__builtin_expect(e->claims->n != 0, 0) && claims_bar(e, row, vshard) != ND_VSHARD_NONE)
+    if (__builtin_expect(e->locks->n != 0, 0) && locks_bar(e, row, vshard) != ND_VSHARD_NONE)
         return OTHERWISE;
     ND_ASSERT(c->origin.pending == 0 || c->origin.vshards);
     if (c->origin.pending && (c->origin.vshards >> (vshard & 63) & 1))
@@ -171,7 +171,7 @@ bool front_forward(nd_engine *e, conn *c, const nd_cmdrow *row, uint32_t worker,
     dest to = front_dest(e, c);
     slot *s = conn_slot(e, c, (row->flags & ND_CMD_WRITE) != 0, worker + 1);
     s->forwarded = (uint32_t)size;
-    e->rooms[worker].outstanding += size;
+    e->backpressure[worker].outstanding += size;
     peer_forward(e, worker, row, vshard, argv, argc, &to);
     return true;
 }
@@ -336,7 +336,7 @@ static bool dispatch(nd_engine *e, conn *c, const nd_arg *argv, uint32_t argc)
     if (row)
         count_call(e, row);
     if (row && __builtin_expect(c->db || may_name_database(e, row, argv, argc), 0) && !c->named &&
-        !numbered_command(e, c, row, &argv, argc))
+        !databases_command(e, c, row, &argv, argc))
         return true;
     if (__builtin_expect(c->queueing || c->listens, 0)) {
         if (row && c->listens && !pubsub_permits(e, c, row, argv, argc))
@@ -754,8 +754,8 @@ int nd_engine_poll(nd_engine *e, uint64_t now_us, uint64_t stamp, uint32_t rung)
 {
     e->now_us = now_us;
     see_stamp(e, stamp);
-    if (__builtin_expect(!e->claims->known, 0))
-        claims_learn(e);
+    if (__builtin_expect(!e->locks->known, 0))
+        locks_learn(e);
     e->m->turns++;
     if (e->rounds % 2 == 0)
         peers_serve(e);
@@ -765,7 +765,7 @@ int nd_engine_poll(nd_engine *e, uint64_t now_us, uint64_t stamp, uint32_t rung)
     if (e->rounds % 2 == 1)
         peers_serve(e);
     blocking_look(e);
-    spread_look(e);
+    coordinator_look(e);
     if (e->fatal)
         return e->fatal;
     return (e->open_groups.n || e->txns->first ? ND_TURN_PROPOSE : 0) | (asks_python(e) ? ND_TURN_PYTHON : 0);

@@ -10,25 +10,25 @@
 #include "channels/pubsub.h"
 #include "channels/tracking.h"
 #include "clients/access.h"
-#include "clients/numbered.h"
-#include "clients/room.h"
+#include "clients/backpressure.h"
+#include "clients/databases.h"
 #include "clients/tls.h"
 #include "engine/remotes.h"
+#include "groups/cold_fetch.h"
 #include "groups/evict.h"
-#include "groups/noop.h"
-#include "groups/remote.h"
-#include "groups/claims.h"
-#include "groups/cold.h"
 #include "groups/feed.h"
-#include "groups/spread.h"
-#include "groups/stale.h"
-#include "groups/trial.h"
-#include "groups/txn.h"
+#include "groups/follower_read.h"
+#include "groups/forward.h"
+#include "groups/noop_writes.h"
+#include "groups/scripts/speculate.h"
+#include "groups/txn/coordinator.h"
+#include "groups/txn/locks.h"
+#include "groups/txn/txn.h"
 #include "peers/peer.h"
 #include "turn/front.h"
 #include "turn/multi.h"
 #include "waiting/blocking.h"
-#include "waiting/lines.h"
+#include "waiting/wait_queue.h"
 
 static int check_cfg(const nd_engine_cfg *cfg)
 {
@@ -47,7 +47,7 @@ static void on_ended(nd_engine *e, conn *c)
     blocking_end(e, c);
     pubsub_end(e, c);
     tracking_end(e, c);
-    stale_ended(e, c);
+    follower_read_ended(e, c);
 }
 
 static bool on_answered(nd_engine *e, conn *c, const uint8_t **p, size_t *n)
@@ -62,13 +62,13 @@ static bool on_answered(nd_engine *e, conn *c, const uint8_t **p, size_t *n)
 static void on_replied(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
 {
     if (to->src & SRC_REMOTE)
-        remote_reply(e, to, p, n);
+        forward_reply(e, to, p, n);
     else
         peer_reply(e, to, p, n);
 }
 
 static const conn_hooks HOOKS = {
-    .ended = on_ended, .answered = on_answered, .replied = on_replied, .told = spread_answer};
+    .ended = on_ended, .answered = on_answered, .replied = on_replied, .told = coordinator_answer};
 
 /* ---- life ---- */
 
@@ -84,7 +84,7 @@ static void make_parts(nd_engine *e)
 {
     e->groups = several(ND_GROUPS_MAX, sizeof *e->groups);
     e->remotes = several(REMOTES_MAX, sizeof *e->remotes);
-    e->rooms = several(e->cfg.workers, sizeof *e->rooms);
+    e->backpressure = several(e->cfg.workers, sizeof *e->backpressure);
     e->peers = several(e->cfg.workers, sizeof *e->peers);
     e->conns = several(e->cfg.connections_max, sizeof *e->conns);
     e->recs = several(ND_GROUPS_MAX, sizeof *e->recs);
@@ -92,9 +92,9 @@ static void make_parts(nd_engine *e)
     e->noop_credits = several(1 << NOOP_BITS, 1);
     e->access = several(1, sizeof *e->access);
     e->txns = several(1, sizeof *e->txns);
-    e->claims = several(1, sizeof *e->claims);
-    e->spreads = several(1, sizeof *e->spreads);
-    e->stales = several(1, sizeof *e->stales);
+    e->locks = several(1, sizeof *e->locks);
+    e->coordinator = several(1, sizeof *e->coordinator);
+    e->follower_reads = several(1, sizeof *e->follower_reads);
     e->script = several(1, sizeof *e->script);
     e->pubsub = several(1, sizeof *e->pubsub);
     e->pubsub->peers = several(e->cfg.workers, sizeof *e->pubsub->peers);
@@ -105,7 +105,7 @@ static void make_parts(nd_engine *e)
     e->blocking = several(1, sizeof *e->blocking);
     e->blocking->peers = several(e->cfg.workers, sizeof *e->blocking->peers);
     e->clients = several(1, sizeof *e->clients);
-    e->numbered = several(1, sizeof *e->numbered);
+    e->databases = several(1, sizeof *e->databases);
     e->tls = several(1, sizeof *e->tls);
     e->feed = several(ND_FEEDS, sizeof *e->feed);
     e->colds = several(1, sizeof *e->colds);
@@ -114,11 +114,34 @@ static void make_parts(nd_engine *e)
 
 static void free_parts(nd_engine *e)
 {
-    void *parts[] = {
-        e->groups,       e->remotes,         e->rooms,           e->peers,    e->conns,   e->recs,     e->rec_batches,
-        e->noop_credits, e->access,          e->script,          e->txns,     e->claims,  e->spreads,  e->pubsub->peers,
-        e->pubsub,       e->notify,          e->blocking->peers, e->blocking, e->clients, e->numbered, e->tls,
-        e->rbuf,         e->tracking->peers, e->tracking,        e->evictor,  e->feed,    e->stales,   e->colds};
+    void *parts[] = {e->groups,
+                     e->remotes,
+                     e->backpressure,
+                     e->peers,
+                     e->conns,
+                     e->recs,
+                     e->rec_batches,
+                     e->noop_credits,
+                     e->access,
+                     e->script,
+                     e->txns,
+                     e->locks,
+                     e->coordinator,
+                     e->pubsub->peers,
+                     e->pubsub,
+                     e->notify,
+                     e->blocking->peers,
+                     e->blocking,
+                     e->clients,
+                     e->databases,
+                     e->tls,
+                     e->rbuf,
+                     e->tracking->peers,
+                     e->tracking,
+                     e->evictor,
+                     e->feed,
+                     e->follower_reads,
+                     e->colds};
     for (size_t i = 0; i < sizeof parts / sizeof *parts; i++)
         free(parts[i]);
 }
@@ -157,20 +180,20 @@ static void find_rows(nd_engine *e, nd_cmdtab *tab)
     e->time_row = find_row(tab, "nd.time");
     e->spread_row = find_row(tab, "nd.spread");
     e->empty_row = find_row(tab, "nd.empty");
-    e->claims->claim_row = find_row(tab, "nd.claim");
-    e->claims->slice_row = find_row(tab, "nd.slice");
-    e->claims->glance_row = find_row(tab, "nd.glance");
-    e->claims->place_row = find_row(tab, "nd.place");
-    e->claims->copy_row = find_row(tab, "nd.copy");
-    e->claims->borrow_row = find_row(tab, "nd.borrow");
-    e->spreads->restore_row = find_row(tab, "restore");
-    e->spreads->delete_row = find_row(tab, "unlink");
-    e->stales->row = find_row(tab, "nd.closed");
-    e->claims->state_row = find_row(tab, "nd.state.set");
-    e->spreads->fate_row = find_row(tab, "nd.fate");
-    e->spreads->order_row = find_row(tab, "nd.order");
-    e->spreads->settled_row = find_row(tab, "nd.settled");
-    e->spreads->epoch_row = find_row(tab, "nd.epoch");
+    e->locks->claim_row = find_row(tab, "nd.claim");
+    e->locks->slice_row = find_row(tab, "nd.slice");
+    e->locks->glance_row = find_row(tab, "nd.glance");
+    e->locks->place_row = find_row(tab, "nd.place");
+    e->locks->copy_row = find_row(tab, "nd.copy");
+    e->locks->borrow_row = find_row(tab, "nd.borrow");
+    e->coordinator->restore_row = find_row(tab, "restore");
+    e->coordinator->delete_row = find_row(tab, "unlink");
+    e->follower_reads->row = find_row(tab, "nd.closed");
+    e->locks->state_row = find_row(tab, "nd.state.set");
+    e->coordinator->fate_row = find_row(tab, "nd.fate");
+    e->coordinator->order_row = find_row(tab, "nd.order");
+    e->coordinator->settled_row = find_row(tab, "nd.settled");
+    e->coordinator->epoch_row = find_row(tab, "nd.epoch");
     e->txns->read_row = find_row(tab, "nd.read");
     e->txns->exec_row = find_row(tab, "nd.exec");
     e->txns->watch_row = find_row(tab, "nd.watch");
@@ -199,8 +222,8 @@ int nd_engine_new(const nd_engine_cfg *cfg, nd_store *store, nd_cmdtab *tab, nd_
     e->hooks = &HOOKS;
     make_parts(e);
     e->blocking->keyed = front_keyed;
-    e->pubsub->hear_lines = lines_hear;
-    e->spreads->forward = peer_forward;
+    e->pubsub->hear_lines = wait_queue_hear;
+    e->coordinator->forward = peer_forward;
     nd_reply_init(&e->reply);
     e->reply.resp = 2;
     for (uint32_t i = cfg->connections_max; i-- > 0;)
@@ -208,10 +231,10 @@ int nd_engine_new(const nd_engine_cfg *cfg, nd_store *store, nd_cmdtab *tab, nd_
     init_groups(e);
     clients_init(e);
     find_rows(e, tab);
-    claims_init(e);
-    spread_init(e);
-    stale_init(e);
-    cold_init(e);
+    locks_init(e);
+    coordinator_init(e);
+    follower_read_init(e);
+    cold_fetch_init(e);
     txn_init(e);
     script_init(e);
     e->script->call_row = find_row(tab, "nd.script");
@@ -236,7 +259,7 @@ void nd_engine_free(nd_engine *e)
     nd_engine_unlisten(e);
     if (e->epoll_fd >= 0)
         close(e->epoll_fd);
-    remote_free(e);
+    forward_free(e);
     remotes_free(e);
     batches_free(e);
     pubsub_free(e);
@@ -245,16 +268,16 @@ void nd_engine_free(nd_engine *e)
     evict_free(e);
     blocking_free(e);
     clients_free(e);
-    numbered_free(e);
+    databases_free(e);
     peers_free(e);
-    rooms_free(e);
+    backpressure_free(e);
     access_free(e);
     txn_free(e);
-    spread_free(e);
-    stale_free(e);
-    cold_end(e);
+    coordinator_free(e);
+    follower_read_free(e);
+    cold_fetch_end(e);
     free(e->ends);
-    claims_free(e);
+    locks_free(e);
     script_free(e);
     tls_free(e);
     feed_free(e);

@@ -9,13 +9,13 @@
 #include "channels/pubsub.h"
 #include "channels/tracking.h"
 #include "clients/access.h"
+#include "clients/databases.h"
 #include "clients/moved.h"
-#include "clients/numbered.h"
 #include "engine/entry.h"
-#include "groups/claims.h"
-#include "groups/listed.h"
-#include "groups/spread.h"
-#include "groups/txn.h"
+#include "groups/scripts/keyspace.h"
+#include "groups/txn/coordinator.h"
+#include "groups/txn/locks.h"
+#include "groups/txn/txn.h"
 #include "peers/peer.h"
 #include "store/once.h"
 #include "turn/asked.h"
@@ -34,7 +34,7 @@ typedef struct multi {
     uint32_t n;
     uint32_t worker, vshard; /* whose keys they are, and where one of them is; NO_WORKER = none is named yet */
     bool apart;              /* other workers' too, or in a cluster other groups' */
-    bool wide;               /* it takes claims (spread.h); with scripts only if it is apart */
+    bool wide;               /* it takes claims (txn/coordinator.h); with scripts only if it is apart */
     bool spoiled, writes;
     bool scripts;   /* some of its commands are, or run as scripts do */
     bool flushes;   /* likewise */
@@ -172,13 +172,13 @@ static bool joins(const nd_engine *e, const conn *c)
 static bool ask(nd_engine *e, conn *c, const txn_ask *what, bool writes, bool wide, uint32_t worker, uint32_t vshard)
 {
     if (wide) {
-        worker = spread_worker(e, writes, what);
+        worker = coordinator_worker(e, writes, what);
         vshard = ND_ORDERS_VSHARD;
     }
     if (worker != e->cfg.self && worker != NO_WORKER) {
         uint8_t head[TXN_HEAD_BYTES];
         nd_arg argv[4];
-        const nd_cmdrow *row = (wide ? spread_command : txn_command)(e, what, writes, head, argv);
+        const nd_cmdrow *row = (wide ? coordinator_command : txn_command)(e, what, writes, head, argv);
         if (!front_forward(e, c, row, worker, vshard, argv, 4))
             return false;
         c->solo = c->waiting ? SOLO_BLOCKS : SOLO_RUNS;
@@ -191,7 +191,7 @@ static bool ask(nd_engine *e, conn *c, const txn_ask *what, bool writes, bool wi
     conn_slot(e, c, writes, 0);
     c->solo = c->waiting ? SOLO_BLOCKS : SOLO_RUNS;
     if (wide)
-        spread_submit(e, what, writes, &to);
+        coordinator_submit(e, what, writes, &to);
     else
         txn_submit(e, what, &to);
     if (too_much) /* an inline command is always taken: the one after it waits */
@@ -248,8 +248,8 @@ static void exec_asked(nd_engine *e, conn *c, const txn_ask *what, bool wide)
     const multi *m = c->multi;
     uint8_t head[TXN_HEAD_BYTES];
     nd_arg argv[4];
-    const nd_cmdrow *row = (wide ? spread_command : txn_command)(e, what, m->writes, head, argv);
-    const uint32_t worker = wide ? spread_worker(e, m->writes, what) : m->worker;
+    const nd_cmdrow *row = (wide ? coordinator_command : txn_command)(e, what, m->writes, head, argv);
+    const uint32_t worker = wide ? coordinator_worker(e, m->writes, what) : m->worker;
     const bool none = worker == NO_WORKER;
     const uint32_t vshard = wide ? ND_ORDERS_VSHARD : none ? e->vshard_first : m->vshard;
     asked_exec(e, c, &m->asked, row, argv, none ? e->cfg.self : worker, vshard);
@@ -323,7 +323,7 @@ static bool watch(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *arg
         conn_slot(e, c, false, 0);
         c->solo = SOLO_WATCHES;
         if (wide)
-            spread_watch(e, argv + 1, argc - 1, &to);
+            coordinator_watch(e, argv + 1, argc - 1, &to);
         else
             txn_take(e, e->txns->watch_row, argv, argc, &to);
         return true;
@@ -411,7 +411,7 @@ static bool queue_script(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_a
     argc = call_encode(e, &call, head, &argv);
     c->multi->scripts = true;
     enqueue(e, c, e->script->call_row, where.vshard, argv, argc);
-    listed_free(c);
+    keyspace_free(c);
     return true;
 }
 

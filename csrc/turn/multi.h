@@ -2,7 +2,7 @@
  * whose keys lie in several vShards.
  *
  * Queued commands are checked as they come (name, arguments, access, keys) and kept as the log would carry them. The
- * whole transaction goes to the worker that has the keys; if several have, or a command needs several vShards at once, groups/spread.h
+ * whole transaction goes to the worker that has the keys; if several have, or a command needs several vShards at once, groups/txn/coordinator.h
  * does it, once all nodes know how. A refused command spoils the transaction, and EXEC does nothing of it.
  * EXEC, WATCH and commands over several vShards stand alone: they begin when everything before them is answered, and nothing behind
  * them is looked at before they are (conn.solo).

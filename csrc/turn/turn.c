@@ -8,14 +8,14 @@
 #include "clients/budget.h"
 #include "clients/clients.h"
 #include "engine/remotes.h"
-#include "groups/cold.h"
+#include "groups/cold_fetch.h"
 #include "groups/evict.h"
-#include "groups/remote.h"
-#include "groups/spread.h"
-#include "groups/stale.h"
+#include "groups/follower_read.h"
+#include "groups/forward.h"
+#include "groups/txn/coordinator.h"
 #include "peers/peer.h"
 #include "waiting/blocking.h"
-#include "waiting/lines.h"
+#include "waiting/wait_queue.h"
 
 #define REPLY_KEEP 4194304 /* memory above it, taken by a large reply, is given back */
 
@@ -42,7 +42,7 @@ int nd_engine_flush(nd_engine *e, uint64_t now_us)
     if (e->reply.cap > REPLY_KEEP)
         nd_reply_free(&e->reply);
     budget_look(e);
-    more = more || e->resume.n || e->tells || blocking_has_work(e->blocking) || e->spreads->due || e->txns->left;
+    more = more || e->resume.n || e->tells || blocking_has_work(e->blocking) || e->coordinator->due || e->txns->left;
     e->txns->left = false; /* said once: an append under way looks at them when it ends */
     bool answers = e->done_n || e->access->denials_n || e->access->first || e->owes || e->colds->cold.wants.len;
     return (asks_python(e) ? ND_TURN_PYTHON : 0) | (answers ? ND_TURN_CALLS : 0) |
@@ -56,10 +56,10 @@ int nd_engine_expire(nd_engine *e, uint64_t now_us)
     uint32_t now_ms = (uint32_t)(now_us / 1000);
     log_expire(e);
     clients_expire(e);
-    remote_expire(e, now_ms);
-    lines_tick(e);
-    spread_tick(e);
-    stale_tick(e);
+    forward_expire(e, now_ms);
+    wait_queue_tick(e);
+    coordinator_tick(e);
+    follower_read_tick(e);
     pubsub_tick(e);
     for (uint32_t i = 0; i < e->cfg.connections_max && e->conns_open; i++) {
         conn *c = e->conns[i];

@@ -8,9 +8,9 @@
 #include <unistd.h>
 
 #include "engine/entry.h"
-#include "groups/bundle.h"
-#include "groups/remote.h"
-#include "groups/txn.h"
+#include "groups/forward.h"
+#include "groups/raft_bundle.h"
+#include "groups/txn/txn.h"
 #include "net/frame.h"
 
 #define LANES_MAX 64
@@ -33,9 +33,9 @@ typedef struct way {
 
 struct nd_wake {
     nd_engine *engine;
-    nd_steady *steady;
+    nd_fast_path *steady;
     nd_walio *io;
-    nd_walbook *book;
+    nd_wal_index *book;
     uint64_t *last;
     nd_carrier *carrier;
     int epoll_fd;
@@ -56,10 +56,10 @@ struct nd_wake {
     uint32_t events_n;
     nd_quic_event events[EVENTS_MAX];
     nd_commit commits[ND_GROUPS_MAX];
-    nd_steady_msg messages[MESSAGES_MAX];
+    nd_fast_path_msg messages[MESSAGES_MAX];
 };
 
-nd_wake *nd_wake_new(nd_engine *e, nd_steady *s, nd_walio *io, nd_walbook *book, uint64_t *last)
+nd_wake *nd_wake_new(nd_engine *e, nd_fast_path *s, nd_walio *io, nd_wal_index *book, uint64_t *last)
 {
     nd_wake *w = calloc(1, sizeof *w);
     if (w && (w->epoll_fd = epoll_create1(EPOLL_CLOEXEC)) < 0) {
@@ -261,14 +261,14 @@ static bool is_known(const nd_wake *w, const uint8_t *p, uint64_t len, uint32_t 
     if (get16(p + 4) != ND_FRAME_BUNDLE)
         return mail_kind(get16(p + 4), stream) != 0;
     const uint8_t *body = p + ND_FRAME_HEADER_BYTES;
-    return nd_bundle_check(body, get32(p), &entries) >= 0 && !nd_bundle_unheld(w->steady, body, groups);
+    return nd_raft_bundle_check(body, get32(p), &entries) >= 0 && !nd_raft_bundle_unheld(w->steady, body, groups);
 }
 
 static void take_bundle(nd_wake *w, const way *from, uint32_t stream, const uint8_t *body, uint32_t len,
                         uint64_t now_us)
 {
     uint32_t entries, taken = 0;
-    const int64_t n = nd_bundle_check(body, len, &entries);
+    const int64_t n = nd_raft_bundle_check(body, len, &entries);
     if (entries) { /* the records point into it until they are written */
         kept *k = malloc(sizeof *k + len);
         ND_ASSERT(k);
@@ -279,8 +279,8 @@ static void take_bundle(nd_wake *w, const way *from, uint32_t stream, const uint
     }
     uint32_t *numbers = malloc(((size_t)n + 1) * sizeof *numbers);
     ND_ASSERT(numbers);
-    uint32_t left = nd_bundle_take(w->engine, w->steady, from->member, body, entries ? open_turn(w) : 0, now_us,
-                                   room_for(w, entries + 1), &taken, numbers);
+    uint32_t left = nd_raft_bundle_take(w->engine, w->steady, from->member, body, entries ? open_turn(w) : 0, now_us,
+                                        room_for(w, entries + 1), &taken, numbers);
     w->log.n += taken;
     if (left)
         leave(w, (nd_wake_message){.member = from->member,
@@ -342,7 +342,7 @@ static int look_at_disk(nd_wake *w)
         return code;
     w->log.busy = 0;
     w->log.durable = w->log.flying;
-    nd_steady_durable(w->steady, w->log.durable); /* from here on the groups speak of it */
+    nd_fast_path_durable(w->steady, w->log.durable); /* from here on the groups speak of it */
     return 0;
 }
 
@@ -369,7 +369,7 @@ static bool may_propose(nd_wake *w, uint64_t time_ms)
         uint64_t size = g->open ? g->open->entry.len : 0;
         for (const batch *b = g->sealed; b; b = b->next)
             size += b->entry.len;
-        if (!nd_steady_has_room(w->steady, e->open_groups.v[i], size, open_turn(w)))
+        if (!nd_fast_path_has_room(w->steady, e->open_groups.v[i], size, open_turn(w)))
             return false;
     }
     return true;
@@ -388,7 +388,7 @@ static int propose(nd_wake *w, uint64_t now_us, uint64_t time_ms)
     const uint32_t n = (uint32_t)nd_engine_seal(e, time_ms << 16 > stamp ? time_ms << 16 : stamp, seed, now_us, 0);
     if (!n)
         return 0;
-    const uint32_t refused = nd_steady_propose(w->steady, nd_engine_recs(e), n, open_turn(w), left);
+    const uint32_t refused = nd_fast_path_propose(w->steady, nd_engine_recs(e), n, open_turn(w), left);
     ND_ASSERT(!refused);
     memcpy(room_for(w, n), nd_engine_recs(e), n * sizeof *w->log.recs);
     w->log.n += n;
@@ -410,7 +410,7 @@ static int write_log(nd_wake *w, uint64_t now_us, uint64_t time_ms)
     w->log.busy = 1;
     w->log.flying = w->log.turn;
     const uint64_t segment = nd_walio_segment(w->io);
-    code = nd_walbook_take(w->book, w->log.recs, w->log.n, segment, nd_walio_append_off(w->io), w->last);
+    code = nd_wal_index_take(w->book, w->log.recs, w->log.n, segment, nd_walio_append_off(w->io), w->last);
     ND_ASSERT(code == 0);
     drop_kept(w);
     return segment == w->log.segment ? 0 : ND_WAKE_BACK; /* the one before is closed */
@@ -439,11 +439,11 @@ static bool send_frame(nd_wake *w, nd_lane *lane, uint32_t type, uint32_t stream
     return true;
 }
 
-static void send_messages(nd_wake *w, const way *to, uint32_t stream, const nd_steady_msg *messages, uint32_t n)
+static void send_messages(nd_wake *w, const way *to, uint32_t stream, const nd_fast_path_msg *messages, uint32_t n)
 {
     uint64_t len;
     for (uint32_t fit; n; messages += fit, n -= fit) {
-        fit = nd_bundle_fit(w->engine, messages, n, BODY_BYTES, &len);
+        fit = nd_raft_bundle_fit(w->engine, messages, n, BODY_BYTES, &len);
         if (!fit) {
             fit = 1;
             to->lane->room[stream] = 0;
@@ -456,7 +456,7 @@ static void send_messages(nd_wake *w, const way *to, uint32_t stream, const nd_s
             continue;
         }
         w->out.len = 0;
-        nd_bundle_write(w->engine, messages, fit, bytes_room(&w->out, len));
+        nd_raft_bundle_write(w->engine, messages, fit, bytes_room(&w->out, len));
         if (!send_frame(w, to->lane, ND_FRAME_BUNDLE, stream, w->out.p, len))
             leave(w,
                   (nd_wake_message){
@@ -485,17 +485,17 @@ static void send_mail(nd_wake *w)
 
 static void tell_members(nd_wake *w, uint64_t now_us)
 {
-    if (!nd_steady_busy(w->steady))
+    if (!nd_fast_path_busy(w->steady))
         return;
     for (uint32_t i = 0; i < w->ways_n; i++) {
         const way *to = &w->ways[i];
         for (uint32_t n = MESSAGES_MAX, answers; n == MESSAGES_MAX;) {
-            n = nd_steady_next(w->steady, to->member, now_us, w->messages, MESSAGES_MAX, &answers);
+            n = nd_fast_path_next(w->steady, to->member, now_us, w->messages, MESSAGES_MAX, &answers);
             send_messages(w, to, 0, w->messages, answers);
             send_messages(w, to, 1, w->messages + answers, n - answers);
         }
     }
-    nd_steady_told(w->steady, now_us);
+    nd_fast_path_told(w->steady, now_us);
 }
 
 /* ---- a wake-up ---- */
@@ -506,7 +506,7 @@ static int go_on(nd_wake *w, uint64_t now_us, uint64_t time_ms)
     int bits = 0, code = 0;
     uint32_t n;
     do {
-        n = nd_steady_commits(w->steady, w->commits);
+        n = nd_fast_path_commits(w->steady, w->commits);
         code = n ? nd_engine_commit(w->engine, w->commits, n, now_us) : 0;
         if (code < 0)
             return code;

@@ -1,7 +1,7 @@
 /* wake.h: one wake-up of a worker whose groups have members elsewhere, in one call, while nothing unusual happens.
  *
- * It takes what lanes, disk and clients have, runs the groups that raft/steady.h holds, writes, sends, applies and answers. It knows
- * client commands, also those of other nodes (groups/remote.h), the bundles of members (groups/bundle.h) and the log's usual appends. Whatever else there is stays as it was,
+ * It takes what lanes, disk and clients have, runs the groups that raft/fast_path.h holds, writes, sends, applies and answers. It knows
+ * client commands, also those of other nodes (groups/forward.h), the bundles of members (groups/raft_bundle.h) and the log's usual appends. Whatever else there is stays as it was,
  * and the bits returned say so. Python lends it the log while nothing waits there (RaftLog.lend), and takes it back whole
  * before it does anything with it itself: so the log is run by one of them at any time.
  *
@@ -12,9 +12,9 @@
 #define ND_WAKE_H
 #include "base/clock.h"
 #include "net/carrier.h"
-#include "raft/steady.h"
+#include "raft/fast_path.h"
 #include "turn/turn.h"
-#include "wal/walbook.h"
+#include "wal/wal_index.h"
 #include "wal/walio.h"
 
 /* cffi:begin */
@@ -49,7 +49,7 @@ typedef struct nd_wake_message {
     uint32_t came;      /* of other types than bundles: it was not readable, and is over */
     uint32_t numbers_n; /* of a body that came: which of its messages are left */
     const uint32_t *numbers;
-    const uint8_t *body; /* a bundle; or one nd_steady_msg alone, whose entries are in the log's files only */
+    const uint8_t *body; /* a bundle; or one nd_fast_path_msg alone, whose entries are in the log's files only */
     uint64_t len;
     uint32_t alone;
 } nd_wake_message;
@@ -58,7 +58,7 @@ typedef struct nd_wake_message {
 typedef void (*nd_wake_rest)(void *owner, uint32_t what, int32_t bits);
 
 /* All are borrowed until the end. last: highest index ever appended, by group. NULL: no memory. */
-nd_wake *nd_wake_new(nd_engine *e, nd_steady *s, nd_walio *io, nd_walbook *book, uint64_t *last);
+nd_wake *nd_wake_new(nd_engine *e, nd_fast_path *s, nd_walio *io, nd_wal_index *book, uint64_t *last);
 void nd_wake_free(nd_wake *w);
 void nd_wake_carrier(nd_wake *w, nd_carrier *carrier);         /* borrowed; without an endpoint there are no lanes */
 void nd_wake_lane(nd_wake *w, uint32_t member, nd_lane *lane); /* the member is spoken to by this lane; NULL: no more */

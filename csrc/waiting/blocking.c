@@ -1,4 +1,4 @@
-/* blocking.c: see blocking.h. The client's side; lines.c has those who wait for a key.
+/* blocking.c: see blocking.h. The client's side; wait_queue.c has those who wait for a key.
  *
  * Ring messages (any number of items, little-endian, unaligned):
  *
@@ -14,14 +14,14 @@
 #include <unistd.h>
 
 #include "base/slot.h"
+#include "clients/backpressure.h"
+#include "clients/databases.h"
 #include "clients/moved.h"
-#include "clients/numbered.h"
-#include "clients/room.h"
-#include "commands/stream.h"
+#include "commands/stream/stream.h"
 #include "engine/entry.h"
 #include "engine/group.h"
 #include "store/once.h"
-#include "waiting/lines.h"
+#include "waiting/wait_queue.h"
 
 #define LINE_BYTES 32
 #define READY_BYTES 14
@@ -100,7 +100,7 @@ static void say(nd_engine *e, const conn *c, uint8_t what, uint32_t i)
     uint32_t vshard = nd_vshard_of_key(key), worker = nd_page_route(e->page, vshard).here - 1u;
     if (worker == e->cfg.self) {
         waiter who = {.conn = c->idx, .gen = c->origin.gen, .number = i, .src = SRC_LOCAL, .since_us = w->since_us};
-        lines_take(e, what, w->type, vshard, &who, key, group);
+        wait_queue_take(e, what, w->type, vshard, &who, key, group);
         return;
     }
     if (worker >= e->cfg.workers)
@@ -323,8 +323,8 @@ bool blocking_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg 
                    .until_us = e->now_us + (uint64_t)lasts_ms * 1000,
                    .row = row,
                    .type = !streams      ? waits.type
-                           : waits.group ? LINE_GROUP
-                                         : LINE_STREAM,
+                           : waits.group ? WAIT_QUEUE_GROUP
+                                         : WAIT_QUEUE_STREAM,
                    .group = waits.group,
                    .over = waits.once,
                    .unseen = streams ? waits.end - waits.first : 0};
@@ -340,7 +340,7 @@ bool blocking_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg 
     bool sent_away = !conn_finds(e, c);
     for (uint32_t i = w->first; i < w->end; i++) {
         const group *g = shared_group(e, nd_vshard_of_key(&c->py_argv[i]));
-        say(e, c, LINE_JOIN, i);
+        say(e, c, WAIT_QUEUE_JOIN, i);
         if (sent_away && g && !g->leads)
             note_ready(e, c, i, true, true); /* to be told where */
     }
@@ -353,7 +353,7 @@ void blocking_end(nd_engine *e, conn *c)
     if (!w)
         return;
     for (uint32_t i = w->first; i < w->end; i++)
-        say(e, c, LINE_LEAVE, i);
+        say(e, c, WAIT_QUEUE_LEAVE, i);
     heap_remove(e->blocking, w);
     c->waiting = NULL;
     e->blocking->looking -= w->unseen > 0;
@@ -380,7 +380,7 @@ static uint32_t id_of(const waiting *w, uint32_t i) { return i + w->end - w->fir
 static bool asks_last_id(const conn *c, uint32_t i)
 {
     const waiting *w = c->waiting;
-    const nd_arg *id = w->type == LINE_STREAM ? &c->py_argv[id_of(w, i)] : NULL;
+    const nd_arg *id = w->type == WAIT_QUEUE_STREAM ? &c->py_argv[id_of(w, i)] : NULL;
     return id && id->len == 1 && id->ptr[0] == '$';
 }
 
@@ -416,7 +416,7 @@ static bool takes_part(nd_engine *e, conn *c, const uint8_t **p, size_t *n)
     if (w->unseen || (!w->parts_n && !w->over)) {
         w->tries = false;
         for (uint32_t i = w->first; !w->unseen && i < w->end; i++) /* not before: none may come twice in one answer */
-            say(e, c, LINE_RETRY, i);
+            say(e, c, WAIT_QUEUE_RETRY, i);
         list_push(&e->blocking->ready, c->idx);
         return true;
     }
@@ -442,7 +442,7 @@ bool blocking_goes_on(nd_engine *e, conn *c, const uint8_t **p, size_t *n)
     bool nothing = is_nothing(*p, *n);
     if (nothing && !w->over) {
         w->tries = false;
-        say(e, c, LINE_RETRY, w->tried);
+        say(e, c, WAIT_QUEUE_RETRY, w->tried);
         list_push(&e->blocking->ready, c->idx);
         return true;
     }
@@ -459,7 +459,7 @@ static void try_key(nd_engine *e, conn *c, uint32_t key)
 {
     const waiting *w = c->waiting;
     const nd_cmdrow *row = w->row;
-    const uint32_t end = w->type & LINE_STREAM ? c->py_argc : w->end;
+    const uint32_t end = w->type & WAIT_QUEUE_STREAM ? c->py_argc : w->end;
     uint32_t argc = 0;
     nd_arg *argv = malloc((c->py_argc + 1) * sizeof *argv);
     ND_ASSERT(argv);
@@ -512,7 +512,7 @@ void blocking_look(nd_engine *e)
 {
     blocking *b = e->blocking;
     while (blocking_has_work(b) && !e->fatal) {
-        lines_look(e);
+        wait_queue_look(e);
         for (uint32_t i = 0; i < b->ready.n; i++) {
             conn *c = e->conns[b->ready.v[i]];
             if (c && c->waiting)
@@ -541,8 +541,8 @@ void blocking_push(nd_engine *e, uint32_t worker)
 
 static bool take_lines(nd_engine *e, uint32_t worker, const uint8_t *p, size_t n)
 {
-    while (n >= LINE_BYTES && n - LINE_BYTES >= (uint64_t)get32(p + 24) + get32(p + 28) && p[0] >= LINE_JOIN &&
-           p[0] <= LINE_RETRY) {
+    while (n >= LINE_BYTES && n - LINE_BYTES >= (uint64_t)get32(p + 24) + get32(p + 28) && p[0] >= WAIT_QUEUE_JOIN &&
+           p[0] <= WAIT_QUEUE_RETRY) {
         nd_arg key = {p + LINE_BYTES, get32(p + 24)}, group = {key.ptr + key.len, get32(p + 28)};
         uint32_t vshard = get16(p + 2);
         waiter who = {.conn = get32(p + 4),
@@ -551,7 +551,7 @@ static bool take_lines(nd_engine *e, uint32_t worker, const uint8_t *p, size_t n
                       .src = (uint16_t)(worker + 1),
                       .since_us = get64(p + 16)};
         if (vshard >= e->vshard_first && vshard <= e->vshard_last) /* else sent by an older table */
-            lines_take(e, p[0], p[1], vshard, &who, &key, &group);
+            wait_queue_take(e, p[0], p[1], vshard, &who, &key, &group);
         p += LINE_BYTES + key.len + group.len;
         n -= LINE_BYTES + key.len + group.len;
     }
@@ -593,13 +593,13 @@ static void forget(nd_engine *e, conn *c, uint32_t i)
     *state = ASKED;
 }
 
-static void ask_again(nd_engine *e, conn *c, uint32_t i) { say(e, c, LINE_JOIN, i); }
+static void ask_again(nd_engine *e, conn *c, uint32_t i) { say(e, c, WAIT_QUEUE_JOIN, i); }
 
 void blocking_peer_died(nd_engine *e, uint32_t worker)
 {
     e->blocking->peers[worker].lines.len = e->blocking->peers[worker].ready.len = 0;
     each_key_of(e, worker, forget);
-    lines_peer_died(e, worker);
+    wait_queue_peer_died(e, worker);
 }
 
 void blocking_greet(nd_engine *e, uint32_t worker) { each_key_of(e, worker, ask_again); }
@@ -618,7 +618,7 @@ int blocking_init(nd_engine *e)
 void blocking_free(nd_engine *e)
 {
     blocking *b = e->blocking;
-    lines_free(e);
+    wait_queue_free(e);
     nd_reply_free(&b->joined);
     free(b->ready.v);
     free(b->heap);

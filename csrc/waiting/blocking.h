@@ -4,7 +4,7 @@
  * it when something is there for it. Then the command is done for that one key like any other write, through the log: its function
  * never waits. Finds it nothing, as somebody else was quicker, the client keeps its place.
  * Lines are in order of arrival. As many clients are told as the key has elements. Whoever leaves or got something elsewhere
- * leaves its lines, and the next one is told (lines.h). In a cluster each node has lines of its own; which node's first client is
+ * leaves its lines, and the next one is told (wait_queue.h). In a cluster each node has lines of its own; which node's first client is
  * quicker is left to the log.
  *
  * XREAD and XREADGROUP look at all their streams first, one after the other, and what these have becomes one answer. That is so too
@@ -36,7 +36,7 @@ typedef struct blocking { /* of the engine */
     uint64_t armed_us; /* when it rings; 0 = never */
     uint32_t clients;  /* that wait */
     uint32_t looking;  /* of these: who looks at streams first */
-    bytes message;     /* scratch: of lines.c */
+    bytes message;     /* scratch: of wait_queue.c */
     nd_reply joined;   /* scratch: answers that became one */
     const nd_cmdrow *last_id_row;
     /* A command on keys of one vShard takes its way (front.c). False: not now, it stays in the input. */

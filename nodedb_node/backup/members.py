@@ -67,7 +67,7 @@ class BackupDamaged(StartError):
         super().__init__(Exit.DATA, f"{line}; nothing was restored from it: use another backup")
 
 
-def part_of(name: str, data: bytes | memoryview) -> Part:
+def participant_of(name: str, data: bytes | memoryview) -> Part:
     return Part(name, len(data), hashlib.sha256(data).hexdigest())
 
 

@@ -21,7 +21,7 @@ from nodedb_node.backup.members import (
     decode_contents,
     decode_head,
     part_name,
-    part_of,
+    participant_of,
 )
 from nodedb_node.backup.members import PART as PART_NAME
 from nodedb_node.backup.places import Member, publish, refuse_taken, write_file
@@ -50,7 +50,7 @@ def check(members: Iterator[Member], write: Writer = lambda path, data: None) ->
                 raise BackupDamaged(f"it holds {name!r}")
             check_path(match[1])
             write(match[1], data)
-        found[name] = part_of(name, data)
+        found[name] = participant_of(name, data)
     if head is None or contents is None:
         raise BackupDamaged("it was cut short: its contents are missing")
     _compare(contents, found)

@@ -30,7 +30,7 @@ from nodedb_node.backup.members import (
     Part,
     encode_contents,
     part_name,
-    part_of,
+    participant_of,
 )
 from nodedb_node.backup.places import Target
 from nodedb_node.errors import Exit, StartError
@@ -145,7 +145,7 @@ class _Backup:
             self._small()
         if identity_of(self._dir) != node or layout_of(self._dir) != layout:
             raise StartError(Exit.TEMPORARY, "the node was started again meanwhile: take the backup again")
-        contents = Contents(part_of(HEAD, raw), tuple(self._files))
+        contents = Contents(participant_of(HEAD, raw), tuple(self._files))
         self._target.write(CONTENTS, encode_contents(contents))
         return head, len(self._files), self._pace.done
 
@@ -195,7 +195,7 @@ class _Backup:
     def _parts(self, path: str, source: BinaryIO) -> Iterator[Part]:
         number = 0
         while data := source.read(PART_BYTES):
-            part = part_of(part_name(path, number), data)
+            part = participant_of(part_name(path, number), data)
             self._target.write(part.name, data)
             self._pace.passed(part.size)
             yield part

@@ -21,11 +21,11 @@ UNTOLD = 3  # of versions that do not speak of levels
 NAMED_LEADERS = 4
 BUNDLES = 4  # between members of groups: nodedb_node/multiraft/bundle.py
 BALANCED = 5  # nodes that count what each of them holds and leads: placement.py
-SPREAD = 6  # transactions whose parts are in several logs: csrc/groups/spread.h
-COLD = 7  # series, some of which lies in objects: csrc/commands/series_cold.h
+SPREAD = 6  # transactions whose parts are in several logs: csrc/groups/txn/coordinator.h
+COLD = 7  # series, some of which lies in objects: csrc/commands/series/cold.h
 SCORERS = 7  # of searches: workers/search/scorers.py; texts in Chinese
 GATHERING = 7  # nodes that follow every group for a while: placement.py
-TIMED = 6  # entries that name the time by which they judge expiry: csrc/groups/moment.h
+TIMED = 6  # entries that name the time by which they judge expiry: csrc/groups/entry_time.h
 
 
 def names(numbers: Sequence[int]) -> str:

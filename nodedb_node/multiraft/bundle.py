@@ -1,5 +1,5 @@
-"""The messages between members for the groups that C runs (csrc/groups/bundle.h): out for all groups in a call or two
-for each member, and in, where what C does not take becomes a message for Raft.
+"""The messages between members for the groups that C runs (csrc/groups/raft_bundle.h): out for all groups in a call or
+two for each member, and in, where what C does not take becomes a message for Raft.
 
 Invariant: a bundle that does not decode is the peer's error (BadBytes), never this process's, and nothing of it is
 taken.
@@ -19,7 +19,7 @@ from nodedb_node.rpc.frame import Kind
 
 MESSAGES = 1024  # asked for at a time
 BODY = struct.Struct("<II")
-MESSAGE = struct.Struct("<4I8Q")  # nd_steady_msg
+MESSAGE = struct.Struct("<4I8Q")  # nd_fast_path_msg
 
 Send = Callable[[NodeNumber, Kind, bytes], None]
 
@@ -30,7 +30,7 @@ class Bundles:
     def __init__(self, multi: MultiRaft, engine: Any, fill: Fill) -> None:
         """engine: an nd_engine; fill: entries that its tail has no more."""
         self._multi, self._engine, self._fill = multi, engine, fill
-        self._messages = ffi.new("nd_steady_msg[]", MESSAGES)
+        self._messages = ffi.new("nd_fast_path_msg[]", MESSAGES)
         self._numbers = ffi.new("uint32_t[]", lib.ND_GROUPS_MAX)
         self._count, self._bytes = ffi.new("uint32_t *"), ffi.new("uint64_t *")
 
@@ -39,29 +39,29 @@ class Bundles:
     def send(self, now_us: Micros, send: Send) -> None:
         """Everything that C has to say to anybody."""
         steady, messages = self._multi.steady.handle, self._messages
-        if not lib.nd_steady_busy(steady):
+        if not lib.nd_fast_path_busy(steady):
             return
         for member in self._multi.connected:
             count = MESSAGES
             while count == MESSAGES:
-                count = lib.nd_steady_next(steady, member, now_us, messages, MESSAGES, self._count)
+                count = lib.nd_fast_path_next(steady, member, now_us, messages, MESSAGES, self._count)
                 answers = self._count[0]
                 if answers:
                     self._send(member, Kind.CONTROL, messages, answers, send)
                 if answers < count:
                     self._send(member, Kind.LOG, messages + answers, count - answers, send)
-        lib.nd_steady_told(steady, now_us)
+        lib.nd_fast_path_told(steady, now_us)
 
     def _send(self, member: NodeNumber, kind: Kind, messages: Any, count: int, send: Send) -> None:
         while count:
-            fit = lib.nd_bundle_fit(self._engine, messages, count, BODY_BYTES, self._bytes)
+            fit = lib.nd_raft_bundle_fit(self._engine, messages, count, BODY_BYTES, self._bytes)
             if fit:
                 body = ffi.new("uint8_t[]", self._bytes[0])
-                lib.nd_bundle_write(self._engine, messages, fit, body)
+                lib.nd_raft_bundle_write(self._engine, messages, fit, body)
                 send(member, kind, bytes(ffi.buffer(body)))
             else:
                 fit = 1
-                self.send_old(member, bytes(ffi.buffer(messages, ffi.sizeof("nd_steady_msg"))), send)
+                self.send_old(member, bytes(ffi.buffer(messages, ffi.sizeof("nd_fast_path_msg"))), send)
             messages, count = messages + fit, count - fit
 
     def send_old(self, member: NodeNumber, message: bytes, send: Send) -> None:
@@ -82,17 +82,17 @@ class Bundles:
         """(records, how many, turn, messages): records to be written with the turn, which point into the body; turn 0:
         there are none. The messages are for Raft."""
         steady, numbers = self._multi.steady.handle, self._numbers
-        count = lib.nd_bundle_check(body, len(body), self._count)
+        count = lib.nd_raft_bundle_check(body, len(body), self._count)
         if count < 0:
             raise BadBytes("not appends and answers")
         entries = self._count[0]
-        for i in range(lib.nd_bundle_unheld(steady, body, numbers)):
+        for i in range(lib.nd_raft_bundle_unheld(steady, body, numbers)):
             self._multi.hold(GroupId(numbers[i]))
         turn = self._multi.open_turn() if entries else 0
         records = ffi.new("nd_wal_rec[]", entries + 1)
         view = ffi.from_buffer(body)
         left = ffi.new("uint32_t[]", count)
-        count = lib.nd_bundle_take(self._engine, steady, member, view, turn, now_us, records, self._count, left)
+        count = lib.nd_raft_bundle_take(self._engine, steady, member, view, turn, now_us, records, self._count, left)
         found = self.left(member, body, frozenset(ffi.unpack(left, count))) if count else ()
         return records, self._count[0], turn, found
 
@@ -108,7 +108,7 @@ class Bundles:
             if i not in left:
                 for _ in range(entries):
                     at += PART.size + PART.unpack_from(body, at)[0]
-            elif kind == lib.ND_STEADY_ANSWER:
+            elif kind == lib.ND_FAST_PATH_ANSWER:
                 found.append(AppendResponse(*head, request, True, last))
             else:
                 rows, at = entries_at(body, at, ((prev + 1, term),), prev + 1, last)

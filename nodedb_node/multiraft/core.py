@@ -242,10 +242,10 @@ class MultiRaft:
         if self._stalled:
             return list(range(n)), self._number
         turn, handle, left = self.open_turn(), self.steady.handle, ffi.new("uint32_t[]", n)
-        count = lib.nd_steady_propose(handle, records, n, turn, left)
+        count = lib.nd_fast_path_propose(handle, records, n, turn, left)
         others = []
         for i in ffi.unpack(left, count) if count else ():
-            if not self.hold(records[i].group) or lib.nd_steady_propose(handle, records + i, 1, turn, left):
+            if not self.hold(records[i].group) or lib.nd_fast_path_propose(handle, records + i, 1, turn, left):
                 others.append(i)
         return others, turn
 
@@ -321,7 +321,7 @@ class MultiRaft:
         """Turn `number` and all before it are durable."""
         assert self._durable <= number <= self._number
         self._durable = number
-        lib.nd_steady_durable(self.steady.handle, number)
+        lib.nd_fast_path_durable(self.steady.handle, number)
         flying, rafts = self._flying, self._rafts
         while flying and flying[0][0] <= number:
             for raft, ready in flying.popleft()[1]:

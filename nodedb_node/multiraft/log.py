@@ -11,9 +11,9 @@ nobody else asks: then a turn is two calls of C for all groups, and Raft hears o
 Any other business of a group first tells Raft everything.
 
 With members elsewhere the worker calls, after anything that came in (a frame, a tick, an append's end): commits, until
-there are none, and send. Committed entries are applied by the engine from its tail (csrc/groups/tail.h), or from the
-log's files where the tail does not reach back so far. An entry counts as applied when the engine has it, never before:
-reads rest on that.
+there are none, and send. Committed entries are applied by the engine from its tail (csrc/groups/log_tail.h), or from
+the log's files where the tail does not reach back so far. An entry counts as applied when the engine has it, never
+before: reads rest on that.
 """
 
 import errno
@@ -355,7 +355,7 @@ class RaftLog:
         self._take_turns(now_us, None)
 
     def take(self, member: NodeNumber, body: bytes) -> None:
-        """A body of csrc/groups/bundle.h that came by the lane of this member. BadBytes: it is none."""
+        """A body of csrc/groups/raft_bundle.h that came by the lane of this member. BadBytes: it is none."""
         self.take_back()
         assert self._bundles is not None
         self._exchange.keep()

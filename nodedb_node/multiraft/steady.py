@@ -1,4 +1,4 @@
-"""The choice of who runs a group just now: Raft in Python, or, for its usual work, csrc/raft/steady.h.
+"""The choice of who runs a group just now: Raft in Python, or, for its usual work, csrc/raft/fast_path.h.
 
 Invariant: a group is run by one of them at any time, and whoever takes a machine out of Rafts finds it complete and may
 change it: what C did meanwhile has come back first. C is given a group only where nothing waits that C knows nothing of
@@ -26,9 +26,9 @@ from nodedb_node.raft.quorum import EVERYTHING
 from nodedb_node.raft.state import NEVER
 
 NEWS_US = 50_000  # so late a member hears of a commit when no entry follows that tells it
-MEMBERS_MAX: int = lib.ND_STEADY_MEMBERS
-FLIGHTS_MAX: int = lib.ND_STEADY_FLIGHTS
-TURNS_MAX: int = lib.ND_STEADY_TURNS
+MEMBERS_MAX: int = lib.ND_FAST_PATH_MEMBERS
+FLIGHTS_MAX: int = lib.ND_FAST_PATH_FLIGHTS
+TURNS_MAX: int = lib.ND_FAST_PATH_TURNS
 
 Turns = Sequence[tuple[int, LogIndex]]
 """(turn, last entry) of what is not durable yet."""
@@ -38,12 +38,12 @@ class Steady:
     """The groups that C runs, of one process."""
 
     def __init__(self, config: GroupConfig) -> None:
-        limits = ffi.new("nd_steady_limits *")
+        limits = ffi.new("nd_fast_path_limits *")
         limits.batch_bytes, limits.flight_bytes = config.batch_bytes_max, config.inflight_bytes_max
         limits.uncommitted_bytes = config.uncommitted_bytes_max
         limits.flights = min(FLIGHTS_MAX, config.inflight_messages_max)
         limits.answer_us, limits.news_us = 2 * config.heartbeat_us, min(NEWS_US, config.heartbeat_us)
-        self.handle: Any = ffi.gc(lib.nd_steady_new(limits), lib.nd_steady_free)
+        self.handle: Any = ffi.gc(lib.nd_fast_path_new(limits), lib.nd_fast_path_free)
         self._answer_us: Micros = limits.answer_us
         self._groups = ffi.new("uint32_t[]", lib.ND_GROUPS_MAX)
         self._seen: dict[GroupId, int] = {}  # `changes` of the state at the last look
@@ -56,7 +56,7 @@ class Steady:
         """C runs the group from now on, if there is nothing to it but its usual work."""
         if not _is_steady(raft, self._answer_us) or len(turns) > TURNS_MAX:
             return False
-        state, log = ffi.new("nd_steady_state *"), raft.log
+        state, log = ffi.new("nd_fast_path_state *"), raft.log
         state.group, state.term, state.replica = raft.group, raft.term, raft.replica
         state.last, state.durable, state.commit, state.delivered = (
             log.last_index,
@@ -73,23 +73,23 @@ class Steady:
                 _give_member(row, peer)
         else:
             state.leader, state.leader_replica = raft.leader, raft.members[raft.leader]
-        lib.nd_steady_hold(self.handle, state, log.sizes(raft.commit + 1, log.last_index))
+        lib.nd_fast_path_hold(self.handle, state, log.sizes(raft.commit + 1, log.last_index))
         raft.retry_us = NEVER
         self.held.add(raft.group)
         return True
 
     def look(self, raft: Raft) -> None:
         """The machine becomes what C has made of it, for looking at; C goes on."""
-        state = lib.nd_steady_look(self.handle, raft.group)
+        state = lib.nd_fast_path_look(self.handle, raft.group)
         if self._seen.get(raft.group) == state.changes:
             return
         self._seen[raft.group] = state.changes
         log = raft.log
         count = state.last - log.last_index
         if count:
-            sizes = lib.nd_steady_sizes(self.handle, raft.group, log.last_index + 1)
+            sizes = lib.nd_fast_path_sizes(self.handle, raft.group, log.last_index + 1)
             log.extend(raft.term, ffi.unpack(sizes, count))
-            lib.nd_steady_forget(self.handle, raft.group, log.last_index)
+            lib.nd_fast_path_forget(self.handle, raft.group, log.last_index)
         raft.durable, raft.commit = state.durable, state.commit
         raft.delivered = raft.applied = state.delivered
         if state.leads:
@@ -100,14 +100,14 @@ class Steady:
     def release(self, raft: Raft) -> Turns:
         """Python runs the group again; what is not durable yet."""
         self.look(raft)
-        state = lib.nd_steady_look(self.handle, raft.group)
+        state = lib.nd_fast_path_look(self.handle, raft.group)
         turns = [(int(row.turn), int(row.last)) for row in state.turns[0 : state.turns_n]]
         if state.leads:
             raft.sends_due = raft.count_due = True
         else:
             self._answer(raft, state)
         raft.changed = True
-        lib.nd_steady_release(self.handle, raft.group)
+        lib.nd_fast_path_release(self.handle, raft.group)
         self.held.discard(raft.group)
         self._seen.pop(raft.group, None)
         return turns
@@ -123,11 +123,11 @@ class Steady:
     # ---- time ----
 
     def due_us(self) -> Micros:
-        return min(EVERYTHING, int(lib.nd_steady_due(self.handle))) if self.held else EVERYTHING
+        return min(EVERYTHING, int(lib.nd_fast_path_due(self.handle))) if self.held else EVERYTHING
 
     def tick(self, now_us: Micros) -> list[GroupId]:
         """Groups of which an append was not answered in time: Python has to see to it."""
-        count = lib.nd_steady_tick(self.handle, now_us, self._groups) if self.held else 0
+        count = lib.nd_fast_path_tick(self.handle, now_us, self._groups) if self.held else 0
         return ffi.unpack(self._groups, count) if count else []
 
 

@@ -1,8 +1,8 @@
 """Raft's messages between two worker processes, as the bodies of frames. Pure.
 
 A body is u32 bytes of head · head: the messages in msgpack · the entries of its appends, one append after the other,
-each entry as u32 bytes, u32 kind, payload (csrc/groups/tail.h). Entries are copied by C, once, from where the worker
-keeps them. Invariant: what does not decode is an error of the peer's (BadBytes), never of this process.
+each entry as u32 bytes, u32 kind, payload (csrc/groups/log_tail.h). Entries are copied by C, once, from where the
+worker keeps them. Invariant: what does not decode is an error of the peer's (BadBytes), never of this process.
 """
 
 import struct

@@ -1,4 +1,4 @@
-"""csrc/groups/cold.h: parts of series in objects, and the commands that wait for them. World file: it reads the
+"""csrc/groups/cold_fetch.h: parts of series in objects, and the commands that wait for them. World file: it reads the
 engine's rows."""
 
 from typing import Any, NamedTuple

@@ -249,12 +249,12 @@ class Engine:
 
     def judge(self, now_ms: int) -> None:
         """By this time commands of the entries sealed from now on judge expiry; 0: by their stamps."""
-        lib.nd_engine_judge(self.handle, now_ms)
+        lib.nd_engine_set_expiry_time(self.handle, now_ms)
 
     def sweep(self, stamp: int, now_us: int, due_max: int, rows_max: int) -> int:
         return check(lib.nd_engine_sweep(self.handle, stamp, now_us, due_max, rows_max), "expiry")
 
-    # ---- groups with members elsewhere (csrc/groups/tail.h) ----
+    # ---- groups with members elsewhere (csrc/groups/log_tail.h) ----
 
     def share(self, group: int, shared: bool) -> None:
         """Keep the group's entries for its members from now on, or drop what was kept: nobody else is left."""
@@ -286,7 +286,7 @@ class Engine:
 
     def ends(self, places: Sequence[int]) -> None:
         """Leaves out of a replay what stands in the log behind these indexes, by vShard."""
-        lib.nd_engine_ends(self.handle, ffi.new("uint64_t[]", places))
+        lib.nd_engine_set_replay_limits(self.handle, ffi.new("uint64_t[]", places))
 
     def clears(self, group: int) -> None:
         """Its rows are about to be deleted: nobody reads them any more."""
@@ -393,7 +393,7 @@ class Engine:
         return bool(lib.nd_engine_owes(self.handle))
 
     def owed(self) -> bytes:
-        """Their debts, as csrc/commands/series_owed.h says; b"" = none."""
+        """Their debts, as csrc/commands/series/outbox.h says; b"" = none."""
         lib.nd_engine_owed(self.handle, self._bytes, self._len)
         return bytes(ffi.buffer(self._bytes[0], self._len[0])) if self._len[0] else b""
 

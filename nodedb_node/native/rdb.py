@@ -1,4 +1,5 @@
-"""csrc/commands/rdb.h and base/crc64.h: values and checksums of Redis's dumps. Pure: no call here touches the world.
+"""csrc/commands/rdb/rdb.h and base/crc64.h: values and checksums of Redis's dumps. Pure: no call here touches the
+world.
 
 Invariant: a value that does not add up raises Malformed, whatever is in it.
 """

@@ -1,4 +1,4 @@
-"""csrc/commands/series_reduce.h: what GROUPBY … REDUCE makes of the samples of several series. Pure: no call here
+"""csrc/commands/series/reduce.h: what GROUPBY … REDUCE makes of the samples of several series. Pure: no call here
 touches the world."""
 
 from nodedb_node._native import ffi, lib

@@ -1,4 +1,4 @@
-"""csrc/wal/wal.h and walbook.h: the log's bytes and what they amount to. Pure: buffers in, views and books out.
+"""csrc/wal/wal.h and wal_index.h: the log's bytes and what they amount to. Pure: buffers in, views and books out.
 
 Invariant: a Book is freed once, and views that C made into a buffer are not used after the buffer is refilled.
 """
@@ -102,7 +102,8 @@ HEAD = struct.Struct("<4xIQQ16xI")  # the fields of Head
 
 
 class End(NamedTuple):
-    """How far a log's chain of appends reaches, and where reading of the last segment stopped (csrc/wal/walbook.h)."""
+    """How far a log's chain of appends reaches, and where reading of the last segment stopped
+    (csrc/wal/wal_index.h)."""
 
     sequence: int
     segment: int
@@ -260,13 +261,13 @@ class GroupBook(NamedTuple):
 
 
 class Book:
-    """Owner of an nd_walbook; a context manager. Segments are handed over oldest first."""
+    """Owner of an nd_wal_index; a context manager. Segments are handed over oldest first."""
 
     def __init__(self) -> None:
-        self.handle: Any = lib.nd_walbook_new()
+        self.handle: Any = lib.nd_wal_index_new()
         if self.handle == ffi.NULL:
             raise MemoryError
-        self._end = ffi.new("nd_walbook_end *")
+        self._end = ffi.new("nd_wal_index_end *")
 
     def __enter__(self) -> "Book":
         return self
@@ -276,13 +277,13 @@ class Book:
 
     def close(self) -> None:
         if self.handle is not None:
-            lib.nd_walbook_free(self.handle)
+            lib.nd_wal_index_free(self.handle)
             self.handle = None
 
     def take(self, segment: Segment, view: Any) -> tuple[int, End, dict[int, int]]:
         """(0 or -errno, where it stopped, highest entry index by group) of the next segment."""
         last, end = group_array(), self._end
-        code = lib.nd_walbook_segment(self.handle, _segment_c(segment), _pointer(view), len(view), last, end)
+        code = lib.nd_wal_index_segment(self.handle, _segment_c(segment), _pointer(view), len(view), last, end)
         shape = (end.sequence, end.segment, end.off, end.bytes, end.crc, end.prev_crc, bool(end.clean), end.type)
         return code, End(*shape, end.stop_off, end.later_off, end.appends, bool(end.torn)), by_group(last)
 
@@ -291,13 +292,13 @@ class Book:
 
         A refusal is a defect: the append would not be read back.
         """
-        code = lib.nd_walbook_take(self.handle, records, n, segment, off, last)
+        code = lib.nd_wal_index_take(self.handle, records, n, segment, off, last)
         if code == -errno.ENOMEM:
             raise MemoryError
         assert code == 0, f"the book refuses a record of this program: {errno.errorcode.get(-code)}"
 
     def group(self, group: int) -> GroupBook:
-        g = lib.nd_walbook_group_get(self.handle, group)
+        g = lib.nd_wal_index_group_get(self.handle, group)
         run = (g.first, g.last, g.last_term, g.compact_index, g.compact_term)
         hard = (g.hard_term, g.hard_vote[0], g.hard_vote[1]) if g.has_hard else None
         replica = g.replica if g.has_replica else None
@@ -305,12 +306,12 @@ class Book:
         return GroupBook(*run, hard, replica, bool(g.removed), configs, bool(g.quarantined), bool(g.reordered))
 
     def _config(self, group: int, i: int) -> ConfigRow:
-        row = lib.nd_walbook_config(self.handle, group, i)
+        row = lib.nd_wal_index_config(self.handle, group, i)
         return ConfigRow(row.index, row.term, bytes(ffi.buffer(row.bytes, row.len)))
 
     def entry(self, group: int, index: int) -> EntryRow:
         """A live entry."""
-        row = lib.nd_walbook_entry(self.handle, group, index)
+        row = lib.nd_wal_index_entry(self.handle, group, index)
         return EntryRow(row.term, row.kind, row.len, row.at >> 32, row.at & 0xFFFFFFFF)
 
     def read(self, group: int, first: int, last: int, part: Callable[[int, int, int], bytes]) -> tuple[Any, int, Any]:
@@ -319,7 +320,9 @@ class Book:
         row = self.entry(group, first)
         view = part(row.segment, row.off, max(READ_BYTES, RECORD_HEADER_BYTES + 1 + row.size))
         array, place = ffi.new("nd_wal_rec[]", READ_ENTRIES), (row.segment, row.off)
-        n = lib.nd_walbook_read(self.handle, group, first, last, *place, _pointer(view), len(view), array, READ_ENTRIES)
+        n = lib.nd_wal_index_read(
+            self.handle, group, first, last, *place, _pointer(view), len(view), array, READ_ENTRIES
+        )
         if n <= 0:
             raise OSError(errno.EIO, f"segment {row.segment} reads differently than a moment ago at offset {row.off}")
         return array, int(n), view
@@ -328,15 +331,15 @@ class Book:
         """(term, kind, size) of live entries first..last."""
         if last < first:
             return []
-        rows = lib.nd_walbook_entry(self.handle, group, first)
+        rows = lib.nd_wal_index_entry(self.handle, group, first)
         return [(rows[i].term, rows[i].kind, rows[i].len) for i in range(last - first + 1)]
 
     def records_max(self) -> int:
-        return int(lib.nd_walbook_records_max(self.handle))
+        return int(lib.nd_wal_index_records_max(self.handle))
 
     def entries(self, segment: Segment, view: Any, stop: int, after: Any, off: Any, array: Any, cap: int) -> int:
-        """Fill array with live entries; see nd_walbook_entries. OSError when the bytes are not what they were."""
-        n = lib.nd_walbook_entries(self.handle, _segment_c(segment), _pointer(view), stop, after, off, array, cap)
+        """Fill array with live entries; see nd_wal_index_entries. OSError when the bytes are not what they were."""
+        n = lib.nd_wal_index_entries(self.handle, _segment_c(segment), _pointer(view), stop, after, off, array, cap)
         if n < 0:
             raise OSError(-n, f"segment {segment.number} reads differently than a moment ago: the disk is failing")
         return int(n)

@@ -35,10 +35,10 @@ class Type(IntEnum):
     BULK_ABORT = 19
     # 32..47: between members of groups
     RAFT = 32  # multiraft/wire.py
-    COMMANDS = 34  # of clients, for the leader: csrc/groups/remote.c
+    COMMANDS = 34  # of clients, for the leader: csrc/groups/forward.c
     REPLIES = 35  # to these
     MESSAGES = 37  # of channels, to subscribers: csrc/channels/pubsub.c
-    BUNDLE = 38  # appends and answers of many groups: csrc/groups/bundle.h
+    BUNDLE = 38  # appends and answers of many groups: csrc/groups/raft_bundle.h
     LEADERS = 36  # groups that the sender leads: [[group, term], ...] in msgpack
     NOTIFY = 39  # which changes of keys are told, and since when: [ms, classes] in msgpack
     MAXMEMORY = 40  # what rows may take on each node, and the policy, since when: [ms, bytes, ms, policy] in msgpack

@@ -3,10 +3,10 @@
  *   bench_get LOOPS WHO DEPTH     WHO 0: nothing is checked, 1: a user who may do everything, 2: one of "~key* +@all"
  *
  * Two runs with different LOOPS under `valgrind --tool=callgrind`: the difference of the instructions, by the difference of
- * loops times DEPTH, is what one GET costs without the start. Workers and clients are those of test_forward.c.
+ * loops times DEPTH, is what one GET costs without the start. Workers and clients are those of test_peers.c.
  */
 #define main main_of_the_test
-#include "test_forward.c"
+#include "test_peers.c"
 #undef main
 
 #include "clients/access.h"

@@ -1,6 +1,6 @@
 /* Any bytes as a value of any type in a dump: reading ends, stays inside them, gives whole elements, and says the same twice. */
 /* Proves: U3 */
-#include "commands/rdb.h"
+#include "commands/rdb/rdb.h"
 
 #include <string.h>
 

@@ -30,23 +30,23 @@ static void read_all(kit *k)
 {
     static uint64_t last[ND_GROUPS_MAX], after[ND_GROUPS_MAX];
     static nd_wal_rec recs[8192];
-    nd_walbook_end end;
-    nd_walbook *b = nd_walbook_new();
+    nd_wal_index_end end;
+    nd_wal_index *b = nd_wal_index_new();
     ND_ASSERT(b != NULL);
-    int rc = nd_walbook_segment(b, &k->head, k->bytes, k->head.bytes, last, &end);
+    int rc = nd_wal_index_segment(b, &k->head, k->bytes, k->head.bytes, last, &end);
     ND_ASSERT(rc == 0 || rc == -EBADMSG || rc == -ENOTSUP || rc == -ENOENT);
     for (uint32_t group = 0; rc == 0 && group < 3; group++) {
-        const nd_walbook_group *g = nd_walbook_group_get(b, group);
-        nd_walbook_run runs[64];
+        const nd_wal_index_group *g = nd_wal_index_group_get(b, group);
+        nd_wal_index_run runs[64];
         ND_ASSERT(g->last + 1 >= g->first && g->first > g->compact_index);
-        ND_ASSERT((nd_walbook_runs(b, group, runs, 64) == 0) == (g->last < g->first));
+        ND_ASSERT((nd_wal_index_runs(b, group, runs, 64) == 0) == (g->last < g->first));
         for (uint32_t i = 1; i < g->configs; i++)
-            ND_ASSERT(nd_walbook_config(b, group, i - 1)->index < nd_walbook_config(b, group, i)->index);
+            ND_ASSERT(nd_wal_index_config(b, group, i - 1)->index < nd_wal_index_config(b, group, i)->index);
     }
     if (rc == 0) {
         uint64_t off = 0, sum = 0;
         while (off < end.stop_off) {
-            int64_t n = nd_walbook_entries(b, &k->head, k->bytes, end.stop_off, after, &off, recs, 8192);
+            int64_t n = nd_wal_index_entries(b, &k->head, k->bytes, end.stop_off, after, &off, recs, 8192);
             ND_ASSERT(n >= 0);
             for (int64_t i = 0; i < n; i++)
                 for (uint32_t j = 0; j < recs[i].len; j++)
@@ -54,7 +54,7 @@ static void read_all(kit *k)
         }
         ND_ASSERT(sum != UINT64_MAX);
     }
-    nd_walbook_free(b);
+    nd_wal_index_free(b);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)

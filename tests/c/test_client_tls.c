@@ -1,8 +1,8 @@
 /* test_client_tls.c: TLS under the front end: pieces of any size in order, goodbyes, stalled and broken handshakes, a new
- * certificate while connections are open. Workers are those of test_forward.c; client and worker take turns in one thread.
+ * certificate while connections are open. Workers are those of test_peers.c; client and worker take turns in one thread.
  */
 #define main main_of_the_test
-#include "test_forward.c"
+#include "test_peers.c"
 #undef main
 
 #include <errno.h>

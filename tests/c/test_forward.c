@@ -1,239 +1,401 @@
-/* test_forward.c: what one worker forwards to the other comes back whole and in order; full rings, deaths and former lives
- * included.
+/* test_forward.c: three nodes of one worker in one process: clients that cannot be redirected ask any of them, and get the answer of
+ * who leads, whichever lanes there are.
  */
-/* Proves: U16 */
 #include "worker_kit.h"
+#include "channels/tracking.h"
+#include "groups/forward.h"
+#include "groups/log_tail.h"
 
-#define LARGE_READS 10
+#define NODES 3u
 
-/* More commands than a connection may have in flight, the last of them read from the socket but not yet scanned. */
-static void a_long_pipeline_of_foreign_reads(void)
+typedef struct cluster {
+    worker nodes[NODES]; /* member i + 1 */
+    kit kits[NODES];
+    char paths[NODES][64];
+    bool cut[NODES][NODES];
+    uint64_t term;
+} cluster;
+
+static void lead(cluster *c, uint32_t leader)
 {
-    worker ws[WORKERS];
-    start_both(ws);
-    client c = connect_to(&ws[0]);
-    for (int i = 0; i < 8400; i++)
-        say(&c, "get", key_of(1, 1), NULL, 0);
-    listen_only(&ws[0], &c);
-    serve(ws, &c, 1, 8400);
-    client_end(&c);
-    end_both(ws);
+    c->term++;
+    for (uint32_t i = 0; i < NODES; i++)
+        for (uint32_t group = 0; group < GROUPS / WORKERS; group++)
+            nd_engine_serve(c->nodes[i].engine, group, leader == i + 1, leader == i + 1 ? UINT64_MAX : 0, c->term,
+                            leader);
 }
 
-static void order_over_both_workers(void)
+static void connect_lanes(cluster *c, uint32_t a, uint32_t b, bool up)
 {
-    worker ws[WORKERS];
-    char expected[1 << 18], *p = expected, value[24];
-    start_both(ws);
-    client c = connect_to(&ws[0]);
-    for (uint32_t i = 0; i < 3000; i++) {
-        int n = sprintf(value, "value-%u", i);
-        const char *key = key_of(kit_mix(i) % 2, i % 10);
-        say(&c, "set", key, value, (size_t)n);
-        say(&c, "get", key, NULL, 0);
-        p += sprintf(p, "+OK\r\n$%d\r\n%s\r\n", n, value);
+    c->cut[a][b] = c->cut[b][a] = !up;
+    nd_engine_remote_up(c->nodes[a].engine, b + 1, up);
+    nd_engine_remote_up(c->nodes[b].engine, a + 1, up);
+}
+
+static void cluster_start(cluster *c)
+{
+    static nd_route routes[ND_VSHARDS];
+    *c = (cluster){0};
+    for (uint32_t v = 0; v < ND_VSHARDS; v++)
+        routes[v] =
+            (nd_route){.epoch = 1, .group = (uint16_t)(v * GROUPS / ND_VSHARDS), .here = (uint8_t)(v / 512 + 1)};
+    for (uint32_t i = 0; i < NODES; i++) {
+        c->kits[i] = the_kit = kit_new();
+        nd_page_write(the_kit.shm, routes);
+        strcpy(dirs[0], "/tmp/nd_remote_XXXXXX");
+        ND_ASSERT(mkdtemp(dirs[0]) != NULL);
+        strcpy(c->paths[i], dirs[0]);
+        worker_start(&c->nodes[i], 0, 1);
+        c->nodes[i].has_members = true;
+        for (uint32_t group = 0; group < GROUPS / WORKERS; group++)
+            nd_engine_share(c->nodes[i].engine, group, 1);
     }
-    serve(ws, &c, 1, 6000);
-    ND_ASSERT(c.in_len == (size_t)(p - expected) && memcmp(c.in, expected, c.in_len) == 0);
-    client_end(&c);
-    end_both(ws);
+    for (uint32_t i = 0; i < NODES; i++)
+        connect_lanes(c, i, (i + 1) % NODES, true);
 }
 
-/* Each worker owes the other more than the rings and their queues hold, and both go on reading. */
-static void large_replies_cross(void)
+static void cluster_end(cluster *c)
 {
-    static uint8_t value[8000000];
-    worker ws[WORKERS];
-    start_both(ws);
-    client cs[2] = {connect_to(&ws[0]), connect_to(&ws[1])};
-    kit_fill(value, sizeof value, 5);
-    for (uint32_t i = 0; i < 2; i++)
-        say(&cs[i], "set", key_of(1 - i, 3), value, sizeof value);
-    serve(ws, cs, 2, 1);
-    for (uint32_t i = 0; i < 2; i++)
-        for (int k = 0; k < LARGE_READS; k++)
-            say(&cs[i], "get", key_of(1 - i, 3), NULL, 0);
-    for (uint32_t i = 0; i < 2; i++) /* both read their clients before either looks at its ring */
-        while (cs[i].sent < cs[i].out_len)
-            client_io(&cs[i]);
-    for (uint32_t i = 0; i < 2; i++)
-        ND_ASSERT(nd_engine_poll(ws[i].engine, now_us, now_us / 1000 << 16, 0) >= 0);
-    for (uint32_t i = 0; i < 2; i++)
-        flush(&ws[i]);
-    serve(ws, cs, 2, LARGE_READS + 1);
-    for (uint32_t i = 0; i < 2; i++) {
-        const size_t each = 10 + sizeof value + 2;
-        ND_ASSERT(cs[i].in_len == 5 + LARGE_READS * each && memcmp(cs[i].in, "+OK\r\n", 5) == 0);
-        for (size_t k = 0; k < LARGE_READS; k++) {
-            ND_ASSERT(memcmp(cs[i].in + 5 + k * each, "$8000000\r\n", 10) == 0);
-            ND_ASSERT(kit_is(cs[i].in + 15 + k * each, sizeof value, 5));
+    char path[160];
+    for (uint32_t i = 0; i < NODES; i++) {
+        worker_end(&c->nodes[i]);
+        snprintf(path, sizeof path, "rm -r %s", c->paths[i]);
+        ND_ASSERT(system(path) == 0);
+        kit_free(&c->kits[i]);
+    }
+}
+
+/* The nodes' messages to each other are brought there; returns how many. */
+static uint32_t carry(cluster *c)
+{
+    uint32_t carried = 0;
+    nd_remote_out out;
+    for (uint32_t i = 0; i < NODES; i++)
+        for (; nd_engine_remote_next(c->nodes[i].engine, &out); carried++) {
+            worker *to = &c->nodes[out.member - 1];
+            ND_ASSERT(out.n <= ND_ENTRY_BYTES_MAX + (1 << 20));
+            if (c->cut[i][out.member - 1])
+                continue;
+            ND_ASSERT(nd_engine_remote_take(to->engine, i + 1, out.kind, out.p, out.n, now_us, now_us / 1000 << 16) >=
+                      0);
+            commit(to);
+            flush(to);
         }
-        client_end(&cs[i]);
-    }
-    end_both(ws);
+    return carried;
 }
 
-#define LARGE_WRITES 7
-
-/* A client that says more than its peer may owe answers for, and the peer does not answer: the client is not read on. */
-static client hold_back(worker *ws)
+/* Until the client has so many replies, or nothing happens any more. */
+static void go_on(cluster *c, client *one, uint32_t wanted)
 {
-    static uint8_t value[6000000];
-    client c = connect_to(&ws[0]);
-    for (uint32_t i = 0; i < LARGE_WRITES; i++)
-        say(&c, "set", key_of(1, i), value, sizeof value);
-    ws[1].stopped = true;
-    for (int still = 0; still < 20;) {
-        int moved = client_io(&c) + turn_if_called(&ws[0], 0) + turn_if_called(&ws[1], 0);
-        still = moved ? 0 : still + 1;
+    uint32_t idle = 0;
+    while (replies(one) < wanted && idle < 3) {
+        uint32_t moved = (uint32_t)client_io(one) + carry(c);
+        for (uint32_t i = 0; i < NODES; i++) {
+            if (nd_engine_went_on(c->nodes[i].engine))
+                c->nodes[i].more = true;
+            moved += (uint32_t)turn_if_called(&c->nodes[i], 5);
+        }
+        idle = moved ? 0 : idle + 1;
     }
-    ND_ASSERT(replies(&c) == 0 && c.sent < c.out_len);
-    ND_ASSERT(nd_engine_pending(ws[1].engine) == 2); /* 12 MB of 20, of which 5 are for reads: a third does not fit */
-    return c;
 }
 
-static void large_writes_wait_for_room(void)
+static void hears(cluster *c, client *one, const char *text)
 {
-    worker ws[WORKERS];
-    start_both(ws);
-    client c = hold_back(ws);
-    client other = connect_to(&ws[0]); /* of the same worker, with nothing for the crowded one */
-    say(&other, "set", key_of(0, 1), "v", 1);
-    serve_one(&ws[0], &other, 1);
+    uint32_t wanted = 0;
+    for (const char *p = text; *p; p++)
+        wanted += *p == '\n';
+    one->in_len = 0;
+    go_on(c, one, wanted);
+    if (one->in_len != strlen(text) || memcmp(one->in, text, one->in_len) != 0)
+        fprintf(stderr, "wanted: %s\nheard: %.*s\n", text, (int)one->in_len, one->in);
+    ND_ASSERT(one->in_len == strlen(text) && memcmp(one->in, text, one->in_len) == 0);
+}
+
+static void any_node_does_what_the_leader_does(void)
+{
+    cluster c;
+    cluster_start(&c);
+    lead(&c, 2);
+    client one = connect_to(&c.nodes[0]), other = connect_to(&c.nodes[2]);
+    say_raw(&one, "INCR n\r\nINCR n\r\n");
+    hears(&c, &one, ":1\r\n:2\r\n");
+    say_raw(&one, "MULTI\r\nINCR n\r\nGET n\r\nEXEC\r\n");
+    hears(&c, &one, "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:3\r\n$1\r\n3\r\n");
+    say_raw(&one, "WATCH n\r\nMULTI\r\nINCR n\r\n");
+    hears(&c, &one, "+OK\r\n+OK\r\n+QUEUED\r\n");
+    say_raw(&other, "INCR n\r\n");
+    hears(&c, &other, ":4\r\n");
+    say_raw(&one, "EXEC\r\n");
+    hears(&c, &one, "*-1\r\n");
+    client_end(&one);
     client_end(&other);
-    ws[1].stopped = false;
-    ws[1].more = true;
-    serve(ws, &c, 1, LARGE_WRITES);
-    for (uint32_t i = 0; i < LARGE_WRITES; i++)
-        ND_ASSERT(memcmp(c.in + 5 * i, "+OK\r\n", 5) == 0);
-    client_end(&c);
-    end_both(ws);
+    cluster_end(&c);
 }
 
-static void death_ends_the_wait_for_room(void)
+/* Marks that one leader gave say nothing to the next, who may have given the same key a mark of its own. */
+static void what_was_watched_at_another_leader_has_changed(void)
 {
-    worker ws[WORKERS];
-    start_both(ws);
-    client c = hold_back(ws);
-    worker_end(&ws[1]);
-    kit_died(&the_kit, 2);
-    serve_one(&ws[0], &c, LARGE_WRITES);
-    ND_ASSERT(memcmp(c.in, "-UNKNOWN\r\n-UNKNOWN\r\n-TRYAGAIN\r\n", 31) == 0);
-    client_end(&c);
-    nd_shm_proc_started(the_kit.shm, 2, 1);
-    worker_start(&ws[1], 1, 2);
-    end_both(ws);
+    cluster c;
+    cluster_start(&c);
+    client one = connect_to(&c.nodes[0]), other = connect_to(&c.nodes[0]);
+    lead(&c, 3);
+    say_raw(&other, "WATCH n\r\n");
+    hears(&c, &other, "+OK\r\n");
+    lead(&c, 2);
+    say_raw(&one, "WATCH n\r\nMULTI\r\nINCR n\r\n");
+    hears(&c, &one, "+OK\r\n+OK\r\n+QUEUED\r\n");
+    lead(&c, 3);
+    say_raw(&one, "EXEC\r\n");
+    hears(&c, &one, "*-1\r\n");
+    client_end(&one);
+    client_end(&other);
+    cluster_end(&c);
 }
 
-/* What was sent is answered by its deadline, and that makes room. */
-static void the_deadline_ends_the_wait_for_room(void)
+static void who_cannot_reach_the_leader_asks_through_another(void)
 {
-    worker ws[WORKERS];
-    start_both(ws);
-    client c = hold_back(ws);
-    now_us += 5000000;
-    ND_ASSERT(nd_engine_expire(ws[0].engine, now_us) & ND_TURN_MORE);
-    ws[0].more = true;
-    while (replies(&c) < 2)
-        ND_ASSERT(client_io(&c) + turn_if_called(&ws[0], 0) + turn_if_called(&ws[1], 0));
-    ws[1].stopped = false;
-    ws[1].more = true;
-    serve(ws, &c, 1, LARGE_WRITES);
-    ND_ASSERT(memcmp(c.in, "-UNKNOWN\r\n-UNKNOWN\r\n+OK\r\n", 25) == 0);
-    client_end(&c);
-    end_both(ws);
+    cluster c;
+    cluster_start(&c);
+    lead(&c, 2);
+    connect_lanes(&c, 0, 1, false);
+    client one = connect_to(&c.nodes[0]);
+    say_raw(&one, "INCR n\r\nINCR n\r\nGET n\r\n");
+    hears(&c, &one, ":1\r\n:2\r\n$1\r\n2\r\n");
+    connect_lanes(&c, 0, 1, true);
+    say_raw(&one, "INCR n\r\n");
+    hears(&c, &one, ":3\r\n");
+
+    connect_lanes(&c, 0, 1, false); /* and when the one between cannot either, they wait for who can */
+    connect_lanes(&c, 1, 2, false);
+    say_raw(&one, "INCR n\r\n");
+    go_on(&c, &one, 2);
+    ND_ASSERT(replies(&one) == 1);
+    lead(&c, 3);
+    hears(&c, &one, ":1\r\n"); /* the nodes share no log here */
+    client_end(&one);
+    cluster_end(&c);
 }
 
-/* A reply larger than the queue of a full ring is not lost. */
-static void one_reply_larger_than_the_queue(void)
+/* Its leader dies with a pipeline: what was read before a write must not be read again behind it. */
+static void a_read_does_not_see_what_its_client_wrote_later(void)
 {
-    static uint8_t value[15000000];
-    worker ws[WORKERS];
-    start_both(ws);
-    client c = connect_to(&ws[0]);
-    char key[40];
-    snprintf(key, sizeof key, "%s", key_of(1, 2));
-    say(&c, "set", key, value, sizeof value);
-    serve(ws, &c, 1, 1);
-    say(&c, "mget", key, key, strlen(key));
-    size_t whole = 5 + 4 + 2 * (strlen("$15000000\r\n") + sizeof value + 2);
-    while (c.in_len < whole) {
-        int moved = client_io(&c) + turn_if_called(&ws[0], 0) + turn_if_called(&ws[1], 0);
-        ND_ASSERT(moved || turn_if_called(&ws[0], 2000) || turn_if_called(&ws[1], 2000));
+    cluster c;
+    cluster_start(&c);
+    client one = connect_to(&c.nodes[0]);
+    for (uint32_t through = 0; through < 2; through++) {
+        lead(&c, 2);
+        if (through) /* node 3 passes them on */
+            connect_lanes(&c, 0, 1, false);
+        say_raw(&one, "GET n\r\nGET n\r\nINCR n\r\nGET n\r\n");
+        for (uint32_t i = 0; i < 5; i++) {
+            client_io(&one);
+            turn_if_called(&c.nodes[0], 5);
+        }
+        c.cut[0][1] = c.cut[2][1] = true;
+        carry(&c);
+        connect_lanes(&c, 0, 1, false);
+        connect_lanes(&c, 1, 2, false);
+        lead(&c, 3);
+        hears(&c, &one, "-DEPOSED\r\n-DEPOSED\r\n-UNKNOWN\r\n$-1\r\n");
+        connect_lanes(&c, 0, 1, true);
+        connect_lanes(&c, 1, 2, true);
     }
-    ND_ASSERT(c.in_len == whole && memcmp(c.in + 5, "*2\r\n$15000000\r\n", 15) == 0);
-    client_end(&c);
-    end_both(ws);
+    client_end(&one);
+    cluster_end(&c);
 }
 
-static void death_answers_what_is_in_flight(void)
+/* A command that a new leader keeps, as it may not answer yet, must not wait for one that waits for it. */
+static void a_new_leader_that_loses_the_group_gives_commands_back(void)
 {
-    worker ws[WORKERS];
-    start_both(ws);
-    client c = connect_to(&ws[0]);
-    ws[1].stopped = true;
-    say(&c, "set", key_of(1, 1), "v", 1);
-    say(&c, "get", key_of(1, 2), NULL, 0);
-    say(&c, "get", key_of(0, 1), NULL, 0);
-    listen_only(&ws[0], &c);
-    worker_end(&ws[1]);
-    kit_died(&the_kit, 2);
-    serve_one(&ws[0], &c, 3);
-    ND_ASSERT(c.in_len == 26 && memcmp(c.in, "-UNKNOWN\r\n-TRYAGAIN\r\n$-1\r\n", 26) == 0);
-    say(&c, "set", key_of(1, 1), "v", 1);
-    serve_one(&ws[0], &c, 4);
-    ND_ASSERT(memcmp(c.in + 26, "-TRYAGAIN\r\n", 11) == 0);
-    nd_shm_proc_started(the_kit.shm, 2, 1);
-    worker_start(&ws[1], 1, 2);
-    say(&c, "set", key_of(1, 1), "v", 1);
-    serve(ws, &c, 1, 5);
-    ND_ASSERT(memcmp(c.in + 37, "+OK\r\n", 5) == 0);
-    client_end(&c);
-    end_both(ws);
+    cluster c;
+    cluster_start(&c);
+    lead(&c, 2);
+    for (uint32_t group = 0; group < GROUPS / WORKERS; group++)
+        nd_engine_serve(c.nodes[1].engine, group, 1, 0, c.term, 2);
+    client one = connect_to(&c.nodes[0]);
+    say_raw(&one, "INCR n\r\nGET n\r\n");
+    go_on(&c, &one, 2);
+    ND_ASSERT(replies(&one) == 0);
+    lead(&c, 1);
+    hears(&c, &one, ":1\r\n$1\r\n1\r\n");
+    client_end(&one);
+    cluster_end(&c);
 }
 
-/* The answer to a call of a former life does not answer this life's call of the same number. */
-static void a_former_lifes_call(void)
+static void a_node_whose_own_replica_is_halted_asks_the_leader(void)
 {
-    worker ws[WORKERS];
-    nd_arg flush_name = {(const uint8_t *)"nd.flush", 8}, dbsize_name = {(const uint8_t *)"nd.dbsize", 9};
-    start_both(ws);
-    ws[1].stopped = true;
-    ND_ASSERT(nd_engine_call(ws[0].engine, 5, 1, 512, &flush_name, 1, 2, now_us) == 0);
-    flush(&ws[0]);
-    turn(&ws[1], 0); /* gathered, not committed */
-    worker_end(&ws[0]);
-    kit_died(&the_kit, 1);
-    nd_shm_proc_started(the_kit.shm, 1, 1);
-    worker_start(&ws[0], 0, 2);
-    turn(&ws[1], 1); /* takes notice */
-    ND_ASSERT(nd_engine_call(ws[0].engine, 5, 1, 512, &dbsize_name, 1, 2, now_us) == 0);
-    flush(&ws[0]);
-    commit(&ws[1]);
-    flush(&ws[1]);
-    uint32_t token;
-    uint64_t n;
-    const uint8_t *p;
-    while (turn_if_called(&ws[0], 0)) {
+    cluster c;
+    cluster_start(&c);
+    lead(&c, 2);
+    for (uint32_t group = 0; group < GROUPS / WORKERS; group++)
+        nd_engine_halt(c.nodes[0].engine, group, "HALTED");
+    client one = connect_to(&c.nodes[0]);
+    say_raw(&one, "INCR n\r\nGET n\r\n");
+    hears(&c, &one, ":1\r\n$1\r\n1\r\n");
+    say_raw(&one, "MULTI\r\nINCR n\r\nEXEC\r\n");
+    hears(&c, &one, "+OK\r\n+QUEUED\r\n*1\r\n:2\r\n");
+    client_end(&one);
+    cluster_end(&c);
+}
+
+/* A client of node 1, which has no replica: it speaks RESP3 and is told of changes. Node 2 leads, and n is 1. */
+static client start_tracking(cluster *c, uint32_t flags)
+{
+    cluster_start(c);
+    lead(c, 2);
+    client one = connect_to(&c->nodes[0]);
+    say_raw(&one, "INCR n\r\n");
+    hears(c, &one, ":1\r\n");
+    nd_engine *e = c->nodes[0].engine;
+    const conn *its = e->conns[0];
+    ND_ASSERT(nd_engine_conn_set(e, its->idx, its->origin.gen, 3, 0) == 1);
+    nd_engine_track(e, its->idx, its->origin.gen, flags, &(nd_track_to){0});
+    tracking_peer_died(e, 1); /* the node has no other worker that could say that it knows */
+    return one;
+}
+
+/* A node without a replica hears of no change: what its clients read there must not be kept. */
+/* Its lease is over: what it has may be old, and is no answer in the place of one command. */
+static void a_transaction_that_reads_waits_for_the_next_leader(void)
+{
+    cluster c;
+    cluster_start(&c);
+    lead(&c, 1);
+    client one = connect_to(&c.nodes[0]), other = connect_to(&c.nodes[1]);
+    for (uint32_t group = 0; group < GROUPS / WORKERS; group++)
+        nd_engine_serve(c.nodes[0].engine, group, 1, 1, c.term, 1);
+    say_raw(&one, "MULTI\r\nGET n\r\nEXEC\r\n");
+    say_raw(&other, "MULTI\r\nGET n\r\nEXEC\r\n");
+    hears(&c, &one, "+OK\r\n+QUEUED\r\n");
+    hears(&c, &other, "+OK\r\n+QUEUED\r\n");
+    lead(&c, 2);
+    hears(&c, &one, "*1\r\n$-1\r\n");
+    hears(&c, &other, "*1\r\n$-1\r\n");
+    client_end(&one);
+    client_end(&other);
+    cluster_end(&c);
+}
+
+static void what_may_change_unheard_is_not_kept(void)
+{
+    cluster c;
+    client one = start_tracking(&c, ND_TRACK_ON);
+    say_raw(&one, "GET n\r\n");
+    hears(&c, &one, "$1\r\n1\r\n>2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\nn\r\n");
+    client_end(&one);
+    cluster_end(&c);
+}
+
+/* Other connections may read for one that is told of prefixes. */
+static void who_follows_prefixes_hears_that_changes_may_be_missed(void)
+{
+    cluster c;
+    client one = start_tracking(&c, ND_TRACK_ON | ND_TRACK_BCAST);
+    say_raw(&one, "INCR n\r\n");
+    hears(&c, &one, ":2\r\n");
+    lead(&c, 3);
+    say_raw(&one, "INCR n\r\n");
+    hears(&c, &one, ":1\r\n>2\r\n$10\r\ninvalidate\r\n_\r\n"); /* the nodes share no log here */
+    client_end(&one);
+    cluster_end(&c);
+}
+
+/* Only one group gets another leader. */
+static void lead_group(cluster *c, uint32_t group, uint32_t leader)
+{
+    c->term++;
+    for (uint32_t i = 0; i < NODES; i++)
+        nd_engine_serve(c->nodes[i].engine, group, leader == i + 1, leader == i + 1 ? UINT64_MAX : 0, c->term, leader);
+}
+
+static void name_in(uint32_t group, char name[16])
+{
+    nd_arg key = {(const uint8_t *)name, 0};
+    for (uint32_t i = 0; key.len == 0 || nd_vshard_of_key(&key) * GROUPS / ND_VSHARDS != group; i++)
+        key.len = (uint32_t)sprintf(name, "k%u", i);
+}
+
+/* The transaction is whole again by itself; nobody else may wait for what was asked about it. */
+static void who_asked_about_a_claim_finds_the_next_leader(void)
+{
+    cluster c;
+    char a[16], b[16], text[64];
+    cluster_start(&c);
+    name_in(0, a);
+    name_in(1, b);
+    lead(&c, 2);
+    lead_group(&c, 1, 1);
+    client writes = connect_to(&c.nodes[1]), reads = connect_to(&c.nodes[0]);
+    c.cut[0][1] = true; /* node 2 does not hear that the claim is held */
+    snprintf(text, sizeof text, "MSET %s 1 %s 2\r\n", a, b);
+    say_raw(&writes, text);
+    go_on(&c, &writes, 1);
+    c.cut[0][1] = false;
+    now_us += 400000;
+    ND_ASSERT(nd_engine_expire(c.nodes[0].engine, now_us) >= 0);
+    go_on(&c, &reads, 1);
+    lead_group(&c, 0, 3);
+    snprintf(text, sizeof text, "GET %s\r\n", a);
+    say_raw(&reads, text);
+    hears(&c, &reads, "$-1\r\n"); /* the nodes share no log here */
+    client_end(&writes);
+    client_end(&reads);
+    cluster_end(&c);
+}
+
+/* Nodes take messages of up to 18 MiB from each other: carry() looks at that. */
+static void an_answer_larger_than_a_message_is_whole(void)
+{
+    cluster c;
+    cluster_start(&c);
+    lead(&c, 2);
+    client one = connect_to(&c.nodes[0]);
+    say_raw(&one, "SETRANGE n 3000000 x\r\n");
+    hears(&c, &one, ":3000001\r\n");
+    for (uint32_t through = 0; through < 2; through++) {
+        connect_lanes(&c, 0, 1, !through); /* node 3 passes it on */
+        one.in_len = 0;
+        say_raw(&one, "MGET n n n n n n n n n n\r\nPTTL n\r\n");
+        go_on(&c, &one, 12);
+        ND_ASSERT(one.in_len == 5 + 10 * (10 + 3000001 + 2) + 5 && one.in[one.in_len - 8] == 'x');
     }
-    ND_ASSERT(nd_engine_call_next(ws[0].engine, &token, &p, &n) == 0);
-    while (turn_if_called(&ws[1], 0) || turn_if_called(&ws[0], 0)) {
+    nd_engine_level(c.nodes[1].engine, 6); /* an older one may ask */
+    connect_lanes(&c, 0, 1, true);
+    one.in_len = 0;
+    say_raw(&one, "MGET n n n n n n n n n n\r\n");
+    go_on(&c, &one, 1);
+    ND_ASSERT(memcmp(one.in, "-ERR this answer is more than 17 MiB", 36) == 0);
+    client_end(&one);
+    cluster_end(&c);
+}
+
+/* Each that joins has a number of its own, and those before it do not come back. */
+static void nodes_come_and_go(void)
+{
+    cluster c;
+    cluster_start(&c);
+    for (uint32_t member = 10; member < 200; member++) {
+        nd_engine_remote_up(c.nodes[0].engine, member, 1);
+        nd_engine_remote_up(c.nodes[0].engine, member, 0);
     }
-    ND_ASSERT(nd_engine_call_next(ws[0].engine, &token, &p, &n) == 1 && token == 5 && n > 9);
-    ND_ASSERT(memcmp(p, "*32\r\n:0\r\n", 9) == 0);
-    end_both(ws);
+    const uint8_t nothing = 0;
+    ND_ASSERT(nd_engine_remote_take(c.nodes[0].engine, 200, ND_REMOTE_COMMANDS, &nothing, 0, now_us, 0) == 0);
+    cluster_end(&c);
 }
 
 int main(void)
 {
-    order_over_both_workers();
-    a_long_pipeline_of_foreign_reads();
-    large_replies_cross();
-    large_writes_wait_for_room();
-    death_ends_the_wait_for_room();
-    the_deadline_ends_the_wait_for_room();
-    one_reply_larger_than_the_queue();
-    death_answers_what_is_in_flight();
-    a_former_lifes_call();
+    nodes_come_and_go();
+    an_answer_larger_than_a_message_is_whole();
+    a_transaction_that_reads_waits_for_the_next_leader();
+    what_may_change_unheard_is_not_kept();
+    who_follows_prefixes_hears_that_changes_may_be_missed();
+    a_node_whose_own_replica_is_halted_asks_the_leader();
+    any_node_does_what_the_leader_does();
+    what_was_watched_at_another_leader_has_changed();
+    who_cannot_reach_the_leader_asks_through_another();
+    a_new_leader_that_loses_the_group_gives_commands_back();
+    a_read_does_not_see_what_its_client_wrote_later();
+    who_asked_about_a_claim_finds_the_next_leader();
     return 0;
 }

@@ -3,7 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "script/vm.h"
+#include "lua/vm.h"
 
 static nd_vm *vm;
 static nd_reply reply;

@@ -3,8 +3,8 @@
  */
 #include "worker_kit.h"
 #include "base/timer.h"
-#include "groups/bundle.h"
-#include "groups/remote.h"
+#include "groups/raft_bundle.h"
+#include "groups/forward.h"
 #include "net/frame.h"
 #include "turn/wake.h"
 
@@ -17,8 +17,8 @@ typedef struct stage {
     uint32_t group;
     char dir[32];
     nd_walio *io;
-    nd_walbook *book;
-    nd_steady *steady;
+    nd_wal_index *book;
+    nd_fast_path *steady;
     nd_wake *wake;
     uint64_t last[ND_GROUPS_MAX];
     nd_carrier carrier;
@@ -26,7 +26,7 @@ typedef struct stage {
 } stage;
 
 static nd_quic_event coming;
-static nd_steady_msg told[8];           /* the messages that left */
+static nd_fast_path_msg told[8];        /* the messages that left */
 static uint32_t told_n, mail_n, sent_n; /* mail: of other types */
 
 static int read_one(nd_quic *endpoint, nd_quic_event *events, uint32_t max)
@@ -54,7 +54,7 @@ static int64_t note(nd_quic *endpoint, uint32_t conn, uint32_t stream, const uin
         mail_n++;
         return len;
     }
-    const int64_t n = nd_bundle_check(data, len, &entries);
+    const int64_t n = nd_raft_bundle_check(data, len, &entries);
     ND_ASSERT(n > 0 && told_n + n <= 8);
     memcpy(told + told_n, data + 8, (size_t)n * sizeof *told);
     told_n += (uint32_t)n;
@@ -72,8 +72,8 @@ static void start(stage *s, bool leads)
 {
     nd_arg key = {(const uint8_t *)key_of(0, 1), (uint32_t)strlen(key_of(0, 1))};
     nd_wal_rec first = {.type = ND_WAL_ENTRY, .kind = ND_WAL_NOOP, .term = 1, .index = 1};
-    nd_steady_limits limits = {1 << 20, 32 << 20, 64 << 20, ND_STEADY_FLIGHTS, 1000000, 50000};
-    nd_steady_state state = {
+    nd_fast_path_limits limits = {1 << 20, 32 << 20, 64 << 20, ND_FAST_PATH_FLIGHTS, 1000000, 50000};
+    nd_fast_path_state state = {
         .leads = leads, .term = 1, .replica = 1, .last = 1, .durable = 1, .commit = 1, .delivered = 1};
     memset(s, 0, sizeof *s);
     start_both(s->ws);
@@ -94,24 +94,24 @@ static void start(stage *s, bool leads)
                        .segment_bytes = 1 << 20,
                        .buffer_bytes = 8192};
     ND_ASSERT(nd_walio_open(&io, &s->io) == 0);
-    s->book = nd_walbook_new();
-    ND_ASSERT(nd_walbook_take(s->book, &first, 1, 1, 4096, s->last) == 0);
-    s->steady = nd_steady_new(&limits);
+    s->book = nd_wal_index_new();
+    ND_ASSERT(nd_wal_index_take(s->book, &first, 1, 1, 4096, s->last) == 0);
+    s->steady = nd_fast_path_new(&limits);
     if (leads) {
         state.members_n = 1;
-        state.members[0] = (nd_steady_member){.node = MEMBER,
-                                              .reachable = 1,
-                                              .votes = 1,
-                                              .replica = 2,
-                                              .match = 1,
-                                              .acked = 1,
-                                              .next = 2,
-                                              .commit_sent = 1};
+        state.members[0] = (nd_fast_path_member){.node = MEMBER,
+                                                 .reachable = 1,
+                                                 .votes = 1,
+                                                 .replica = 2,
+                                                 .match = 1,
+                                                 .acked = 1,
+                                                 .next = 2,
+                                                 .commit_sent = 1};
     } else {
         state.leader = MEMBER;
         state.leader_replica = 2;
     }
-    nd_steady_hold(s->steady, &state, NULL);
+    nd_fast_path_hold(s->steady, &state, NULL);
     s->lane = (nd_lane){.conn = CONN, .room = {1 << 18, 1 << 20, 1 << 20}};
     s->carrier = (nd_carrier){(nd_quic *)s, read_one, note, count_sends, .armed = UINT64_MAX, .own = UINT64_MAX};
     s->carrier.timer = nd_timer_open();
@@ -126,8 +126,8 @@ static void end(stage *s)
 {
     char command[64];
     nd_wake_free(s->wake);
-    nd_steady_free(s->steady);
-    nd_walbook_free(s->book);
+    nd_fast_path_free(s->steady);
+    nd_wal_index_free(s->book);
     nd_walio_close(s->io);
     close(s->carrier.timer);
     end_both(s->ws);
@@ -166,7 +166,7 @@ static int hear_frame(stage *s, uint32_t type, uint32_t stream, uint8_t *frame, 
 }
 
 /* One with one message of a group. */
-static int hear(stage *s, uint32_t type, nd_steady_msg m, const char *entry)
+static int hear(stage *s, uint32_t type, nd_fast_path_msg m, const char *entry)
 {
     uint8_t frame[512] = {0};
     uint32_t one = 1, len = 8 + sizeof m, size = entry ? (uint32_t)strlen(entry) : 0, kind = ND_WAL_DATA;
@@ -187,13 +187,13 @@ static int hear(stage *s, uint32_t type, nd_steady_msg m, const char *entry)
 static void a_member_answers_once_the_entry_is_durable(void)
 {
     static stage s;
-    const nd_steady_msg append = {
-        .kind = ND_STEADY_APPEND, .entries = 1, .request = 1, .prev = 1, .last = 2, .commit = 1};
+    const nd_fast_path_msg append = {
+        .kind = ND_FAST_PATH_APPEND, .entries = 1, .request = 1, .prev = 1, .last = 2, .commit = 1};
     start(&s, false);
     ND_ASSERT(hear(&s, ND_FRAME_BUNDLE, append, "an entry") == 0);
     ND_ASSERT(nd_wake_busy(s.wake) && told_n == 0);
     see_it_durable(&s);
-    ND_ASSERT(told_n == 1 && told[0].kind == ND_STEADY_ANSWER && told[0].last == 2);
+    ND_ASSERT(told_n == 1 && told[0].kind == ND_FAST_PATH_ANSWER && told[0].last == 2);
     end(&s);
 }
 
@@ -207,10 +207,10 @@ static void a_client_is_answered_once_a_majority_has_the_entry(void)
         client_io(&c);
         wake(&s, ND_WAKE_CLIENTS);
     }
-    ND_ASSERT(told_n == 1 && told[0].kind == ND_STEADY_APPEND && told[0].last == 2);
+    ND_ASSERT(told_n == 1 && told[0].kind == ND_FAST_PATH_APPEND && told[0].last == 2);
     see_it_durable(&s);
-    ND_ASSERT(nd_steady_look(s.steady, s.group)->durable == 2 && nd_steady_look(s.steady, s.group)->commit == 1);
-    const nd_steady_msg answer = {.kind = ND_STEADY_ANSWER, .request = told[0].request, .last = 2};
+    ND_ASSERT(nd_fast_path_look(s.steady, s.group)->durable == 2 && nd_fast_path_look(s.steady, s.group)->commit == 1);
+    const nd_fast_path_msg answer = {.kind = ND_FAST_PATH_ANSWER, .request = told[0].request, .last = 2};
     ND_ASSERT(hear(&s, ND_FRAME_BUNDLE, answer, NULL) & ND_WAKE_COMMITTED);
     struct pollfd p = {.fd = c.fd, .events = POLLIN};
     ND_ASSERT(poll(&p, 1, 60000) == 1);
@@ -236,7 +236,8 @@ static void an_idle_disk_wakes_nobody_twice(void)
 static void what_is_unusual_is_left_for_python(void)
 {
     static stage s;
-    nd_steady_msg append = {.kind = ND_STEADY_APPEND, .entries = 1, .request = 1, .prev = 1, .last = 2, .commit = 1};
+    nd_fast_path_msg append = {
+        .kind = ND_FAST_PATH_APPEND, .entries = 1, .request = 1, .prev = 1, .last = 2, .commit = 1};
     nd_wake_message left;
     nd_wake_log log;
     uint32_t n;
@@ -290,9 +291,9 @@ static void another_nodes_client_is_served(void)
         p += 4 + n;
     }
     ND_ASSERT(hear_frame(&s, ND_FRAME_COMMANDS, 2, frame, (uint32_t)(p - frame) - ND_FRAME_HEADER_BYTES) == 0);
-    ND_ASSERT(told_n == 1 && told[0].kind == ND_STEADY_APPEND && mail_n == 0);
+    ND_ASSERT(told_n == 1 && told[0].kind == ND_FAST_PATH_APPEND && mail_n == 0);
     see_it_durable(&s);
-    const nd_steady_msg answer = {.kind = ND_STEADY_ANSWER, .request = told[0].request, .last = 2};
+    const nd_fast_path_msg answer = {.kind = ND_FAST_PATH_ANSWER, .request = told[0].request, .last = 2};
     hear(&s, ND_FRAME_BUNDLE, answer, NULL);
     ND_ASSERT(mail_n == 1);
     end(&s);
@@ -333,8 +334,8 @@ static void only_what_is_left_is_told(void)
     start(&s, false);
     nd_wake_owner(s.wake, &time, note_rest, &r);
     ND_ASSERT(nd_wake_watch(s.wake, nd_walio_fd(s.io), ND_WAKE_DISK) == 0);
-    const nd_steady_msg append = {
-        .kind = ND_STEADY_APPEND, .entries = 1, .request = 1, .prev = 1, .last = 2, .commit = 1};
+    const nd_fast_path_msg append = {
+        .kind = ND_FAST_PATH_APPEND, .entries = 1, .request = 1, .prev = 1, .last = 2, .commit = 1};
     hear(&s, ND_FRAME_BUNDLE, append, "an entry");
     for (struct pollfd p = {.fd = nd_wake_fd(s.wake), .events = POLLIN}; nd_wake_busy(s.wake);) {
         ND_ASSERT(poll(&p, 1, 60000) == 1);

@@ -71,13 +71,13 @@ static void append_round_trip(void)
     kit_close(&k);
 }
 
-static int book_of(const kit *k, nd_walbook_end *end)
+static int book_of(const kit *k, nd_wal_index_end *end)
 {
     static uint64_t last[ND_GROUPS_MAX];
-    nd_walbook *b = nd_walbook_new();
+    nd_wal_index *b = nd_wal_index_new();
     ND_ASSERT(b != NULL);
-    int rc = nd_walbook_segment(b, &k->head, k->bytes, k->head.bytes, last, end);
-    nd_walbook_free(b);
+    int rc = nd_wal_index_segment(b, &k->head, k->bytes, k->head.bytes, last, end);
+    nd_wal_index_free(b);
     return rc;
 }
 
@@ -86,7 +86,7 @@ static int book_of(const kit *k, nd_walbook_end *end)
 static void flip_everywhere(void)
 {
     kit k;
-    nd_walbook_end end;
+    nd_wal_index_end end;
     uint64_t off[4];
     kit_open(&k, 16 * 1024);
     for (unsigned i = 0; i < 4; i++)
@@ -110,7 +110,7 @@ static void flip_everywhere(void)
 static void every_sector_subset(void)
 {
     kit k, old;
-    nd_walbook_end end;
+    nd_wal_index_end end;
     kit_open(&k, 32 * 1024);
     kit_open(&old, 32 * 1024);
     old.head.segment_id = 99;
@@ -165,7 +165,7 @@ static void appends_fill_physical_sectors(void)
 static void unknown_type_stops(void)
 {
     kit k;
-    nd_walbook_end end;
+    nd_wal_index_end end;
     kit_open(&k, 16 * 1024);
     nd_wal_rec rec = {.type = ND_WAL_TYPE_MAX + 1, .group = 1};
     uint64_t off = kit_append(&k, &rec, 1);
@@ -186,7 +186,7 @@ static void kinds_stand_where_they_belong(void)
     };
     for (unsigned i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         kit k;
-        nd_walbook_end end;
+        nd_wal_index_end end;
         kit_open(&k, 16 * 1024);
         kit_append(&k, &rows[i].rec, 1);
         ND_ASSERT(book_of(&k, &end) == rows[i].rc);
@@ -197,7 +197,7 @@ static void kinds_stand_where_they_belong(void)
 static void hole_stops(void)
 {
     kit k;
-    nd_walbook_end end;
+    nd_wal_index_end end;
     kit_open(&k, 16 * 1024);
     kit_entry(&k, 1, 1, 1);
     uint64_t off = kit_entry(&k, 3, 1, 1);
@@ -216,7 +216,7 @@ static void small(kit *k, uint8_t type, uint64_t term, uint64_t index, const voi
 static void book_of_a_life(void)
 {
     kit k;
-    nd_walbook_end end;
+    nd_wal_index_end end;
     uint64_t last[ND_GROUPS_MAX] = {0}, after[ND_GROUPS_MAX] = {0}, off = 0, vote[2] = {42, 7};
     nd_wal_rec recs[64];
     kit_open(&k, 64 * 1024);
@@ -229,31 +229,32 @@ static void book_of_a_life(void)
     small(&k, ND_WAL_COMPACT, 1, 4, NULL, 0);
     small(&k, ND_WAL_CONFIG, 2, 8, "cfg", 3);
     small(&k, ND_WAL_QUARANTINE, 0, 0, "\1", 1);
-    nd_walbook *b = nd_walbook_new();
-    ND_ASSERT(nd_walbook_segment(b, &k.head, k.bytes, k.head.bytes, last, &end) == 0);
-    const nd_walbook_group *g = nd_walbook_group_get(b, 1);
+    nd_wal_index *b = nd_wal_index_new();
+    ND_ASSERT(nd_wal_index_segment(b, &k.head, k.bytes, k.head.bytes, last, &end) == 0);
+    const nd_wal_index_group *g = nd_wal_index_group_get(b, 1);
     ND_ASSERT(g->first == 5 && g->last == 8 && g->last_term == 2 && g->compact_index == 4 && g->compact_term == 1);
     ND_ASSERT(g->hard_term == 3 && g->hard_vote[0] == 42 && g->hard_vote[1] == 7 && g->configs == 1);
-    const nd_walbook_config_row *c = nd_walbook_config(b, 1, 0);
+    const nd_wal_index_config_row *c = nd_wal_index_config(b, 1, 0);
     ND_ASSERT(c->len == 3 && memcmp(c->bytes, "cfg", 3) == 0 && c->index == 8 && c->term == 2);
-    nd_walbook_run runs[2];
-    ND_ASSERT(nd_walbook_runs(b, 1, runs, 2) == 2 && runs[0].first == 5 && runs[0].last == 6 && runs[1].last == 8);
+    nd_wal_index_run runs[2];
+    ND_ASSERT(nd_wal_index_runs(b, 1, runs, 2) == 2 && runs[0].first == 5 && runs[0].last == 6 && runs[1].last == 8);
     ND_ASSERT(runs[0].term == 1 && runs[1].term == 2);
     ND_ASSERT(g->quarantined && !g->reordered && last[1] == 10);
     after[1] = 5;
-    ND_ASSERT(nd_walbook_entries(b, &k.head, k.bytes, end.stop_off, after, &off, recs, 64) == 3 && off == end.stop_off);
+    ND_ASSERT(nd_wal_index_entries(b, &k.head, k.bytes, end.stop_off, after, &off, recs, 64) == 3 &&
+              off == end.stop_off);
     ND_ASSERT(recs[0].index == 6 && recs[0].data[0] == 'o' && recs[1].index == 7 && recs[1].data[0] == 'n');
     k.bytes[k.used - 600] ^= 1;
     off = 0;
-    ND_ASSERT(nd_walbook_entries(b, &k.head, k.bytes, end.stop_off, after, &off, recs, 64) == -EIO);
-    nd_walbook_free(b);
+    ND_ASSERT(nd_wal_index_entries(b, &k.head, k.bytes, end.stop_off, after, &off, recs, 64) == -EIO);
+    nd_wal_index_free(b);
     kit_close(&k);
 }
 
 static void book_of_rewritten_entries(void)
 {
     kit k;
-    nd_walbook_end end;
+    nd_wal_index_end end;
     uint64_t last[ND_GROUPS_MAX] = {0};
     kit_open(&k, 64 * 1024);
     for (uint64_t i = 5; i <= 7; i++)
@@ -261,17 +262,17 @@ static void book_of_rewritten_entries(void)
     for (uint64_t i = 4; i <= 7; i++) /* the segment with the first 4 died */
         small(&k, ND_WAL_REWRITE, 1, i, "\1r", 2);
     small(&k, ND_WAL_ENTRY, 1, 8, "o", 1);
-    nd_walbook *b = nd_walbook_new();
-    ND_ASSERT(nd_walbook_segment(b, &k.head, k.bytes, k.head.bytes, last, &end) == 0);
-    const nd_walbook_group *g = nd_walbook_group_get(b, 1);
+    nd_wal_index *b = nd_wal_index_new();
+    ND_ASSERT(nd_wal_index_segment(b, &k.head, k.bytes, k.head.bytes, last, &end) == 0);
+    const nd_wal_index_group *g = nd_wal_index_group_get(b, 1);
     ND_ASSERT(g->first == 4 && g->last == 8 && g->reordered);
     for (uint64_t i = 4; i <= 8; i++) {
         nd_wal_rec rec;
-        uint64_t at = nd_walbook_entry(b, 1, i)->at & 0xffffffff;
+        uint64_t at = nd_wal_index_entry(b, 1, i)->at & 0xffffffff;
         ND_ASSERT(nd_wal_record_at(k.bytes, k.head.bytes, at, &rec) == 0 && rec.index == i);
         ND_ASSERT(rec.type == (i == 8 ? ND_WAL_ENTRY : ND_WAL_REWRITE));
     }
-    nd_walbook_free(b);
+    nd_wal_index_free(b);
     kit_close(&k);
 }
 
@@ -290,57 +291,57 @@ static nd_wal_rec member(uint8_t type, uint64_t term, uint64_t index, const char
 static void configurations_follow_the_log(void)
 {
     uint64_t last[ND_GROUPS_MAX] = {0};
-    nd_walbook *b = nd_walbook_new();
+    nd_wal_index *b = nd_wal_index_new();
     nd_wal_rec life[] = {{.type = ND_WAL_REPLICA, .group = 1, .data = (const uint8_t *)"\1", .len = 1},
                          member(ND_WAL_CONFIG, 0, 0, "a"),
                          member(ND_WAL_ENTRY, 1, 1, "ab"),
                          member(ND_WAL_ENTRY, 1, 2, "abc")};
-    ND_ASSERT(nd_walbook_take(b, life, 4, 3, 4096, last) == 0);
-    ND_ASSERT(nd_walbook_group_get(b, 1)->configs == 3 &&
-              nd_walbook_entry(b, 1, 1)->at == (3ull << 32 | (4096 + 64 + 40 + 40)));
+    ND_ASSERT(nd_wal_index_take(b, life, 4, 3, 4096, last) == 0);
+    ND_ASSERT(nd_wal_index_group_get(b, 1)->configs == 3 &&
+              nd_wal_index_entry(b, 1, 1)->at == (3ull << 32 | (4096 + 64 + 40 + 40)));
     nd_wal_rec over[] = {{.type = ND_WAL_ENTRY, .kind = ND_WAL_NOOP, .group = 1, .term = 2, .index = 2}};
-    ND_ASSERT(nd_walbook_take(b, over, 1, 3, 8192, last) == 0);
-    ND_ASSERT(nd_walbook_group_get(b, 1)->configs == 2 && nd_walbook_group_get(b, 1)->last_term == 2);
+    ND_ASSERT(nd_wal_index_take(b, over, 1, 3, 8192, last) == 0);
+    ND_ASSERT(nd_wal_index_group_get(b, 1)->configs == 2 && nd_wal_index_group_get(b, 1)->last_term == 2);
     nd_wal_rec mark[] = {{.type = ND_WAL_COMPACT, .group = 1, .term = 1, .index = 1},
                          {.type = ND_WAL_TRUNCATE, .group = 1, .index = 2}};
-    ND_ASSERT(nd_walbook_take(b, mark, 2, 4, 4096, last) == 0);
-    const nd_walbook_group *g = nd_walbook_group_get(b, 1);
-    ND_ASSERT(g->configs == 1 && nd_walbook_config(b, 1, 0)->len == 2 && g->first == 2 && g->last == 1 &&
+    ND_ASSERT(nd_wal_index_take(b, mark, 2, 4, 4096, last) == 0);
+    const nd_wal_index_group *g = nd_wal_index_group_get(b, 1);
+    ND_ASSERT(g->configs == 1 && nd_wal_index_config(b, 1, 0)->len == 2 && g->first == 2 && g->last == 1 &&
               g->last_term == 1);
     nd_wal_rec gone[] = {{.type = ND_WAL_REPLICA, .group = 1, .index = 0, .data = (const uint8_t *)"\0", .len = 1}};
-    ND_ASSERT(nd_walbook_take(b, gone, 1, 4, 8192, last) == 0 && g->removed && g->configs == 0 && g->first == 1 &&
+    ND_ASSERT(nd_wal_index_take(b, gone, 1, 4, 8192, last) == 0 && g->removed && g->configs == 0 && g->first == 1 &&
               g->last == 0);
-    nd_walbook_free(b);
+    nd_wal_index_free(b);
 }
 
 /* The segment with a replica's first records died: what compaction wrote again comes after entries that live. */
 static void a_rewritten_replica_keeps_entries_before_it(void)
 {
     uint64_t last[ND_GROUPS_MAX] = {0};
-    nd_walbook *b = nd_walbook_new();
+    nd_wal_index *b = nd_wal_index_new();
     nd_wal_rec recs[] = {{.type = ND_WAL_ENTRY, .kind = ND_WAL_DATA, .group = 1, .term = 1, .index = 7},
                          {.type = ND_WAL_REWRITE, .group = 1, .data = (const uint8_t *)"\12\1", .len = 2},
                          {.type = ND_WAL_ENTRY, .kind = ND_WAL_DATA, .group = 1, .term = 1, .index = 8}};
     _Static_assert(ND_WAL_REPLICA == 10, "the octal escape above");
-    ND_ASSERT(nd_walbook_take(b, recs, 3, 3, 4096, last) == 0);
-    const nd_walbook_group *g = nd_walbook_group_get(b, 1);
+    ND_ASSERT(nd_wal_index_take(b, recs, 3, 3, 4096, last) == 0);
+    const nd_wal_index_group *g = nd_wal_index_group_get(b, 1);
     ND_ASSERT(g->first == 7 && g->last == 8 && g->has_replica && !g->removed && last[1] == 8);
-    nd_walbook_free(b);
+    nd_wal_index_free(b);
 }
 
 /* An old mark survives in a segment whose predecessors died by a newer one: the entries between the two are gone. */
 static void entries_between_two_marks_may_be_gone(void)
 {
     uint64_t last[ND_GROUPS_MAX] = {0};
-    nd_walbook *b = nd_walbook_new();
+    nd_wal_index *b = nd_wal_index_new();
     nd_wal_rec recs[] = {
         {.type = ND_WAL_REWRITE, .group = 1, .term = 1, .index = 61, .data = (const uint8_t *)"\4", .len = 1},
         {.type = ND_WAL_ENTRY, .kind = ND_WAL_DATA, .group = 1, .term = 1, .index = 102},
         {.type = ND_WAL_REWRITE, .group = 1, .term = 1, .index = 101, .data = (const uint8_t *)"\4", .len = 1}};
-    ND_ASSERT(nd_walbook_take(b, recs, 3, 3, 4096, last) == 0);
-    const nd_walbook_group *g = nd_walbook_group_get(b, 1);
+    ND_ASSERT(nd_wal_index_take(b, recs, 3, 3, 4096, last) == 0);
+    const nd_wal_index_group *g = nd_wal_index_group_get(b, 1);
     ND_ASSERT(g->first == 102 && g->last == 102 && g->compact_index == 101);
-    nd_walbook_free(b);
+    nd_wal_index_free(b);
 }
 
 int main(void)

@@ -96,8 +96,8 @@ static void append_durably(nd_walio *io, uint64_t index, uint32_t len)
 static uint64_t entries_on_disk(uint64_t oldest, uint64_t newest)
 {
     static uint64_t last[ND_GROUPS_MAX];
-    nd_walbook_end end;
-    nd_walbook *b = nd_walbook_new();
+    nd_wal_index_end end;
+    nd_wal_index *b = nd_wal_index_new();
     for (uint64_t number = oldest; number <= newest; number++) {
         char name[PATH_MAX + 32];
         nd_wal_segment seg;
@@ -107,12 +107,12 @@ static uint64_t entries_on_disk(uint64_t oldest, uint64_t newest)
         ND_ASSERT(fd >= 0 && bytes != NULL && read(fd, bytes, SEGMENT) == SEGMENT);
         close(fd);
         ND_ASSERT(nd_wal_segment_read(bytes, SEGMENT, &seg) == 0 && seg.number == number && seg.bytes == SEGMENT);
-        ND_ASSERT(nd_walbook_segment(b, &seg, bytes, SEGMENT, last, &end) == 0);
+        ND_ASSERT(nd_wal_index_segment(b, &seg, bytes, SEGMENT, last, &end) == 0);
         free(bytes);
     }
-    const nd_walbook_group *g = nd_walbook_group_get(b, 1);
+    const nd_wal_index_group *g = nd_wal_index_group_get(b, 1);
     uint64_t live = g->last + 1 - g->first;
-    nd_walbook_free(b);
+    nd_wal_index_free(b);
     return live;
 }
 

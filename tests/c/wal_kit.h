@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "wal/wal.h"
-#include "wal/walbook.h"
+#include "wal/wal_index.h"
 
 #define KIT_SEGMENT_ID 0x1122334455667788ull
 

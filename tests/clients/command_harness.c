@@ -5,7 +5,7 @@
 #include <errno.h>
 #include <string.h>
 
-#include "commands/series_cold.h"
+#include "commands/series/cold.h"
 #include "base/slot.h"
 
 #define ARGS_MAX 1024

@@ -80,7 +80,7 @@ class Harness:
         return ctypes.string_at(out, length)
 
     def due(self, key: bytes, after_ms: int) -> bytes:
-        """The parts of a series that are due to leave (csrc/commands/series_cold.h)."""
+        """The parts of a series that are due to leave (csrc/commands/series/cold.h)."""
         out = ctypes.c_char_p()
         sizes = ctypes.c_uint32(len(key)), ctypes.c_int64(after_ms)
         length = self._lib.harness_due(self._handle, key, *sizes, ctypes.byref(out))

@@ -116,7 +116,7 @@ def body(*, prev: int = 4, last: int = 5, entries: int = 1, kind: int = 1, group
 
 
 def check(raw: bytes) -> int:
-    return int(lib.nd_bundle_check(raw, len(raw), ffi.new("uint32_t *")))
+    return int(lib.nd_raft_bundle_check(raw, len(raw), ffi.new("uint32_t *")))
 
 
 @pytest.mark.parametrize(

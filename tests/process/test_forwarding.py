@@ -1,6 +1,6 @@
 """The shared port of a node with two workers: what is forwarded comes back whole and in order, or as an error.
 
-The same paths with both workers in one process and every interleaving forced: tests/c/test_forward.c.
+The same paths with both workers in one process and every interleaving forced: tests/c/test_peers.c.
 """
 
 import os

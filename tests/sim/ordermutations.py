@@ -1,10 +1,10 @@
-"""Rules of transactions over several groups (csrc/order/order.h), each left out once."""
+"""Rules of transactions over several groups (csrc/sequencer/sequencer.h), each left out once."""
 
 from tests.sim.mutation import Mutation
 
 SPECS = ("transactions",)
-ORDER, CLAIMS, PAGES = "csrc/order/order.c", "csrc/groups/claims.c", "csrc/commands/cmd_claim.c"
-SPREAD, TXN = "csrc/groups/spread.c", "csrc/groups/txn.c"
+ORDER, CLAIMS, PAGES = "csrc/sequencer/sequencer.c", "csrc/groups/txn/locks.c", "csrc/commands/cmd_claim.c"
+SPREAD, TXN = "csrc/groups/txn/coordinator.c", "csrc/groups/txn/txn.c"
 
 ORDER_MUTATIONS: dict[str, Mutation] = {
     "slices-before-all-is-held": Mutation(
@@ -37,7 +37,7 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
     "nobody-asks": Mutation(
         "nobody asks about a claim that stays open",
         SPECS,
-        ((CLAIMS, "        spread_ask_fate(e, v, &c->tx);\n", ""),),
+        ((CLAIMS, "        coordinator_query_outcome(e, v, &c->tx);\n", ""),),
     ),
     "claims-known-too-early": Mutation(
         "a group's new leader looks for open claims before it has applied what is in its log",
@@ -50,8 +50,8 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
         (
             (
                 CLAIMS,
-                "return row == e->claims->state_row ||",
-                "return (row->flags & (ND_CMD_WRITE | ND_CMD_TXN)) == ND_CMD_WRITE || row == e->claims->state_row ||",
+                "return row == e->locks->state_row ||",
+                "return (row->flags & (ND_CMD_WRITE | ND_CMD_TXN)) == ND_CMD_WRITE || row == e->locks->state_row ||",
             ),
         ),
     ),
@@ -61,8 +61,8 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
         (
             (
                 CLAIMS,
-                "return row == e->claims->state_row ||",
-                "return row->flags & ND_CMD_READ || row == e->claims->state_row ||",
+                "return row == e->locks->state_row ||",
+                "return row->flags & ND_CMD_READ || row == e->locks->state_row ||",
             ),
         ),
     ),
@@ -115,6 +115,6 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
     "copies-not-compared": Mutation(
         "a script runs on copies of values that have changed since",
         SPECS,
-        (("csrc/groups/joint.c", "if (c->version != p->version)", "if (!c->version)"),),
+        (("csrc/groups/scripts/distributed.c", "if (c->version != p->version)", "if (!c->version)"),),
     ),
 }

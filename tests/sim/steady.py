@@ -23,7 +23,7 @@ class SteadyMultiRaft(MultiRaft):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._records: list[GroupRecord] = []
-        self._messages = ffi.new("nd_steady_msg[]", MESSAGES)
+        self._messages = ffi.new("nd_fast_path_msg[]", MESSAGES)
         self._answers = ffi.new("uint32_t *")
 
     def propose(self, now_us: int, turn: Iterable[tuple[Any, int, Any]]) -> list[Position | Refusal]:
@@ -69,7 +69,7 @@ class SteadyMultiRaft(MultiRaft):
             return False
         turn = self.open_turn() if entries else 0
         sizes = [entry.size_bytes for entry in entries]
-        if not lib.nd_steady_take(self.steady.handle, ffi.addressof(row), sizes, turn, now_us):
+        if not lib.nd_fast_path_take(self.steady.handle, ffi.addressof(row), sizes, turn, now_us):
             return False
         if entries:
             self._records.append(GroupRecord(message.group, Append(message.prev_index + 1, entries)))
@@ -78,15 +78,15 @@ class SteadyMultiRaft(MultiRaft):
     def take_turn(self, now_us: int) -> Turn | None:
         turn = super().take_turn(now_us)
         handle = self.steady.handle
-        if not lib.nd_steady_busy(handle) and not self._records:
+        if not lib.nd_fast_path_busy(handle) and not self._records:
             return turn
         free: dict[Any, list[LaneMessage]] = {}
         for peer in self.connected:
             count = MESSAGES
             while count == MESSAGES:
-                count = lib.nd_steady_next(handle, peer, now_us, self._messages, MESSAGES, self._answers)
+                count = lib.nd_fast_path_next(handle, peer, now_us, self._messages, MESSAGES, self._answers)
                 free.setdefault(peer, []).extend(self._message(row) for row in self._messages[0:count])
-        lib.nd_steady_told(handle, now_us)
+        lib.nd_fast_path_told(handle, now_us)
         records, self._records = self._records, []
         free = {peer: messages for peer, messages in free.items() if messages}
         if not (records or free):
@@ -99,7 +99,7 @@ class SteadyMultiRaft(MultiRaft):
 
     def _message(self, row: Any) -> AppendEntries | AppendResponse:
         head = (row.group, self.node, row.sender_replica, row.peer, row.receiver_replica, row.term, row.request)
-        if row.kind == lib.ND_STEADY_ANSWER:
+        if row.kind == lib.ND_FAST_PATH_ANSWER:
             return AppendResponse(*head, True, row.last)
         runs = ((row.prev + 1, row.term),) if row.entries else ()
         promise_us = self.config.group.election_min_us

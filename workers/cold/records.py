@@ -1,4 +1,4 @@
-"""What the engine says about parts of series (csrc/commands/series_cold.h), and what objects are made of. Pure."""
+"""What the engine says about parts of series (csrc/commands/series/cold.h), and what objects are made of. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rows of the commands on JSON documents; the functions are in csrc/commands/cmd_json*.c. Data only."""
+"""Rows of the commands on JSON documents; the functions are in csrc/commands/json/cmd_json*.c. Data only."""
 
 from functools import partial
 

@@ -1,4 +1,4 @@
-"""Rows of the commands on time series; the functions are in csrc/commands/cmd_series*.c. Data only."""
+"""Rows of the commands on time series; the functions are in csrc/commands/series/cmd_series*.c. Data only."""
 
 from functools import partial
 

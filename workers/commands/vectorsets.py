@@ -1,4 +1,5 @@
-"""Rows of the commands on vector sets; the functions are in csrc/commands/cmd_vset.c and cmd_vset_near.c. Data only."""
+"""Rows of the commands on vector sets; the functions are in csrc/commands/vset/cmd_vset.c and cmd_vset_near.c. Data
+only."""
 
 from functools import partial
 

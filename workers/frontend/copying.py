@@ -1,7 +1,7 @@
 """Handlers of SYNC and REPLCONF: all keys and functions as a file that Redis loads, for `redis-cli --rdb`.
 
-The file is made while it is sent, of parts that whoever leads a group gives (csrc/commands/cmd_records.c). Each key is
-whole, but the file is of no single moment. Nothing follows behind it: a Redis that wants to be a replica is refused.
+The file is made while it is sent, of parts that whoever leads a group gives (csrc/commands/rdb/cmd_records.c). Each key
+is whole, but the file is of no single moment. Nothing follows behind it: a Redis that wants to be a replica is refused.
 World file: it waits for parts and for the client.
 """
 

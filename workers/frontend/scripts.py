@@ -10,7 +10,7 @@ from workers.frontend.questions import ForgetScripts, KnownScripts, ScriptText
 
 
 async def supplied(ctx: Context) -> bool:
-    """The script has the list of keys that it waits for, if it waits for one (csrc/groups/listed.h)."""
+    """The script has the list of keys that it waits for, if it waits for one (csrc/groups/scripts/keyspace.h)."""
     wanted = ctx.scripts.wanted(ctx.conn, ctx.session.gen)
     if wanted is None:
         return False

@@ -1,8 +1,8 @@
 """Handlers of questions about all time series with some labels: TS.QUERYINDEX, TS.MGET, TS.MRANGE and their like.
 
-Each group's leader answers for its series (csrc/commands/cmd_series_find.c), so the whole is of no single moment. Here
-the parts are sorted by key and joined; samples are only looked at where series are grouped. Invariant: nobody gets a
-sample of a key that the user may not read.
+Each group's leader answers for its series (csrc/commands/series/cmd_series_find.c), so the whole is of no single
+moment. Here the parts are sorted by key and joined; samples are only looked at where series are grouped. Invariant:
+nobody gets a sample of a key that the user may not read.
 """
 
 from collections.abc import Iterable

@@ -178,7 +178,7 @@ class MemberLanes:
             return True
         return isinstance(self._transport.send(*self._lanes[member], kind, Message(type_, body)), Accepted)
 
-    # ---- commands of clients that another node has to answer, and their replies (csrc/groups/remote.h) ----
+    # ---- commands of clients that another node has to answer, and their replies (csrc/groups/forward.h) ----
 
     def forward(self) -> None:
         """Send what the engine has for other nodes, in order; the rest when there is room."""

@@ -11,7 +11,7 @@ from nodedb_node.membership.documents import Places
 from nodedb_node.routing.places import VSHARDS
 from workers.commands.table import BY_NAME
 
-HEAD = struct.Struct("<IB")  # csrc/groups/txn.h: commands, how
+HEAD = struct.Struct("<IB")  # csrc/groups/txn/txn.h: commands, how
 COMMAND = struct.Struct("<HHI")  # csrc/groups/batch.c: id, vShard, arguments
 LENGTH = struct.Struct("<I")
 

@@ -1,6 +1,6 @@
 """Debts of series to series of other vShards, by their rules: carried to whoever leads these, and then forgotten.
 
-csrc/commands/series_owed.h says how it is noted. Invariant: a note is deleted only after the target's leader has
+csrc/commands/series/outbox.h says how it is noted. Invariant: a note is deleted only after the target's leader has
 answered. World file: the loop.
 """
 
@@ -27,7 +27,7 @@ class Debt(NamedTuple):
 
 
 def read(data: bytes) -> Iterator[Debt]:
-    """As series_owed writes them."""
+    """As series_outbox writes them."""
     at = 0
     while at < len(data):
         vshards = struct.unpack_from("<HH", data, at)

@@ -1,7 +1,7 @@
 """Time series as rows: a table of series has their keys, times, values, and a column for each label that it names.
 
 Nothing of them is kept here. When a statement asks, the groups' leaders list the series, and send the samples of those
-that may meet its condition, within the times that it names, a page at a time (csrc/commands/series_table.h). Pure.
+that may meet its condition, within the times that it names, a page at a time (csrc/commands/series/table.h). Pure.
 """
 
 from __future__ import annotations

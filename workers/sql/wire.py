@@ -120,7 +120,7 @@ class Entered(Struct, frozen=True, array_like=True):
 
 
 class Series(Struct, frozen=True, tag="series"):
-    """Have the leader of a vShard answer a form of nd.series (csrc/commands/series_table.h). Answer: its reply."""
+    """Have the leader of a vShard answer a form of nd.series (csrc/commands/series/table.h). Answer: its reply."""
 
     vshard: int
     words: list[bytes]

@@ -1,0 +1,77 @@
+/* backpressure.c: see backpressure.h. */
+#include "clients/backpressure.h"
+
+#include "clients/window.h"
+
+#define BEHIND_MAX 67108864 /* more replies that wait for a worker, and a read that cannot wait is refused */
+
+bool peer_has_room(nd_engine *e, uint32_t worker, size_t more)
+{
+    uint64_t outstanding = e->backpressure[worker].outstanding;
+    return outstanding == 0 || outstanding + more <= e->cfg.forward_bytes_max;
+}
+
+void peer_hold(nd_engine *e, uint32_t worker, conn *c)
+{
+    c->held = (uint16_t)(worker + 1);
+    c->held_us = e->now_us;
+    list_push(&e->backpressure[worker].held, c->idx);
+    if (worker == e->cfg.self)
+        e->gather_max = e->cfg.gather_bytes_max / 2;
+}
+
+bool peer_is_behind(const nd_engine *e, const dest *to)
+{
+    return to->src != SRC_LOCAL && !(to->src & SRC_REMOTE) && e->backpressure[to->src - 1].behind > BEHIND_MAX;
+}
+
+/* Those held look again, in the order they came. */
+void peer_release(nd_engine *e, uint32_t worker)
+{
+    backpressure *r = &e->backpressure[worker];
+    for (uint32_t i = 0; i < r->held.n; i++) {
+        conn *c = e->conns[r->held.v[i]];
+        if (!c || c->held != worker + 1)
+            continue;
+        c->held = 0;
+        conn_resume(e, c);
+    }
+    r->held.n = 0;
+}
+
+void peer_answered(nd_engine *e, slot *s)
+{
+    if (s->forwarded == 0)
+        return;
+    backpressure *r = &e->backpressure[s->peer - 1];
+    ND_ASSERT(r->outstanding >= s->forwarded);
+    r->outstanding -= s->forwarded;
+    s->forwarded = 0;
+    if (r->held.n && r->outstanding <= e->cfg.forward_bytes_max / 2)
+        peer_release(e, s->peer - 1u);
+}
+
+void log_look(nd_engine *e)
+{
+    const uint64_t max = e->cfg.gather_bytes_max;
+    e->store_full = e->feed_full || nd_store_is_full(e->store) != 0;
+    if (e->gather_max == max || e->gathered_bytes > max / 2 || e->store_full)
+        return;
+    e->gather_max = max;
+    e->late = false;
+    e->rounds++;
+    peer_release(e, e->cfg.self);
+}
+
+void backpressure_free(nd_engine *e)
+{
+    for (uint32_t w = 0; w < e->cfg.workers; w++) {
+        backpressure *r = &e->backpressure[w];
+        free(r->held.v);
+        free(r->taken.p);
+        free(r->reopened.v);
+        for (uint32_t i = 0; i < r->origins_cap; i++)
+            window_forget(&r->origins[i]);
+        free(r->origins);
+    }
+}

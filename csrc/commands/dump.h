@@ -1,9 +1,0 @@
-/* dump.h: a key's value in the form of Redis's dumps (rdb.h), for DUMP and for whole files. */
-#ifndef ND_DUMP_H
-#define ND_DUMP_H
-#include "commands/cmd.h"
-
-/* Writes the type and the value of argv[1], whose row this is; what has more than bytes_max ends early. False: it has none, as all
- * fields have expired. */
-bool dump_value(nd_cmd *c, const nd_row *row, nd_reply *to, size_t bytes_max);
-#endif

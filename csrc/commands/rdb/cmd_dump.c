@@ -1,0 +1,415 @@
+/* cmd_dump.c: DUMP and RESTORE: one value in the form of Redis's dumps (rdb.h), with its version and a checksum behind it. */
+#include "base/crc64.h"
+#include "commands/hash.h"
+#include "commands/rdb/dump.h"
+#include "commands/rdb/series.h"
+#include "commands/rdb/stream.h"
+#include "commands/rdb/vset.h"
+#include "commands/series/index.h"
+#include "commands/series/rules.h"
+#include "commands/zset.h"
+#include "json/json.h"
+
+#define FOOTER_BYTES 10 /* u16 version, u64 checksum of all before it */
+#define ERR_LARGE "ERR this value is larger than 17 MiB: read or write it in parts"
+
+/* ---- DUMP ---- */
+
+/* Times count from the earliest one, which is 1. Those that have expired are left out. */
+static void put_timed(nd_cmd *c, nd_reply *to, size_t bytes_max)
+{
+    nd_coll h;
+    nd_walker w;
+    nd_elem e;
+    cmd_coll(c, 1, ND_TYPE_HASH, &h);
+    const uint64_t n = nd_coll_count(&h);
+    int64_t first = INT64_MAX;
+    nd_walker_begin(&w, &h, ND_TREE_MAIN, 0, n, false);
+    while (nd_walker_next(&w, &e)) {
+        const int64_t time_ms = hash_time(&h, &e);
+        first = time_ms > c->now_ms && time_ms < first ? time_ms : first;
+    }
+    nd_walker_end(&w);
+    const bool timed = first != INT64_MAX; /* else older versions of Redis read it too */
+    const uint8_t form = timed ? RDB_HASH_WITH_TIMES : RDB_HASH;
+    nd_reply_raw(to, &form, 1);
+    if (timed)
+        nd_reply_raw(to, &first, sizeof first);
+    nd_rdb_put_length(to, hash_count(&h, c->now_ms));
+    nd_walker_begin(&w, &h, ND_TREE_MAIN, 0, n, false);
+    while (to->len < bytes_max && nd_walker_next(&w, &e)) {
+        const int64_t time_ms = hash_time(&h, &e);
+        if (time_ms && time_ms <= c->now_ms)
+            continue;
+        if (timed)
+            nd_rdb_put_length(to, time_ms ? (uint64_t)(time_ms - first) + 1 : 0);
+        nd_rdb_put_string(to, e.key.ptr, e.key.len);
+        nd_rdb_put_string(to, e.val.ptr, e.val.len);
+    }
+    nd_walker_end(&w);
+}
+
+static void put_elements(nd_cmd *c, nd_reply *to, uint8_t type, size_t bytes_max)
+{
+    static const uint8_t forms[] = {
+        [ND_TYPE_HASH] = RDB_HASH, [ND_TYPE_SET] = RDB_SET, [ND_TYPE_ZSET] = RDB_ZSET, [ND_TYPE_LIST] = RDB_LIST};
+    nd_coll h;
+    cmd_coll(c, 1, type, &h);
+    uint64_t n = nd_coll_count(&h);
+    nd_walker w;
+    nd_elem e;
+    nd_reply_raw(to, &forms[type], 1);
+    nd_rdb_put_length(to, n);
+    nd_walker_begin(&w, &h, ND_TREE_MAIN, 0, n, false);
+    while (to->len < bytes_max && nd_walker_next(&w, &e)) {
+        uint32_t skip = type == ND_TYPE_ZSET ? SCORE_BYTES : 0;
+        nd_rdb_put_string(to, e.key.ptr + skip, e.key.len - skip);
+        double score = type == ND_TYPE_ZSET ? score_get(e.key.ptr) : 0;
+        if (type == ND_TYPE_ZSET)
+            nd_reply_raw(to, &score, sizeof score);
+        else if (type == ND_TYPE_HASH)
+            nd_rdb_put_string(to, e.val.ptr, e.val.len);
+    }
+    nd_walker_end(&w);
+}
+
+static void put_document(nd_reply *to, const uint8_t *value)
+{
+    const json_style style = {0};
+    json_bytes text = {.max = ND_ENTRY_BYTES_MAX};
+    json_print(value, &text, &style, 0);
+    nd_rdb_put_json(to, text.p, (uint32_t)text.len);
+    json_free(&text);
+}
+
+/* False: a hash whose fields have all expired, which only waits to be deleted. */
+static bool has_value(nd_cmd *c, const nd_row *row)
+{
+    nd_coll h;
+    return row->type != ND_TYPE_TIMED || (hash_open(&h, c->store, c->vshard, &c->argv[1], c->now_ms, &c->fatal) == 1 &&
+                                          hash_count(&h, c->now_ms) > 0);
+}
+
+bool dump_value(nd_cmd *c, const nd_row *row, nd_reply *to, size_t bytes_max)
+{
+    if (!has_value(c, row))
+        return false;
+    if (row->type == ND_TYPE_STRING) {
+        nd_reply_raw(to, &(uint8_t){RDB_STRING}, 1);
+        nd_rdb_put_string(to, row->val, row->len);
+    } else if (row->type == ND_TYPE_STREAM) {
+        stream s;
+        stream_open(c, 1, &s);
+        nd_reply_raw(to, &(uint8_t){RDB_STREAM_2}, 1);
+        rdb_stream_write(to, &s, bytes_max);
+    } else if (row->type == ND_TYPE_JSON) {
+        put_document(to, row->val);
+    } else if (row->type == ND_TYPE_TIMED) {
+        put_timed(c, to, bytes_max);
+    } else if (cmd_is_series(row->type)) {
+        series s;
+        series_open(c, 1, &s);
+        nd_reply_raw(to, &(uint8_t){RDB_MODULE}, 1);
+        rdb_series_write(to, &s, false, bytes_max);
+    } else if (row->type == ND_TYPE_VECTORS) {
+        nd_coll h;
+        cmd_coll(c, 1, ND_TYPE_VECTORS, &h);
+        nd_reply_raw(to, &(uint8_t){RDB_MODULE}, 1);
+        rdb_vset_write(to, &h, bytes_max);
+    } else {
+        put_elements(c, to, row->type, bytes_max);
+    }
+    return true;
+}
+
+/* Adds the version and the checksum, and replies with the whole. */
+static void reply_dump(nd_cmd *c, nd_reply *value)
+{
+    nd_reply_raw(value, &(uint16_t){ND_RDB_VERSION}, 2);
+    uint64_t crc = nd_crc64(0, value->buf, value->len);
+    nd_reply_raw(value, &crc, 8);
+    if (value->len > ND_ENTRY_BYTES_MAX - 1024)
+        cmd_error(c, ERR_LARGE);
+    cmd_reply_bulk(c, &(nd_arg){value->buf, (uint32_t)value->len});
+}
+
+static void cmd_dump(nd_cmd *c)
+{
+    nd_row row;
+    nd_reply value;
+    int found = cmd_peek(c, &c->argv[1], &row);
+    nd_reply_init(&value);
+    if (found == 1 && dump_value(c, &row, &value, ND_ENTRY_BYTES_MAX))
+        reply_dump(c, &value);
+    else if (found >= 0)
+        cmd_reply_nil(c);
+    nd_reply_free(&value);
+}
+
+/* Replies with the key's expiry time, or 0. Returns true if the key is a series with rules. */
+static bool begin_copy(nd_cmd *c)
+{
+    nd_row row;
+    const int found = cmd_peek(c, &c->argv[1], &row);
+    nd_reply_int(c->reply, found == 1 ? row.expire_ms : 0);
+    return found == 1 && cmd_is_series(row.type) && series_has_rules(c->store, c->vshard, &c->argv[1], c->now_ms);
+}
+
+/* nd.copy key version: two replies, the expiry time and what DUMP says. The version is for groups/txn/locks.c. "w" in its place means
+ * that the copy may be written back. */
+static void cmd_nd_copy(nd_cmd *c)
+{
+    if (begin_copy(c) && c->argv[2].len == 1)
+        cmd_error(c, ERR_RULES_STAY);
+    else
+        cmd_dump(c);
+}
+
+/* nd.borrow key version: as nd.copy, but the dump of a series has its rules. Only a private store restores such a dump. */
+static void cmd_nd_borrow(nd_cmd *c)
+{
+    series s;
+    nd_reply value;
+    if (!begin_copy(c)) {
+        cmd_dump(c);
+        return;
+    }
+    series_open(c, 1, &s);
+    nd_reply_init(&value);
+    nd_reply_raw(&value, &(uint8_t){RDB_MODULE}, 1);
+    rdb_series_write(&value, &s, true, ND_ENTRY_BYTES_MAX);
+    reply_dump(c, &value);
+    nd_reply_free(&value);
+}
+
+/* ---- RESTORE ---- */
+
+typedef struct restored { /* elements as they are read */
+    uint32_t type;
+    bag keys;       /* fields or members, each once; not of lists */
+    nd_reply bytes; /* values of fields; elements of lists; a string */
+    size_t *ends;
+    uint32_t n, cap;
+    bool large, twice, long_member;
+    bool timed; /* fields expire */
+    json_bytes document;
+} restored;
+
+static void add_value(restored *r, const nd_arg *value)
+{
+    if (r->n == r->cap) {
+        r->cap = r->cap ? 2 * r->cap : 64;
+        r->ends = realloc(r->ends, r->cap * sizeof *r->ends);
+        ND_ASSERT(r->ends);
+    }
+    if (value)
+        nd_reply_raw(&r->bytes, value->ptr, value->len);
+    r->ends[r->n++] = r->bytes.len;
+}
+
+static bool take_element(void *ctx, const nd_arg *a, const nd_arg *b, double score)
+{
+    restored *r = ctx;
+    bool added = true;
+    if (r->type == ND_TYPE_STRING || r->type == ND_TYPE_LIST || r->type == ND_TYPE_JSON) {
+        add_value(r, a);
+    } else {
+        bag_item *item = bag_add(&r->keys, a, &added);
+        item->score = score;
+        add_value(r, r->type == ND_TYPE_HASH ? b : NULL);
+        r->timed |= r->type == ND_TYPE_HASH && score > 0;
+    }
+    r->twice |= !added;
+    r->long_member |= (r->type == ND_TYPE_ZSET || r->timed) && a->len > ND_SORTED_KEY_BYTES_MAX - SCORE_BYTES;
+    r->large |= r->bytes.len + r->keys.len > ND_ENTRY_BYTES_MAX;
+    return !r->twice && !r->large;
+}
+
+static void restored_free(restored *r)
+{
+    bag_free(&r->keys);
+    nd_reply_free(&r->bytes);
+    json_free(&r->document);
+    free(r->ends);
+}
+
+static nd_arg value_at(const restored *r, uint32_t i)
+{
+    size_t from = i ? r->ends[i - 1] : 0;
+    return (nd_arg){r->bytes.buf + from, (uint32_t)(r->ends[i] - from)};
+}
+
+/* Stores the hash without the fields that have expired meanwhile. */
+static void store_timed(nd_cmd *c, const restored *r)
+{
+    nd_elem *elems = calloc(r->n + 1, sizeof *elems);
+    int64_t *times = calloc(r->n + 1, sizeof *times);
+    uint64_t n = 0;
+    ND_ASSERT(elems && times);
+    for (uint32_t i = 0; i < r->n; i++) {
+        times[n] = (int64_t)r->keys.v[i].score;
+        if (times[n] && times[n] <= c->now_ms)
+            continue;
+        elems[n++] = (nd_elem){.key = bag_member(&r->keys, &r->keys.v[i]), .val = value_at(r, i)};
+    }
+    hash_build(c, elems, times, n, 0);
+    hash_wake(c, &c->argv[1]);
+    free(elems);
+    free(times);
+}
+
+/* Types whose values are read from the dump itself. */
+static bool is_read_there(uint32_t type)
+{
+    return type == ND_TYPE_STREAM || type == ND_TYPE_SERIES || type == ND_TYPE_VECTORS;
+}
+
+/* In the place of what the key holds. */
+static void store(nd_cmd *c, restored *r, int64_t expire_ms)
+{
+    if (is_read_there(r->type)) {
+        const nd_arg *dump = &c->argv[3];
+        if (r->type == ND_TYPE_STREAM)
+            rdb_stream_store(c, 1, dump->ptr[0], dump->ptr + 1, dump->len - FOOTER_BYTES - 1);
+        else if (r->type == ND_TYPE_VECTORS)
+            rdb_vset_store(c, 1, dump->ptr + 1, dump->len - FOOTER_BYTES - 1);
+        else
+            rdb_series_store(c, 1, dump->ptr + 1, dump->len - FOOTER_BYTES - 1);
+        if (expire_ms && !cmd_stopped(c))
+            cmd_retime(c, &c->argv[1], expire_ms);
+        series_list(c, &c->argv[1]);
+        return;
+    }
+    if (r->type == ND_TYPE_STRING) {
+        nd_arg value = value_at(r, 0);
+        cmd_put(c, &c->argv[1], value.ptr, value.len, expire_ms);
+        return;
+    }
+    if (r->type == ND_TYPE_JSON) {
+        int rc = nd_store_put(c->store, c->vshard, &c->argv[1], ND_TYPE_JSON, r->document.p, (uint32_t)r->document.len,
+                              expire_ms);
+        if (rc < 0)
+            cmd_failed(c, rc);
+        return;
+    }
+    nd_coll to = cmd_coll_new(c, 1, (uint8_t)r->type);
+    if (r->type == ND_TYPE_ZSET) {
+        bag_sort(&r->keys);
+        bag_store(&r->keys, &to);
+    } else if (r->timed) {
+        store_timed(c, r);
+    } else {
+        nd_elem *elems = calloc(r->n + 1, sizeof *elems);
+        ND_ASSERT(elems);
+        for (uint32_t i = 0; i < r->n; i++) {
+            nd_arg value = value_at(r, i);
+            if (r->type == ND_TYPE_LIST)
+                elems[i].key = value;
+            else
+                elems[i] = (nd_elem){.key = bag_member(&r->keys, &r->keys.v[i]), .val = value};
+        }
+        nd_coll_build(&to, elems, r->n);
+        free(elems);
+    }
+    if (expire_ms && !cmd_stopped(c))
+        cmd_retime(c, &c->argv[1], expire_ms);
+}
+
+/* The text of a document becomes the document. */
+static bool read_document(restored *r)
+{
+    char error[JSON_ERROR_CHARS];
+    nd_arg text = r->n ? value_at(r, 0) : (nd_arg){0};
+    return json_parse(&text, &r->document, error) && r->document.len <= JSON_BYTES_MAX;
+}
+
+/* The value in argv[3], if it is whole and of a version that is known. */
+static void read_value(nd_cmd *c, restored *r)
+{
+    const nd_arg *dump = &c->argv[3];
+    uint16_t version = UINT16_MAX;
+    uint64_t crc = 0;
+    if (dump->len > FOOTER_BYTES) {
+        memcpy(&version, dump->ptr + dump->len - FOOTER_BYTES, 2);
+        memcpy(&crc, dump->ptr + dump->len - 8, 8);
+    }
+    if (!nd_rdb_knows(version) || crc != nd_crc64(0, dump->ptr, dump->len - 8)) {
+        cmd_error(c, "ERR DUMP payload version or checksum are wrong");
+        return;
+    }
+    r->type = nd_rdb_kind(dump->ptr[0]);
+    int64_t size = dump->len - FOOTER_BYTES - 1;
+    int64_t taken = -EBADMSG;
+    if (dump->ptr[0] == RDB_MODULE && rdb_is_series(dump->ptr + 1, (uint64_t)size)) {
+        r->type = ND_TYPE_SERIES;
+        taken = rdb_series_measure(dump->ptr + 1, (uint64_t)size, c->vshard == ND_VSHARD_PRIVATE);
+    } else if (dump->ptr[0] == RDB_MODULE && rdb_is_vset(dump->ptr + 1, (uint64_t)size)) {
+        r->type = ND_TYPE_VECTORS;
+        taken = rdb_vset_measure(dump->ptr + 1, (uint64_t)size);
+    } else if (r->type == ND_TYPE_STREAM)
+        taken = rdb_stream_measure(dump->ptr[0], dump->ptr + 1, (uint64_t)size, &r->large);
+    else if (r->type)
+        taken = nd_rdb_read(dump->ptr[0], dump->ptr + 1, (uint64_t)size, take_element, r);
+    if (taken == size && r->type == ND_TYPE_JSON && !r->large && !read_document(r))
+        taken = -EBADMSG;
+    if (r->large)
+        cmd_error(c, ERR_LARGE);
+    else if (r->long_member)
+        cmd_error(c, ERR_MEMBER_TOO_LONG);
+    else if (taken != size || r->twice || (r->n == 0 && !is_read_there(r->type)))
+        cmd_error(c, "ERR Bad data format");
+    else if (r->type == ND_TYPE_STRING && r->bytes.len > ND_VALUE_BYTES_MAX)
+        cmd_error(c, ERR_TOO_LONG);
+}
+
+typedef struct options {
+    bool replace, absolute;
+} options;
+
+static options parse_options(nd_cmd *c)
+{
+    options o = {0};
+    for (uint32_t i = 4; i < c->argc && !cmd_stopped(c); i++) {
+        bool more = i + 1 < c->argc;
+        if (cmd_word(cmd_arg(c, i), "replace"))
+            o.replace = true;
+        else if (cmd_word(cmd_arg(c, i), "absttl"))
+            o.absolute = true;
+        else if (cmd_word(cmd_arg(c, i), "idletime") && more)
+            cmd_arg_within(c, ++i, 0, INT64_MAX, "ERR Invalid IDLETIME value, must be >= 0");
+        else if (cmd_word(cmd_arg(c, i), "freq") && more)
+            cmd_arg_within(c, ++i, 0, 255, "ERR Invalid FREQ value, must be >= 0 and <= 255");
+        else
+            cmd_error(c, ERR_SYNTAX);
+    }
+    return o;
+}
+
+/* RESTORE key ttl dump [REPLACE] [ABSTTL] [IDLETIME s] [FREQ n] */
+static void cmd_restore(nd_cmd *c)
+{
+    nd_row row;
+    restored r = {0};
+    nd_reply_init(&r.bytes);
+    options o = parse_options(c);
+    int there = cmd_stopped(c) ? 0 : cmd_peek(c, &c->argv[1], &row);
+    if (there == 1 && !o.replace)
+        cmd_error(c, "BUSYKEY Target key name already exists.");
+    int64_t ttl = cmd_arg_int(c, 2);
+    if (ttl < 0)
+        cmd_error(c, "ERR Invalid TTL value, must be >= 0");
+    if (!cmd_stopped(c))
+        read_value(c, &r);
+    int64_t expire_ms = ttl == 0 || o.absolute ? ttl : ttl > INT64_MAX - c->now_ms ? INT64_MAX : ttl + c->now_ms;
+    if (!cmd_stopped(c) && ttl && expire_ms <= c->now_ms)
+        cmd_del(c, &c->argv[1]);
+    else if (!cmd_stopped(c)) {
+        series_unlist(c, &c->argv[1]);
+        store(c, &r, expire_ms);
+    }
+    restored_free(&r);
+    cmd_reply_ok(c);
+}
+
+const nd_cmd_reg nd_cmds_dump[] = {
+    {"dump", cmd_dump}, {"nd_copy", cmd_nd_copy}, {"nd_borrow", cmd_nd_borrow}, {"restore", cmd_restore}, {NULL, NULL}};

@@ -1,0 +1,230 @@
+/* cmd_series_find.c: one group's part of the questions about all series with some labels: TS.MGET, TS.MRANGE and their like.
+ * workers/frontend/series.py puts the parts together. */
+#include "commands/series/index.h"
+#include "commands/series/rules.h"
+#include "commands/series/table.h"
+
+typedef enum wanted { KEYS, NEWEST, RANGE, LABELS } wanted;
+
+typedef struct question {
+    nd_cmd *c;
+    size_t at;  /* of the reply's beginning */
+    uint64_t n; /* strings in it */
+    wanted what;
+    range_options o;
+    bool with_labels, without_empty;
+    const nd_arg *selected; /* labels */
+    uint32_t n_selected;
+    const nd_arg *group; /* the label of GROUPBY */
+    const nd_arg *of;    /* the label whose values are wanted; NULL: the names of all */
+    nd_reply part;
+} question;
+
+/* ---- the arguments ---- */
+
+static bool is_option(const nd_arg *a)
+{
+    static const char *const words[] = {"latest", "filter_by_ts", "filter_by_value", "count",
+                                        "align",  "aggregation",  "filter",          "withlabels",
+                                        "empty",  "excludeempty", "buckettimestamp"};
+    for (size_t i = 0; i < sizeof words / sizeof *words; i++)
+        if (cmd_word(a, words[i]))
+            return true;
+    return false;
+}
+
+static uint32_t parse_selected(nd_cmd *c, uint32_t i, question *q)
+{
+    q->selected = cmd_arg(c, i);
+    while (i < c->argc && !is_option(cmd_arg(c, i))) {
+        i++;
+        q->n_selected++;
+    }
+    if (q->n_selected == 0)
+        cmd_error(c, "ERR TSDB: SELECTED_LABELS should have at least 1 parameter");
+    return i;
+}
+
+/* The expressions behind FILTER, and GROUPBY label REDUCE reducer behind them. */
+static series_filters parse_filters(nd_cmd *c, uint32_t i, question *q)
+{
+    uint32_t end = i;
+    while (end < c->argc && !(q->what == RANGE && cmd_word(cmd_arg(c, end), "groupby")))
+        end++;
+    if (end < c->argc) {
+        if (end + 4 != c->argc || !cmd_word(cmd_arg(c, end + 2), "reduce"))
+            cmd_error(c, ERR_SYNTAX);
+        else if (q->o.n_kinds > 1 || q->without_empty)
+            cmd_error(c, "ERR TSDB: GROUPBY allows neither several aggregators nor EXCLUDEEMPTY");
+        else
+            q->group = cmd_arg(c, end + 1);
+    }
+    return series_filters_of(c, i, end);
+}
+
+static series_filters parse(nd_cmd *c, uint32_t i, question *q)
+{
+    while (i < c->argc && !cmd_stopped(c) && !cmd_word(cmd_arg(c, i), "filter")) {
+        const uint32_t next = q->what == RANGE ? range_parse(c, i, &q->o) : i;
+        if (next != i) {
+            i = next;
+        } else if (cmd_word(cmd_arg(c, i), "latest")) {
+            q->o.latest = true;
+            i++;
+        } else if (cmd_word(cmd_arg(c, i), "withlabels")) {
+            q->with_labels = true;
+            i++;
+        } else if (cmd_word(cmd_arg(c, i), "excludeempty")) {
+            q->without_empty = true;
+            i++;
+        } else if (cmd_word(cmd_arg(c, i), "selected_labels")) {
+            i = parse_selected(c, i + 1, q);
+        } else {
+            cmd_error(c, ERR_SYNTAX);
+        }
+    }
+    if (q->with_labels && q->selected)
+        cmd_error(c, "ERR TSDB: cannot accept WITHLABELS and SELECT_LABELS together");
+    range_parsed(c, &q->o);
+    if (i >= c->argc)
+        cmd_error(c, "ERR TSDB: missing FILTER argument");
+    if (cmd_stopped(c))
+        return (series_filters){0};
+    return parse_filters(c, i + 1, q);
+}
+
+/* LABELS or VALUES label, and FILTER expressions or nothing. */
+static series_filters parse_labels(nd_cmd *c, question *q)
+{
+    uint32_t i = 5;
+    if (cmd_word(cmd_arg(c, 4), "values") && c->argc > 5)
+        q->of = cmd_arg(c, i++);
+    else if (!cmd_word(cmd_arg(c, 4), "labels"))
+        cmd_error(c, ERR_SYNTAX);
+    if (i < c->argc && (!cmd_word(cmd_arg(c, i), "filter") || i + 1 == c->argc))
+        cmd_error(c, ERR_SYNTAX);
+    if (i == c->argc || cmd_stopped(c))
+        return (series_filters){0};
+    return series_filters_of(c, i + 1, c->argc);
+}
+
+/* ---- the answer ---- */
+
+static void put_labels(nd_cmd *to, const question *q, const series_extra *x)
+{
+    if (q->with_labels)
+        series_reply_labels(to, x, NULL, 0);
+    else
+        series_reply_labels(to, x, q->selected ? q->selected : &(nd_arg){0}, q->n_selected);
+}
+
+static void put_rows(nd_cmd *to, const question *q, const series_extra *x, const range_rows *rows)
+{
+    if (q->group) { /* for reduce.h */
+        for (uint32_t i = 0; i < rows->n; i++) {
+            nd_reply_raw(to->reply, &rows->ts[i], 8);
+            nd_reply_raw(to->reply, &rows->v[i], 8);
+        }
+        return;
+    }
+    put_labels(to, q, x);
+    if (to->reply->resp == 3) {
+        nd_reply_map(to->reply, 1);
+        nd_reply_simple(to->reply, "aggregators");
+        nd_reply_array(to->reply, q->o.n_kinds);
+        for (uint32_t i = 0; i < q->o.n_kinds; i++)
+            nd_reply_simple(to->reply, aggregator_name(q->o.kinds[i]));
+    }
+    range_reply(to, rows);
+}
+
+static void put_names(nd_cmd *to, const question *q, const series_extra *x)
+{
+    const nd_arg *value = q->of ? series_label_of(x, q->of) : NULL;
+    cmd_reply_array(to, q->of ? value != NULL : x->n_labels);
+    for (uint32_t i = 0; i < x->n_labels && !q->of; i++)
+        cmd_reply_bulk(to, &x->labels[i].name);
+    if (value)
+        cmd_reply_bulk(to, value);
+}
+
+/* Three strings: the key, the value of the label to group by, and what the client gets behind the key. */
+static void take_series(void *ctx, series *s, const series_extra *x)
+{
+    question *q = ctx;
+    range_rows rows = {0};
+    nd_cmd own = *q->c;
+    const nd_arg key = nd_db_name(&s->h.key), *value = q->group ? series_label_of(x, q->group) : NULL;
+    if (cmd_stopped(q->c) || (q->group && !value))
+        return;
+    own.reply = &q->part;
+    q->part.len = 0;
+    if (q->what == RANGE) {
+        range_run(&own, s, &q->o, q->o.latest ? series_coming(&own, s) : (sample){.known = false}, &rows);
+        if (rows.n || !q->without_empty)
+            put_rows(&own, q, x, &rows);
+    } else if (q->what == NEWEST) {
+        put_labels(&own, q, x);
+        series_reply_last(&own, s, q->o.latest);
+    } else if (q->what == LABELS) {
+        put_names(&own, q, x);
+    }
+    cmd_failed(q->c, own.fatal);
+    if (own.stopped)
+        cmd_error(q->c, "ERR this answer is more than output_bytes_max: ask for fewer samples at a time");
+    if (rows.n || !q->without_empty) {
+        cmd_reply_bulk(q->c, &key);
+        cmd_reply_bulk(q->c, value ? value : &(nd_arg){(const uint8_t *)"", 0});
+        cmd_reply_bulk(q->c, &(nd_arg){q->part.buf, (uint32_t)q->part.len});
+        q->n += 3;
+    }
+    range_rows_free(&rows);
+    cmd_reply_fits(q->c, q->at);
+}
+
+static wanted wanted_by(const nd_arg *name)
+{
+    return cmd_word(name, "ts.mget")          ? NEWEST
+           : cmd_word(name, "ts.queryindex")  ? KEYS
+           : cmd_word(name, "ts.querylabels") ? LABELS
+                                              : RANGE;
+}
+
+static void find(nd_cmd *c)
+{
+    question q = {.c = c, .at = c->reply->len, .what = wanted_by(cmd_arg(c, 3)), .o = {.count = UINT64_MAX}};
+    const uint32_t db = (uint32_t)cmd_arg_within(c, 1, 0, ND_DATABASES - 1, ERR_SYNTAX);
+    series_filters f = {0};
+    nd_reply_init(&q.part);
+    q.part.resp = (uint8_t)cmd_arg_within(c, 2, 2, 3, ERR_SYNTAX);
+    q.o.back = cmd_word(cmd_arg(c, 3), "ts.mrevrange");
+    if (q.what == RANGE && c->argc < 8)
+        cmd_wrong_arity(c, "ts.mrange");
+    else if (q.what == RANGE)
+        range_bounds(c, 4, &q.o);
+    if (!cmd_stopped(c) && q.what == KEYS)
+        f = series_filters_of(c, 4, c->argc);
+    else if (!cmd_stopped(c) && q.what == LABELS)
+        f = parse_labels(c, &q);
+    else if (!cmd_stopped(c))
+        f = parse(c, q.what == RANGE ? 6 : 4, &q);
+    for (uint32_t v = c->vshard_first; v <= c->vshard_last && !cmd_stopped(c); v++)
+        series_find(c, v, db, &f, take_series, &q);
+    cmd_reply_array_at(c, q.at, q.n);
+    series_filters_free(&f);
+    range_options_free(&q.o);
+    nd_reply_free(&q.part);
+}
+
+/* nd.series db resp command …: the command as the client sent it, or one of table.h. */
+static void cmd_nd_series(nd_cmd *c)
+{
+    if (cmd_word(cmd_arg(c, 3), "list"))
+        series_table_list(c);
+    else if (cmd_word(cmd_arg(c, 3), "page"))
+        series_table_page(c);
+    else
+        find(c);
+}
+
+const nd_cmd_reg nd_cmds_series_find[] = {{"nd_series", cmd_nd_series}, {NULL, NULL}};

@@ -1,0 +1,201 @@
+/* cmd_series_read.c: what single time series hold: TS.GET, TS.RANGE, TS.REVRANGE and TS.INFO. */
+#include "commands/series/rules.h"
+
+/* TS.GET key [LATEST] */
+static void cmd_ts_get(nd_cmd *c)
+{
+    series s;
+    if (c->argc > 3 || (c->argc == 3 && !cmd_word(cmd_arg(c, 2), "latest")))
+        cmd_error(c, ERR_SYNTAX);
+    series_need(c, 1, &s);
+    series_reply_last(c, &s, c->argc == 3);
+}
+
+/* TS.RANGE key from to [LATEST] [FILTER_BY_TS time ...] [FILTER_BY_VALUE min max] [COUNT n]
+ * [[ALIGN a] AGGREGATION aggregators bucket [BUCKETTIMESTAMP b] [EMPTY]] */
+static void range(nd_cmd *c, bool back)
+{
+    series s;
+    range_options o = {.back = back, .count = UINT64_MAX};
+    range_rows rows = {0};
+    range_bounds(c, 2, &o);
+    for (uint32_t i = 4, next; i < c->argc && !cmd_stopped(c); i = next) {
+        next = range_parse(c, i, &o);
+        if (next == i)
+            cmd_error(c, ERR_SYNTAX);
+    }
+    range_parsed(c, &o);
+    series_need(c, 1, &s);
+    if (!cmd_stopped(c))
+        range_run(c, &s, &o, o.latest ? series_coming(c, &s) : (sample){.known = false}, &rows);
+    range_reply(c, &rows);
+    range_rows_free(&rows);
+    range_options_free(&o);
+}
+
+static void cmd_ts_range(nd_cmd *c) { range(c, false); }
+
+static void cmd_ts_revrange(nd_cmd *c) { range(c, true); }
+
+/* ---- TS.INFO ---- */
+
+#define ROW_FRAME_BYTES 48 /* of a row in memory, beside key and value */
+#define PAGE_FRAME 1.1     /* the ratio of a page's size to the bytes in it */
+
+typedef struct figures {
+    uint64_t samples, blocks;
+    int64_t bytes; /* of memory, about */
+    sample first, last;
+} figures;
+
+/* How many samples are older than this time, of the element of the rank. */
+static uint64_t older(series *s, uint64_t rank, int64_t oldest)
+{
+    series_blocks b;
+    int64_t begin, ts[SAMPLES_MAX];
+    double v[SAMPLES_MAX];
+    nd_arg block;
+    uint64_t found = 0;
+    series_blocks_begin(&b, s, rank, 1, false);
+    b.to = oldest - 1;
+    while (series_blocks_next(&b, &begin, &block) && begin < oldest) {
+        const uint32_t n = samples_read(begin, block.ptr, block.len, ts, v);
+        for (uint32_t i = 0; i < n && ts[i] < oldest; i++)
+            found++;
+    }
+    series_blocks_end(&b);
+    return found;
+}
+
+/* Samples that are older than the retention are not there any more, though their block is. */
+static figures figures_of(series *s)
+{
+    figures f = {.last = series_last(s)};
+    nd_walker w;
+    nd_elem e;
+    const int64_t oldest = series_oldest(s, f.last);
+    const uint64_t rank = f.last.known ? series_rank_of(s, oldest) : 0, first = rank ? rank : 1;
+    nd_walker_begin(&w, &s->h, ND_TREE_MAIN, first, f.last.known ? UINT64_MAX : 0, false);
+    while (nd_walker_next(&w, &e)) {
+        f.samples += series_samples_of(&e);
+        f.bytes += e.size;
+        f.blocks += series_is_ref(&e) ? cold_ref_of(e.val.ptr, e.val.len).blocks : 1;
+    }
+    nd_walker_end(&w);
+    if (rank)
+        f.samples -= older(s, rank, oldest);
+    if (f.last.known)
+        f.first = series_at_least(s, oldest);
+    f.bytes = (int64_t)((double)f.bytes * PAGE_FRAME) + ROW_FRAME_BYTES + s->h.key.len;
+    return f;
+}
+
+static void name(nd_cmd *c, const char *text) { nd_reply_simple(c->reply, text); }
+
+static void named_int(nd_cmd *c, const char *text, int64_t v)
+{
+    name(c, text);
+    cmd_reply_int(c, v);
+}
+
+static void reply_key(nd_cmd *c, const nd_arg *key)
+{
+    const nd_arg shown = nd_db_name(key);
+    cmd_reply_bulk(c, &shown);
+}
+
+/* A map from their targets, or in RESP2 an array. */
+static void reply_rules(nd_cmd *c, const series_extra *x)
+{
+    const bool map = c->reply->resp == 3;
+    (map ? nd_reply_map : nd_reply_array)(c->reply, x->n_rules);
+    for (uint32_t i = 0; i < x->n_rules; i++) {
+        const series_rule *r = &x->rules[i];
+        if (!map)
+            cmd_reply_array(c, 4);
+        reply_key(c, &r->to);
+        if (map)
+            cmd_reply_array(c, 3);
+        cmd_reply_int(c, r->bucket_ms);
+        name(c, aggregator_name(r->kind));
+        cmd_reply_int(c, r->align_ms);
+    }
+}
+
+/* Replies with the blocks, which TS.INFO tells with DEBUG. */
+static void reply_blocks(nd_cmd *c, series *s, uint64_t blocks)
+{
+    series_blocks b;
+    int64_t begin, ts[SAMPLES_MAX];
+    double v[SAMPLES_MAX];
+    nd_arg block;
+    const sample last = series_last(s);
+    const uint64_t rank = last.known ? series_rank_of(s, series_oldest(s, last)) : 0;
+    const size_t at = c->reply->len;
+    name(c, "keySelfName");
+    cmd_reply_key(c, 1);
+    name(c, "Chunks");
+    cmd_reply_array(c, blocks);
+    series_blocks_begin(&b, s, rank ? rank : 1, blocks, false);
+    while (cmd_reply_fits(c, at) && series_blocks_next(&b, &begin, &block)) {
+        const uint32_t n = samples_read(begin, block.ptr, block.len, ts, v);
+        nd_reply_map(c->reply, 5);
+        named_int(c, "startTimestamp", ts[0]);
+        named_int(c, "endTimestamp", ts[n - 1]);
+        named_int(c, "samples", n);
+        named_int(c, "size", block.len);
+        name(c, "bytesPerSample");
+        series_reply_value(c, (double)block.len / n);
+    }
+    series_blocks_end(&b);
+}
+
+/* TS.INFO key [DEBUG] */
+static void cmd_ts_info(nd_cmd *c)
+{
+    series s;
+    const bool debug = c->argc == 3 && cmd_word(cmd_arg(c, 2), "debug");
+    if (c->argc > 2 && !debug)
+        cmd_error(c, ERR_SYNTAX);
+    series_need(c, 1, &s);
+    if (cmd_stopped(c))
+        return;
+    const figures f = figures_of(&s);
+    series_extra x = series_extra_living(c, &s);
+    nd_reply_map(c->reply, debug ? 16 : 14);
+    named_int(c, "totalSamples", (int64_t)f.samples);
+    named_int(c, "memoryUsage", f.bytes);
+    named_int(c, "firstTimestamp", f.first.ts);
+    named_int(c, "lastTimestamp", f.last.ts);
+    named_int(c, "retentionTime", s.meta.retention_ms);
+    named_int(c, "chunkCount", (int64_t)f.blocks);
+    named_int(c, "chunkSize", s.meta.chunk_bytes);
+    name(c, "chunkType");
+    name(c, s.meta.plain ? "uncompressed" : "compressed");
+    name(c, "duplicatePolicy");
+    if (series_policy_name(s.meta.policy))
+        name(c, series_policy_name(s.meta.policy));
+    else
+        cmd_reply_nil(c);
+    name(c, "labels");
+    series_reply_labels(c, &x, NULL, 0);
+    name(c, "sourceKey");
+    if (x.source.ptr)
+        reply_key(c, &x.source);
+    else
+        cmd_reply_nil(c);
+    name(c, "rules");
+    reply_rules(c, &x);
+    named_int(c, "ignoreMaxTimeDiff", s.meta.ignore_ms);
+    name(c, "ignoreMaxValDiff");
+    series_reply_value(c, s.meta.ignore_value);
+    if (debug)
+        reply_blocks(c, &s, f.blocks);
+    series_extra_free(&x);
+}
+
+const nd_cmd_reg nd_cmds_series_read[] = {{"ts_get", cmd_ts_get},
+                                          {"ts_range", cmd_ts_range},
+                                          {"ts_revrange", cmd_ts_revrange},
+                                          {"ts_info", cmd_ts_info},
+                                          {NULL, NULL}};

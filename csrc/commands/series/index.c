@@ -1,0 +1,297 @@
+/* index.c: see index.h.
+ *
+ * The collection is the page "series" of the vShard. Its first element has the key "\0", and stays. The keys of all others: u16 length of
+ * the label, big-endian, its bytes, the same of the value, and the series' key with its database.
+ */
+#include "commands/series/index.h"
+
+#define OWN_NUMBERS 0x80000000u /* of commands: so pages have other names than those that the command makes else */
+#define CLEANED 2               /* entries that are looked at when one is added */
+
+static const nd_arg name = {(const uint8_t *)"series", 6}, first_key = {(const uint8_t *)"", 1};
+
+static bool open_index(nd_cmd *c, uint32_t vshard, nd_coll *h)
+{
+    nd_origin origin = cmd_origin(c);
+    origin.number |= OWN_NUMBERS;
+    origin.paged = NULL;
+    return nd_coll_open(h, c->store, vshard, &name, ND_TYPE_PAGE, 0, origin, &c->fatal) == 1;
+}
+
+/* ---- entries ---- */
+
+static void put_text(nd_reply *to, const nd_arg *a)
+{
+    const uint16_t big = __builtin_bswap16((uint16_t)a->len);
+    nd_reply_raw(to, &big, 2);
+    if (a->len)
+        nd_reply_raw(to, a->ptr, a->len);
+}
+
+/* The beginning of the entries of a label and a value. */
+static nd_arg entry_begin(nd_reply *to, const nd_arg *label, const nd_arg *value)
+{
+    to->len = 0;
+    put_text(to, label);
+    if (value)
+        put_text(to, value);
+    return (nd_arg){to->buf, (uint32_t)to->len};
+}
+
+static nd_arg take_text(const uint8_t **p)
+{
+    uint16_t big;
+    memcpy(&big, *p, 2);
+    const nd_arg a = {*p + 2, __builtin_bswap16(big)};
+    *p += 2 + a.len;
+    return a;
+}
+
+static nd_arg take_entry(const nd_arg *entry, series_label *label)
+{
+    const uint8_t *p = entry->ptr;
+    label->name = take_text(&p);
+    label->value = take_text(&p);
+    return (nd_arg){p, (uint32_t)(entry->ptr + entry->len - p)};
+}
+
+/* The series that the key holds, with its labels; false: it holds none. */
+static bool look(nd_cmd *c, uint32_t vshard, const nd_arg *key, series *s, series_extra *x)
+{
+    series_open_key(c, vshard, key, s);
+    if (s->h.exists)
+        *x = series_extra_of(s);
+    return s->h.exists;
+}
+
+/* ---- changes ---- */
+
+/* Some entries from the place on may name series that are gone. */
+static void clean(nd_cmd *c, nd_coll *h, uint64_t rank)
+{
+    for (uint32_t i = 0; i < CLEANED; i++) {
+        nd_place p;
+        series s;
+        series_extra x;
+        series_label label;
+        if (!nd_coll_at(h, ND_TREE_MAIN, rank, &p) || rank == 0)
+            return;
+        uint8_t *copy = malloc(p.elem.key.len + 1);
+        ND_ASSERT(copy);
+        memcpy(copy, p.elem.key.ptr, p.elem.key.len);
+        const nd_arg entry = {copy, p.elem.key.len}, key = take_entry(&entry, &label);
+        const bool there = look(c, c->vshard, &key, &s, &x);
+        const nd_arg *value = there ? series_label_of(&x, &label.name) : NULL;
+        if (value && nd_same(value, &label.value))
+            rank++;
+        else if (nd_coll_find(h, ND_TREE_MAIN, &entry, &p))
+            nd_coll_remove(h, &p, 1);
+        if (there)
+            series_extra_free(&x);
+        free(copy);
+    }
+}
+
+void series_list(nd_cmd *c, const nd_arg *key)
+{
+    series s;
+    series_extra x;
+    nd_coll h;
+    nd_place p;
+    nd_reply entry;
+    if (c->fatal || !look(c, c->vshard, key, &s, &x))
+        return;
+    nd_reply_init(&entry);
+    if (x.n_labels && !open_index(c, c->vshard, &h)) {
+        nd_coll_find(&h, ND_TREE_MAIN, &first_key, &p);
+        nd_coll_put(&h, &p, &first_key, &(nd_arg){NULL, 0});
+    }
+    for (uint32_t i = 0; i < x.n_labels; i++) {
+        entry_begin(&entry, &x.labels[i].name, &x.labels[i].value);
+        nd_reply_raw(&entry, key->ptr, key->len);
+        const nd_arg whole = {entry.buf, (uint32_t)entry.len};
+        if (!nd_coll_find(&h, ND_TREE_MAIN, &whole, &p)) {
+            const uint64_t rank = p.rank;
+            nd_coll_put(&h, &p, &whole, &(nd_arg){NULL, 0});
+            clean(c, &h, rank + 1);
+        }
+    }
+    nd_reply_free(&entry);
+    series_extra_free(&x);
+}
+
+void series_unlist(nd_cmd *c, const nd_arg *key)
+{
+    series s;
+    series_extra x;
+    nd_coll h;
+    nd_place p;
+    nd_reply entry;
+    const int64_t now_ms = c->now_ms;
+    c->now_ms = INT64_MIN; /* one that has expired is there until it is deleted */
+    const bool found = !c->fatal && look(c, c->vshard, key, &s, &x);
+    c->now_ms = now_ms;
+    if (!found)
+        return;
+    nd_reply_init(&entry);
+    const bool there = x.n_labels && open_index(c, c->vshard, &h);
+    for (uint32_t i = 0; i < x.n_labels && there; i++) {
+        entry_begin(&entry, &x.labels[i].name, &x.labels[i].value);
+        nd_reply_raw(&entry, key->ptr, key->len);
+        const nd_arg whole = {entry.buf, (uint32_t)entry.len};
+        if (nd_coll_find(&h, ND_TREE_MAIN, &whole, &p))
+            nd_coll_remove(&h, &p, 1);
+    }
+    nd_reply_free(&entry);
+    series_extra_free(&x);
+}
+
+/* ---- filters ---- */
+
+/* One value, with or without quotes; *p is behind it. */
+static nd_arg take_value(const uint8_t **p, const uint8_t *end, bool listed, bool *bad)
+{
+    const uint8_t quote = *p < end && (**p == '"' || **p == '\'') ? *(*p)++ : 0, *from = *p;
+    while (*p < end && (quote ? **p != quote : !listed || (**p != ',' && **p != ')')))
+        (*p)++;
+    const nd_arg value = {from, (uint32_t)(*p - from)};
+    if (quote)
+        *bad |= *p == end;
+    *p += quote && *p < end;
+    return value;
+}
+
+static void parse_filter(nd_cmd *c, uint32_t i, series_filter *f)
+{
+    const nd_arg *a = cmd_arg(c, i);
+    const uint8_t *p = a->ptr ? memchr(a->ptr, '=', a->len) : NULL, *end = a->ptr + a->len;
+    bool bad = !p || p == a->ptr;
+    if (bad) {
+        cmd_error(c, "ERR TSDB: failed parsing labels");
+        return;
+    }
+    f->not = p[-1] == '!';
+    f->label = (nd_arg){a->ptr, (uint32_t)(p - a->ptr) - f->not};
+    f->values = calloc(a->len + 1, sizeof *f->values);
+    ND_ASSERT(f->values);
+    const bool listed = ++p < end && *p == '(';
+    p += listed;
+    while (p < end && !bad && *p != ')') {
+        f->values[f->n++] = take_value(&p, end, listed, &bad);
+        bad |= listed && (p == end || (*p != ',' && *p != ')'));
+        p += listed && p < end && *p == ',';
+        if (!listed)
+            break;
+    }
+    bad |=
+        (listed && (p == end || *p != ')' || p + 1 != end || f->n == 0)) || (!listed && p != end) || f->label.len == 0;
+    if (bad)
+        cmd_error(c, "ERR TSDB: failed parsing labels");
+}
+
+series_filters series_filters_of(nd_cmd *c, uint32_t from, uint32_t end)
+{
+    series_filters f = {.v = calloc(end - from + 1, sizeof *f.v)};
+    bool names = false;
+    ND_ASSERT(f.v);
+    for (uint32_t i = from; i < end && !cmd_stopped(c); i++) {
+        parse_filter(c, i, &f.v[f.n]);
+        names |= f.v[f.n].n && !f.v[f.n].not;
+        f.n++;
+    }
+    if (!names)
+        cmd_error(c, "ERR TSDB: please provide at least one matcher");
+    return f;
+}
+
+void series_filters_free(series_filters *f)
+{
+    for (uint32_t i = 0; i < f->n; i++)
+        free(f->v[i].values);
+    free(f->v);
+    *f = (series_filters){0};
+}
+
+static bool passes(const series_filters *f, const series_extra *x)
+{
+    for (uint32_t i = 0; i < f->n; i++) {
+        const series_filter *one = &f->v[i];
+        const nd_arg *value = series_label_of(x, &one->label);
+        bool met = one->n == 0 && !value;
+        for (uint32_t k = 0; k < one->n && value && !met; k++)
+            met = nd_same(value, &one->values[k]);
+        if (met == one->not)
+            return false;
+    }
+    return true;
+}
+
+/* ---- search ---- */
+
+typedef struct search {
+    nd_cmd *c;
+    uint32_t vshard, db;
+    const series_filters *f;
+    series_fn fn;
+    void *ctx;
+    uint64_t entries;
+} search;
+
+static bool begins_with(const nd_arg *text, const nd_arg *begin)
+{
+    return !begin->len || (text->len >= begin->len && memcmp(text->ptr, begin->ptr, begin->len) == 0);
+}
+
+/* The entries from the place on that begin so; of a series that several of them name only the first counts. */
+static void walk(search *w, nd_coll *h, const nd_arg *begin, bool once)
+{
+    nd_place p;
+    nd_walker entries;
+    nd_elem e;
+    series_label label;
+    nd_coll_find(h, ND_TREE_MAIN, begin, &p);
+    nd_walker_begin(&entries, h, ND_TREE_MAIN, p.rank, UINT64_MAX, false);
+    while (!cmd_stopped(w->c) && nd_walker_next(&entries, &e)) {
+        if (!begins_with(&e.key, begin))
+            break;
+        if (e.key.len < 4)
+            continue;
+        const nd_arg key = take_entry(&e.key, &label), shown = nd_db_name(&key);
+        series s;
+        series_extra x;
+        w->entries++;
+        if (nd_db_of(&key) != w->db || !begins_with(&shown, &w->f->prefix) || !look(w->c, w->vshard, &key, &s, &x))
+            continue;
+        const nd_arg *value = series_label_of(&x, &label.name);
+        if (value && nd_same(value, &label.value) && (!once || nd_same(&x.labels[0].name, &label.name)) &&
+            passes(w->f, &x))
+            w->fn(w->ctx, &s, &x);
+        series_extra_free(&x);
+    }
+    nd_walker_end(&entries);
+}
+
+uint64_t series_find(nd_cmd *c, uint32_t vshard, uint32_t db, const series_filters *f, series_fn fn, void *ctx)
+{
+    search w = {c, vshard, db, f, fn, ctx, 0};
+    nd_coll h;
+    nd_reply begin;
+    const series_filter *by = NULL;
+    if (c->fatal || !open_index(c, vshard, &h))
+        return 0;
+    for (uint32_t i = 0; i < f->n; i++)
+        by = !by && f->v[i].n && !f->v[i].not ? &f->v[i] : by;
+    nd_reply_init(&begin);
+    if (!by)
+        walk(&w, &h, &(nd_arg){(const uint8_t *)"", 0}, true);
+    for (uint32_t i = 0; by && i < by->n; i++) {
+        bool again = false;
+        for (uint32_t k = 0; k < i; k++)
+            again |= nd_same(&by->values[k], &by->values[i]);
+        const nd_arg entries = entry_begin(&begin, &by->label, &by->values[i]);
+        if (!again)
+            walk(&w, &h, &entries, false);
+    }
+    nd_reply_free(&begin);
+    return w.entries;
+}

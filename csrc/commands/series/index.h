@@ -1,0 +1,35 @@
+/* index.h: which series of a vShard have a label, and what filters on labels ask for.
+ *
+ * The index is a collection beside clients' rows. Its entries are hints: what a series says of itself decides, so that whoever deletes a
+ * series in another way than series_unlist leaves nothing wrong behind. Such entries go when others are added near them.
+ */
+#ifndef ND_COMMANDS_SERIES_INDEX_H
+#define ND_COMMANDS_SERIES_INDEX_H
+#include "commands/series/series.h"
+
+/* If the key holds a series: name it by its labels; or do so no more, before it goes or gets others. */
+void series_list(nd_cmd *c, const nd_arg *key);
+void series_unlist(nd_cmd *c, const nd_arg *key);
+
+/* `label=value`, `label!=(one,two)`, `label=`: has none, `label!=`: has some. */
+typedef struct series_filter {
+    nd_arg label, *values;
+    uint32_t n;
+    bool not;
+} series_filter;
+
+typedef struct series_filters {
+    series_filter *v;
+    uint32_t n;
+    nd_arg prefix; /* of the keys */
+} series_filters;
+
+/* The expressions argv[from, end); an error unless one of them names values that a label has. */
+series_filters series_filters_of(nd_cmd *c, uint32_t from, uint32_t end);
+void series_filters_free(series_filters *f);
+
+/* Calls fn for each series of the vShard and the database that passes all filters. No filters: for each that has labels. Returns how
+ * many entries of the index it has looked at. */
+typedef void (*series_fn)(void *ctx, series *s, const series_extra *x);
+uint64_t series_find(nd_cmd *c, uint32_t vshard, uint32_t db, const series_filters *f, series_fn fn, void *ctx);
+#endif

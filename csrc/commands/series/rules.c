@@ -1,0 +1,311 @@
+/* rules.c: see rules.h. */
+#include "commands/series/rules.h"
+
+#include "commands/series/cold.h"
+#include "commands/series/outbox.h"
+
+/* Opens the other end of one of this series' rules. One in another vShard is not found. */
+static void open_related(nd_cmd *c, const series *s, const nd_arg *key, series *other)
+{
+    if (!series_is_far(s, key) && cmd_reach(c, key))
+        series_open_key(c, s->h.vshard, key, other);
+    else
+        *other = (series){.h = {.type = ND_TYPE_SERIES, .key = *key, .fatal = &c->fatal}, .c = c};
+}
+
+/* The series that the rule fills; false: it is gone, or another series fills it. */
+static bool open_target(nd_cmd *c, const series *s, const series_rule *r, series *to)
+{
+    open_related(c, s, &r->to, to);
+    if (!to->h.exists || !to->meta.derived)
+        return false;
+    series_extra x = series_extra_of(to);
+    const bool ours = nd_same(&x.source, &s->h.key);
+    series_extra_free(&x);
+    return ours;
+}
+
+int64_t series_bucket_last(const series_rule *r, int64_t begin)
+{
+    int64_t last = begin > INT64_MAX - r->bucket_ms ? INT64_MAX : begin + r->bucket_ms - 1;
+    while (last > begin &&
+           range_bucket(last, r->bucket_ms, r->align_ms) != begin) /* the first one may be cut off by 0 */
+        last = range_bucket(last, r->bucket_ms, r->align_ms) - 1;
+    return last;
+}
+
+void series_buckets(nd_cmd *c, series *s, const series_rule *r, int64_t first, int64_t last, uint64_t max,
+                    range_rows *rows)
+{
+    const range_options o = {.from = first,
+                             .to = series_bucket_last(r, last),
+                             .count = max,
+                             .n_kinds = 1,
+                             .kinds = {r->kind},
+                             .bucket_ms = r->bucket_ms,
+                             .align_ms = r->align_ms};
+    nd_reply none = {.discard = true};
+    nd_cmd own = *c; /* an answer may not stop what replicas do */
+    own.reply = &none;
+    own.reply_max = SIZE_MAX;
+    own.stopped = false;
+    range_run(&own, s, &o, (sample){.known = false}, rows);
+}
+
+static sample bucket_value(nd_cmd *c, series *s, const series_rule *r, int64_t begin)
+{
+    range_rows rows = {0};
+    series_buckets(c, s, r, begin, begin, 1, &rows);
+    const sample x = rows.n ? (sample){begin, rows.v[0], true} : (sample){0};
+    range_rows_free(&rows);
+    return x;
+}
+
+/* The bucket's sample in the target becomes what its samples say, or goes with them. */
+static void refresh(nd_cmd *c, series *s, const series_rule *r, series *to, int64_t begin)
+{
+    const sample x = bucket_value(c, s, r, begin), last = series_last(to);
+    if (!x.known)
+        series_delete(to, begin, begin);
+    else if (begin >= series_oldest(to, last))
+        series_add(to, last, begin, x.v, SERIES_LAST);
+}
+
+/* Whether samples of the bucket that is open may be older than the retention once there is one of this time. A weighted average needs the
+ * new one. */
+static bool ends_early(const series *s, const series_rule *r, int64_t open, int64_t ts)
+{
+    return r->kind != AGGREGATE_TWA && open < series_oldest(s, (sample){.ts = ts, .known = true});
+}
+
+/* The buckets that begin in [first, last], here and in the target. */
+static bool is_warm(nd_cmd *c, series *s, const series_rule *r, int64_t first, int64_t last)
+{
+    series to;
+    if (!series_warm(s, first, series_bucket_last(r, last), false))
+        return false;
+    return series_is_far(s, &r->to) || !open_target(c, s, r, &to) || series_warm(&to, first, last, false);
+}
+
+bool series_rules_warm(nd_cmd *c, series *s, sample last, int64_t ts)
+{
+    bool warm = true;
+    if (!s->meta.rules || !last.known)
+        return true;
+    series_extra x = series_extra_of(s);
+    for (uint32_t i = 0; i < x.n_rules && warm; i++) {
+        const series_rule *r = &x.rules[i];
+        const int64_t at = range_bucket(ts, r->bucket_ms, r->align_ms);
+        const int64_t open = range_bucket(last.ts, r->bucket_ms, r->align_ms), changed = at < open ? at : open;
+        warm = at == open || is_warm(c, s, r, changed, changed);
+    }
+    series_extra_free(&x);
+    return warm;
+}
+
+bool series_rules_warm_range(nd_cmd *c, series *s, sample last, int64_t from, int64_t to)
+{
+    bool warm = true;
+    if (!s->meta.rules || !last.known || from > last.ts)
+        return true;
+    series_extra x = series_extra_of(s);
+    for (uint32_t i = 0; i < x.n_rules && warm; i++) {
+        const series_rule *r = &x.rules[i];
+        const int64_t first = range_bucket(from, r->bucket_ms, r->align_ms);
+        warm = is_warm(c, s, r, first, range_bucket(to < last.ts ? to : last.ts, r->bucket_ms, r->align_ms));
+    }
+    series_extra_free(&x);
+    return warm;
+}
+
+void series_sample_added(nd_cmd *c, series *s, sample last, int64_t ts, bool added)
+{
+    if (!s->meta.rules || !last.known || !(added || s->meta.retention_ms))
+        return;
+    series_extra x = series_extra_of(s);
+    for (uint32_t i = 0; i < x.n_rules && !c->fatal; i++) {
+        const series_rule *r = &x.rules[i];
+        const int64_t at = range_bucket(ts, r->bucket_ms, r->align_ms);
+        const int64_t open = range_bucket(last.ts, r->bucket_ms, r->align_ms);
+        const int64_t changed = at < open ? at : open;
+        series to;
+        if (at == open || added == (at > open && ends_early(s, r, open, ts)))
+            continue;
+        if (series_is_far(s, &r->to))
+            series_outbox_add(c, s, r, changed, changed);
+        else if (open_target(c, s, r, &to))
+            refresh(c, s, r, &to, changed);
+    }
+    series_extra_free(&x);
+}
+
+void series_range_deleted(nd_cmd *c, series *s, sample last, int64_t from, int64_t to)
+{
+    if (!s->meta.rules || !last.known || from > last.ts)
+        return;
+    series_extra x = series_extra_of(s);
+    for (uint32_t i = 0; i < x.n_rules && !c->fatal; i++) {
+        const series_rule *r = &x.rules[i];
+        const int64_t first = range_bucket(from, r->bucket_ms, r->align_ms);
+        int64_t end = range_bucket(to < last.ts ? to : last.ts, r->bucket_ms, r->align_ms);
+        const int64_t open = range_bucket(last.ts, r->bucket_ms, r->align_ms);
+        series target;
+        if (end == open &&
+            series_at_least(s, open).known) { /* it is not over; without samples it may have been before */
+            if (first == open)
+                continue;
+            end = range_bucket(open - 1, r->bucket_ms, r->align_ms);
+        }
+        if (series_is_far(s, &r->to)) {
+            series_outbox_add(c, s, r, first, end);
+            continue;
+        }
+        if (!open_target(c, s, r, &target))
+            continue;
+        if (end > first + 1)
+            series_delete(&target, first + 1, end - 1);
+        refresh(c, s, r, &target, first);
+        if (end > first)
+            refresh(c, s, r, &target, end);
+    }
+    series_extra_free(&x);
+}
+
+const series_rule *series_rule_for(const series_extra *x, const nd_arg *target)
+{
+    for (uint32_t i = 0; i < x->n_rules; i++)
+        if (nd_same(&x->rules[i].to, target))
+            return &x->rules[i];
+    return NULL;
+}
+
+void series_drop_rule(nd_cmd *c, series *s, const nd_arg *target)
+{
+    series_extra x = series_extra_of(s);
+    uint32_t n = 0;
+    for (uint32_t i = 0; i < x.n_rules; i++)
+        if (!nd_same(&x.rules[i].to, target))
+            x.rules[n++] = x.rules[i];
+    if (n != x.n_rules) {
+        x.n_rules = n;
+        series_keep(c, s, &x);
+    }
+    series_extra_free(&x);
+}
+
+sample series_coming(nd_cmd *c, series *s)
+{
+    sample x = {0};
+    series source;
+    if (!s->h.exists || !s->meta.derived)
+        return x;
+    series_extra own = series_extra_of(s);
+    open_related(c, s, &own.source, &source);
+    series_extra of = series_extra_of(&source);
+    const series_rule *r = series_rule_for(&of, &s->h.key);
+    const sample newest = series_last(&source), last = series_last(s);
+    if (r && newest.known)
+        x = bucket_value(c, &source, r, range_bucket(newest.ts, r->bucket_ms, r->align_ms));
+    x.known = x.known && (!last.known || x.ts > last.ts);
+    series_extra_free(&of);
+    series_extra_free(&own);
+    return x;
+}
+
+void series_reply_last(nd_cmd *c, series *s, bool coming)
+{
+    sample x = coming ? series_coming(c, s) : (sample){.known = false};
+    if (!x.known)
+        x = series_last(s);
+    if (x.known)
+        series_reply_sample(c, x);
+    else
+        cmd_reply_array(c, 0);
+}
+
+series_extra series_extra_living(nd_cmd *c, series *s)
+{
+    series_extra x = series_extra_of(s);
+    uint32_t n = 0;
+    series other;
+    for (uint32_t i = 0; i < x.n_rules; i++)
+        if (series_is_far(s, &x.rules[i].to) || open_target(c, s, &x.rules[i], &other))
+            x.rules[n++] = x.rules[i];
+    x.n_rules = n;
+    if (x.source.ptr && !series_is_far(s, &x.source)) {
+        open_related(c, s, &x.source, &other);
+        series_extra of = series_extra_of(&other);
+        if (!series_rule_for(&of, &s->h.key))
+            x.source = (nd_arg){NULL, 0};
+        series_extra_free(&of);
+    }
+    return x;
+}
+
+void series_renamed(nd_cmd *c, const nd_arg *from, const nd_arg *to)
+{
+    series s, other;
+    series_open_key(c, c->vshard, to, &s);
+    if (!s.h.exists || !(s.meta.rules | s.meta.derived))
+        return;
+    series_extra x = series_extra_of(&s);
+    nd_reply none = {.discard = true};
+    nd_cmd own = *c; /* names that do not fit any more end the rule */
+    own.reply = &none;
+    for (uint32_t i = 0; i < x.n_rules; i++) {
+        own.stopped = false;
+        open_related(c, &s, &x.rules[i].to, &other);
+        series_extra of = series_extra_of(&other);
+        if (of.source.ptr && nd_same(&of.source, from)) {
+            of.source = *to;
+            series_keep(&own, &other, &of);
+        }
+        series_extra_free(&of);
+    }
+    if (x.source.ptr) {
+        open_related(c, &s, &x.source, &other);
+        series_extra of = series_extra_of(&other);
+        own.stopped = false;
+        for (uint32_t i = 0; i < of.n_rules; i++)
+            if (nd_same(&of.rules[i].to, from))
+                of.rules[i].to = *to;
+        if (series_rule_for(&of, to))
+            series_keep(&own, &other, &of);
+        series_extra_free(&of);
+    }
+    series_extra_free(&x);
+}
+
+void series_copied(nd_cmd *c, const nd_arg *to)
+{
+    series s;
+    series_open_key(c, c->vshard, to, &s);
+    if (!s.h.exists)
+        return;
+    series_extra x = series_extra_of(&s);
+    const series_extra labels = {.labels = x.labels, .n_labels = x.n_labels};
+    if (s.meta.rules | s.meta.derived)
+        series_keep(c, &s, &labels);
+    series_extra_free(&x);
+}
+
+bool series_has_rules(nd_store *store, uint32_t vshard, const nd_arg *key, int64_t now_ms)
+{
+    nd_cmd c = {.store = store, .vshard = vshard, .now_ms = now_ms};
+    series s;
+    series_open_key(&c, vshard, key, &s);
+    return s.meta.rules || s.meta.derived;
+}
+
+void series_targets(nd_store *store, uint32_t vshard, const nd_arg *key, int64_t now_ms,
+                    void (*fn)(void *ctx, const nd_arg *key), void *ctx)
+{
+    nd_cmd c = {.store = store, .vshard = vshard, .now_ms = now_ms};
+    series s;
+    series_open_key(&c, vshard, key, &s);
+    series_extra x = s.meta.rules ? series_extra_of(&s) : (series_extra){0};
+    for (uint32_t i = 0; i < x.n_rules; i++)
+        if (!series_is_far(&s, &x.rules[i].to))
+            fn(ctx, &x.rules[i].to);
+    series_extra_free(&x);
+}

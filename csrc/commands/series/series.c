@@ -1,0 +1,353 @@
+/* series.c: see series.h. */
+#include "commands/series/series.h"
+
+#include <errno.h>
+#include <math.h>
+
+#include "json/json.h"
+
+#define BLOCK_KEY_BYTES 8
+
+static const char *const policies[SERIES_POLICIES] = {NULL, "block", "first", "last", "min", "max", "sum"};
+
+int series_policy_of(const nd_arg *name)
+{
+    for (int i = SERIES_BLOCK; i < SERIES_POLICIES; i++)
+        if (cmd_word(name, policies[i]))
+            return i;
+    return -1;
+}
+
+const char *series_policy_name(uint8_t policy) { return policies[policy]; }
+
+/* ---- the series ---- */
+
+void series_open(nd_cmd *c, uint32_t i, series *s)
+{
+    nd_place p;
+    s->meta = (series_meta){0};
+    s->c = c;
+    cmd_coll(c, i, ND_TYPE_SERIES, &s->h);
+    if (!cmd_stopped(c) && s->h.exists && series_find_meta(s, &p))
+        memcpy(&s->meta, p.elem.val.ptr, sizeof s->meta);
+}
+
+void series_need(nd_cmd *c, uint32_t i, series *s)
+{
+    series_open(c, i, s);
+    if (!cmd_stopped(c) && !s->h.exists)
+        cmd_error(c, ERR_NO_SERIES);
+}
+
+void series_open_key(nd_cmd *c, uint32_t vshard, const nd_arg *key, series *s)
+{
+    nd_place p;
+    s->meta = (series_meta){0};
+    s->c = c;
+    int found = nd_coll_open(&s->h, c->store, vshard, key, ND_TYPE_SERIES, c->now_ms, cmd_origin(c), &c->fatal);
+    if (__builtin_expect(found == -EEXIST, 0))
+        found = nd_coll_open(&s->h, c->store, vshard, key, ND_TYPE_COLD, c->now_ms, cmd_origin(c), &c->fatal);
+    if (found == 1 && series_find_meta(s, &p))
+        memcpy(&s->meta, p.elem.val.ptr, sizeof s->meta);
+}
+
+/* ---- blocks ---- */
+
+static nd_arg block_key(int64_t ts, uint8_t key[BLOCK_KEY_BYTES])
+{
+    const uint64_t big = __builtin_bswap64((uint64_t)ts);
+    memcpy(key, &big, BLOCK_KEY_BYTES);
+    return (nd_arg){key, BLOCK_KEY_BYTES};
+}
+
+static bool is_block(const nd_elem *e) { return e->key.len == BLOCK_KEY_BYTES; }
+
+int64_t series_block_begin(const nd_elem *e)
+{
+    uint64_t big;
+    memcpy(&big, e->key.ptr, BLOCK_KEY_BYTES);
+    return (int64_t)__builtin_bswap64(big);
+}
+
+static bool find_block(series *s, int64_t ts, nd_place *p)
+{
+    uint8_t key[BLOCK_KEY_BYTES];
+    const nd_arg name = block_key(ts, key);
+    return nd_coll_find(&s->h, ND_TREE_MAIN, &name, p);
+}
+
+uint32_t series_samples_of(const nd_elem *e)
+{
+    return series_is_ref(e) ? cold_ref_of(e->val.ptr, e->val.len).samples : samples_count(e->val.ptr, e->val.len);
+}
+
+uint64_t series_rank_of(series *s, int64_t ts)
+{
+    nd_place p;
+    if (!s->h.exists)
+        return 0;
+    return find_block(s, ts, &p) ? p.rank : p.rank - 1;
+}
+
+void series_put_block(series *s, int64_t begin, const nd_arg *block)
+{
+    uint8_t key[BLOCK_KEY_BYTES];
+    nd_place p;
+    const nd_arg name = block_key(begin, key);
+    nd_coll_find(&s->h, ND_TREE_MAIN, &name, &p);
+    nd_coll_put(&s->h, &p, &name, block);
+}
+
+/* The samples take the place of the block that begins at `old`: in one block, or in halves of what one cannot hold. */
+static void put_samples(series *s, int64_t old, const int64_t *ts, const double *v, uint32_t n, bool last)
+{
+    uint8_t block[SAMPLES_OPEN_MAX + 8];
+    uint32_t len, part = n;
+    nd_place p;
+    if ((n == 0 || ts[0] != old) && find_block(s, old, &p))
+        nd_coll_remove(&s->h, &p, 1);
+    for (uint32_t i = 0, done; i < n; i += done) {
+        const uint32_t want = part < n - i ? part : n - i;
+        done = samples_write(ts + i, v + i, want, last && i + want == n, block, &len);
+        if (done < want && part == n) { /* the first try */
+            part = (n + 1) / 2;
+            done = 0;
+            continue;
+        }
+        if (done < want)
+            done = samples_write(ts + i, v + i, done, false, block, &len);
+        series_put_block(s, ts[i], &(nd_arg){block, len});
+    }
+}
+
+/* The last block, open; false: there is none behind what lies in objects. */
+static bool last_block(series *s, nd_place *p)
+{
+    if (!s->h.exists || !nd_coll_last(&s->h, ND_TREE_MAIN, p) || !is_block(&p->elem) || series_is_ref(&p->elem))
+        return false;
+    if (samples_are_open(p->elem.val.ptr, p->elem.val.len))
+        return true;
+    int64_t ts[SAMPLES_MAX], begin = series_block_begin(&p->elem);
+    double v[SAMPLES_MAX];
+    const uint32_t n = samples_read(begin, p->elem.val.ptr, p->elem.val.len, ts, v);
+    put_samples(s, begin, ts, v, n, true);
+    return nd_coll_last(&s->h, ND_TREE_MAIN, p);
+}
+
+/* ---- samples ---- */
+
+sample series_last(series *s)
+{
+    nd_place p;
+    sample x = {.known = false};
+    if (!s->h.exists || !nd_coll_last(&s->h, ND_TREE_MAIN, &p) || !is_block(&p.elem))
+        return x;
+    if (series_is_ref(&p.elem)) {
+        const cold_ref r = cold_ref_of(p.elem.val.ptr, p.elem.val.len);
+        return (sample){r.last, r.last_v, true};
+    }
+    if (samples_are_open(p.elem.val.ptr, p.elem.val.len)) {
+        x.v = samples_last(p.elem.val.ptr, p.elem.val.len, &x.ts);
+        x.known = true;
+        return x;
+    }
+    int64_t ts[SAMPLES_MAX];
+    double v[SAMPLES_MAX];
+    const uint32_t n = samples_read(series_block_begin(&p.elem), p.elem.val.ptr, p.elem.val.len, ts, v);
+    return (sample){ts[n - 1], v[n - 1], true};
+}
+
+int64_t series_oldest(const series *s, sample last)
+{
+    return s->meta.retention_ms && last.known && last.ts > s->meta.retention_ms ? last.ts - s->meta.retention_ms : 0;
+}
+
+/* Blocks that are older than the retention: those before the last one that begins where it does, or before. */
+static void drop_old(series *s, int64_t last)
+{
+    const int64_t oldest = series_oldest(s, (sample){.ts = last, .known = true});
+    const uint64_t rank = oldest ? series_rank_of(s, oldest) : 0;
+    if (rank > 1)
+        cmd_remove_range(&s->h, 1, rank - 1);
+}
+
+static void append(series *s, int64_t ts, double v)
+{
+    uint8_t bytes[SAMPLES_OPEN_MAX + 8], end[3];
+    uint32_t cut, len;
+    nd_place p;
+    if (last_block(s, &p)) {
+        len = samples_append(p.elem.val.ptr, p.elem.val.len, ts, v, bytes, &cut);
+        if (len) {
+            nd_coll_extend(&s->h, &p, cut, bytes, len);
+            return;
+        }
+        cut = samples_close(p.elem.val.ptr, p.elem.val.len, end);
+        nd_coll_extend(&s->h, &p, cut, end, sizeof end);
+    }
+    samples_write(&ts, &v, 1, true, bytes, &len);
+    series_put_block(s, ts, &(nd_arg){bytes, len});
+    drop_old(s, ts);
+}
+
+static double joined(double old, double v, series_policy policy)
+{
+    if (policy == SERIES_FIRST)
+        return old;
+    if (policy == SERIES_LAST || old != old || v != v)
+        return policy == SERIES_LAST || old != old ? v : old;
+    return policy == SERIES_SUM ? old + v : policy == SERIES_MIN ? (v < old ? v : old) : (v > old ? v : old);
+}
+
+/* The block for a sample that is not newer than all others; false: a part lies before and behind its time, or nothing does. */
+static bool find_place(series *s, int64_t ts, nd_place *p)
+{
+    const uint64_t rank = series_rank_of(s, ts);
+    nd_coll_at(&s->h, ND_TREE_MAIN, rank ? rank : 1, p);
+    if (!series_is_ref(&p->elem))
+        return true;
+    return rank && nd_coll_at(&s->h, ND_TREE_MAIN, rank + 1, p) && !series_is_ref(&p->elem);
+}
+
+/* A sample that is not newer than all others: its block is coded anew. */
+static bool insert(series *s, int64_t ts, double v, series_policy policy)
+{
+    int64_t times[SAMPLES_MAX + 1];
+    double values[SAMPLES_MAX + 1];
+    nd_place p;
+    if (!find_place(s, ts, &p)) {
+        series_add_block(s, &ts, &v, 1);
+        return true;
+    }
+    const int64_t old = series_block_begin(&p.elem);
+    const bool last = samples_are_open(p.elem.val.ptr, p.elem.val.len);
+    uint32_t n = samples_read(old, p.elem.val.ptr, p.elem.val.len, times, values), at = n;
+    while (at > 0 && times[at - 1] >= ts)
+        at--;
+    if (at < n && times[at] == ts) {
+        if (policy <= SERIES_BLOCK)
+            return false;
+        const double now = joined(values[at], v, policy);
+        if (memcmp(&now, &values[at], sizeof now) == 0)
+            return true;
+        values[at] = now;
+    } else {
+        memmove(times + at + 1, times + at, (n - at) * sizeof *times);
+        memmove(values + at + 1, values + at, (n - at) * sizeof *values);
+        times[at] = ts;
+        values[at] = v;
+        n++;
+    }
+    put_samples(s, old, times, values, n, last);
+    return true;
+}
+
+bool series_add(series *s, sample last, int64_t ts, double v, series_policy policy)
+{
+    if (last.known && ts <= last.ts)
+        return insert(s, ts, v, policy);
+    append(s, ts, v);
+    return true;
+}
+
+void series_add_block(series *s, const int64_t *ts, const double *v, uint32_t n)
+{
+    put_samples(s, ts[0], ts, v, n, false);
+}
+
+/* The samples of one block that lie in [from, to]; of a part all do, or none (series_warm). */
+static uint64_t delete_in_block(series *s, uint64_t rank, int64_t from, int64_t to)
+{
+    int64_t ts[SAMPLES_MAX];
+    double v[SAMPLES_MAX];
+    nd_place p;
+    if (rank == 0 || !nd_coll_at(&s->h, ND_TREE_MAIN, rank, &p))
+        return 0;
+    const int64_t begin = series_block_begin(&p.elem);
+    if (series_is_ref(&p.elem)) {
+        const uint32_t all = series_samples_of(&p.elem);
+        return begin < from ? 0 : all * nd_coll_remove(&s->h, &p, 1);
+    }
+    const bool last = samples_are_open(p.elem.val.ptr, p.elem.val.len);
+    const uint32_t n = samples_read(begin, p.elem.val.ptr, p.elem.val.len, ts, v);
+    uint32_t kept = 0;
+    for (uint32_t i = 0; i < n; i++)
+        if (ts[i] < from || ts[i] > to) {
+            ts[kept] = ts[i];
+            v[kept++] = v[i];
+        }
+    if (kept < n)
+        put_samples(s, begin, ts, v, kept, last);
+    return n - kept;
+}
+
+uint64_t series_delete(series *s, int64_t from, int64_t to)
+{
+    uint64_t gone = 0, first, end;
+    if (!s->h.exists || from > to)
+        return 0;
+    first = series_rank_of(s, from);
+    end = series_rank_of(s, to);
+    if (end > first + 1) { /* whole blocks */
+        nd_walker w;
+        nd_elem e;
+        nd_walker_begin(&w, &s->h, ND_TREE_MAIN, first + 1, end - first - 1, false);
+        while (nd_walker_next(&w, &e))
+            gone += series_samples_of(&e);
+        nd_walker_end(&w);
+        cmd_remove_range(&s->h, first + 1, end - first - 1);
+        end = first + 1;
+    }
+    if (end > first)
+        gone += delete_in_block(s, end, from, to);
+    return gone + delete_in_block(s, first, from, to);
+}
+
+/* ---- answers ---- */
+
+void series_put_value(nd_reply *to, double v)
+{
+    char text[JSON_NUMBER_CHARS + 8];
+    uint32_t n;
+    if (isnan(v) || isinf(v)) {
+        n = (uint32_t)snprintf(text, sizeof text, "%s", isnan(v) ? "nan" : v > 0 ? "inf" : "-inf");
+    } else if (v > -1e15 && v < 1e15 && v == (double)(int64_t)v && (v != 0 || !signbit(v))) {
+        n = nd_print_i64(text, (int64_t)v);
+    } else {
+        n = json_print_double(v, text);
+        n -= n > 2 && memcmp(text + n - 2, ".0", 2) == 0 ? 2 : 0;
+    }
+    memcpy(text + n, "\r\n", 2);
+    nd_reply_raw(to, to->resp == 2 ? "+" : ",", 1);
+    nd_reply_raw(to, text, n + 2);
+}
+
+void series_reply_value(nd_cmd *c, double v)
+{
+    if (!cmd_stopped(c))
+        series_put_value(c->reply, v);
+}
+
+void series_reply_sample(nd_cmd *c, sample x)
+{
+    cmd_reply_array(c, 2);
+    cmd_reply_int(c, x.ts);
+    series_reply_value(c, x.v);
+}
+
+void series_reply_labels(nd_cmd *c, const series_extra *x, const nd_arg *names, uint32_t n)
+{
+    const bool map = c->reply->resp == 3;
+    n = names ? n : x->n_labels;
+    (map ? nd_reply_map : nd_reply_array)(c->reply, n);
+    for (uint32_t i = 0; i < n; i++) {
+        const nd_arg *name = names ? &names[i] : &x->labels[i].name, *value = series_label_of(x, name);
+        if (!map)
+            cmd_reply_array(c, 2);
+        cmd_reply_bulk(c, name);
+        if (value)
+            cmd_reply_bulk(c, value);
+        else
+            cmd_reply_nil(c);
+    }
+}

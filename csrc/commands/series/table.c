@@ -1,0 +1,97 @@
+/* table.c: see table.h. */
+#include "commands/series/table.h"
+
+#include "base/slot.h"
+#include "commands/series/cold.h"
+#include "commands/series/index.h"
+#include "commands/series/range.h"
+
+#define LISTED_MAX 1024    /* series, behind which a list begins no other vShard */
+#define ENTRIES_MAX 32768  /* the same of entries of the index, also those of series with other keys */
+#define PAGE_MAX (1 << 20) /* samples */
+#define COLD_SHARE 8       /* a page begins no other series once it needs this fraction of the memory for old samples */
+
+enum { LIST_VSHARD = 4, LIST_PREFIX, LIST_LABELS }; /* places of arguments */
+enum { PAGE_SAMPLES = 4, PAGE_RESUME, PAGE_FIRST, PAGE_LAST, PAGE_KEYS };
+
+typedef struct listing {
+    nd_cmd *c;
+    uint32_t listed;
+} listing;
+
+static void list_one(void *ctx, series *s, const series_extra *x)
+{
+    listing *l = ctx;
+    nd_cmd *c = l->c;
+    const nd_arg key = nd_db_name(&s->h.key);
+    l->listed++;
+    cmd_reply_bulk(c, &key);
+    for (uint32_t i = LIST_LABELS; i < c->argc; i++) {
+        const nd_arg *value = series_label_of(x, cmd_arg(c, i));
+        if (value)
+            cmd_reply_bulk(c, value);
+        else
+            cmd_reply_nil(c);
+    }
+}
+
+void series_table_list(nd_cmd *c)
+{
+    const size_t at = c->reply->len;
+    listing l = {.c = c};
+    if (c->argc < LIST_LABELS) {
+        cmd_error(c, ERR_SYNTAX);
+        return;
+    }
+    uint32_t vshard = (uint32_t)cmd_arg_within(c, LIST_VSHARD, c->vshard_first, c->vshard_last, ERR_SYNTAX);
+    const series_filters filters = {.prefix = *cmd_arg(c, LIST_PREFIX)};
+    uint64_t entries = 0;
+    for (; vshard <= c->vshard_last && l.listed < LISTED_MAX && entries < ENTRIES_MAX && !cmd_stopped(c); vshard++)
+        entries += series_find(c, vshard, 0, &filters, list_one, &l);
+    cmd_reply_int(c, vshard);
+    if (cmd_reply_fits(c, at))
+        cmd_reply_array_at(c, at, (uint64_t)l.listed * (1 + c->argc - LIST_LABELS) + 1);
+}
+
+static bool cold_is_full(const nd_cmd *c) { return c->cold && c->parts_bytes > c->cold->cache.bytes_max / COLD_SHARE; }
+
+void series_table_page(nd_cmd *c)
+{
+    enum { COUNTS, TIMES, VALUES, STRINGS };
+    nd_reply page[STRINGS];
+    if (c->argc < PAGE_KEYS) {
+        cmd_error(c, ERR_SYNTAX);
+        return;
+    }
+    range_options o = {.count = (uint64_t)cmd_arg_within(c, PAGE_SAMPLES, 1, PAGE_MAX, ERR_SYNTAX)};
+    const int64_t resume = cmd_arg_within(c, PAGE_RESUME, 0, INT64_MAX, ERR_SYNTAX);
+    const int64_t first = cmd_arg_within(c, PAGE_FIRST, 0, INT64_MAX, ERR_SYNTAX);
+    o.to = cmd_arg_within(c, PAGE_LAST, 0, INT64_MAX, ERR_SYNTAX);
+    for (int k = 0; k < STRINGS; k++)
+        nd_reply_init(&page[k]);
+    for (uint32_t i = PAGE_KEYS; i < c->argc && o.count && !cold_is_full(c) && !cmd_stopped(c); i++) {
+        const uint32_t vshard = nd_vshard_of_key(cmd_arg(c, i));
+        range_rows rows = {0};
+        series s;
+        if (vshard < c->vshard_first || vshard > c->vshard_last) {
+            cmd_error(c, ERR_SYNTAX);
+            break;
+        }
+        o.from = i == PAGE_KEYS ? resume : first;
+        series_open_key(c, vshard, cmd_arg(c, i), &s);
+        if (s.h.exists)
+            range_run(c, &s, &o, (sample){.known = false}, &rows);
+        nd_reply_raw(&page[COUNTS], &rows.n, sizeof rows.n);
+        if (rows.n) {
+            nd_reply_raw(&page[TIMES], rows.ts, rows.n * sizeof *rows.ts);
+            nd_reply_raw(&page[VALUES], rows.v, rows.n * sizeof *rows.v);
+        }
+        o.count -= rows.n;
+        range_rows_free(&rows);
+    }
+    cmd_reply_array(c, STRINGS);
+    for (int k = 0; k < STRINGS; k++) {
+        cmd_reply_bulk(c, &(nd_arg){page[k].len ? page[k].buf : (const uint8_t *)"", (uint32_t)page[k].len});
+        nd_reply_free(&page[k]);
+    }
+}

@@ -1,0 +1,325 @@
+/* cmd_stream.c: the commands about a stream's entries: adding, reading ranges, trimming. Replies and errors are those of Redis 7.0. */
+#include "commands/stream/refs.h"
+
+/* ---- trimming ---- */
+
+#define NODE_ENTRIES 100 /* Redis keeps so many entries together, and "~" lets it remove only whole nodes */
+#define LIMIT_DEFAULT (100 * NODE_ENTRIES)
+
+typedef struct trim {
+    enum { TRIM_NOT, TRIM_LENGTH, TRIM_ID } by;
+    bool about, limited;
+    stream_refs_rule refs;
+    uint64_t length, limit;
+    stream_id from;
+} trim;
+
+/* MAXLEN|MINID [=|~] threshold at argv[i]; returns the last argument that it took. */
+static uint32_t parse_threshold(nd_cmd *c, uint32_t i, trim *t)
+{
+    const bool by_length = cmd_word(cmd_arg(c, i), "maxlen");
+    const nd_arg *next = cmd_arg(c, ++i);
+    if (t->by)
+        cmd_error(c, "ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
+    t->about = false;
+    if (i + 1 < c->argc && next->len == 1 && (next->ptr[0] == '~' || next->ptr[0] == '='))
+        t->about = cmd_arg(c, i++)->ptr[0] == '~';
+    if (by_length) {
+        int64_t n = cmd_arg_int(c, i);
+        if (n < 0)
+            cmd_error(c, "ERR The MAXLEN argument must be >= 0.");
+        t->length = (uint64_t)n;
+    } else {
+        t->from = stream_arg_id(c, i, 0);
+    }
+    t->by = by_length ? TRIM_LENGTH : TRIM_ID;
+    return i;
+}
+
+static uint64_t parse_limit(nd_cmd *c, uint32_t i)
+{
+    int64_t n = cmd_arg_int(c, i);
+    if (n < 0)
+        cmd_error(c, "ERR The LIMIT argument must be >= 0.");
+    return (uint64_t)n;
+}
+
+static void check_trim(nd_cmd *c, trim *t)
+{
+    if (t->limit && !t->by)
+        cmd_error(c, "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy");
+    if (t->limited && !t->about)
+        cmd_error(c, "ERR syntax error, LIMIT cannot be used without the special ~ option");
+    if (t->about && !t->limited)
+        t->limit = LIMIT_DEFAULT;
+}
+
+/* The number of entries that go when whole nodes go, of `most` that may. Where nodes begin follows from the entries ever added, as long
+ * as none was deleted and all are short: so it is as in Redis. */
+static uint64_t whole_nodes(const stream *s, const trim *t, uint64_t most)
+{
+    uint64_t gone = 0, first = s->meta.added - s->meta.length;
+    while (gone < s->meta.length) {
+        uint64_t node = NODE_ENTRIES - (first + gone) % NODE_ENTRIES, left = s->meta.length - gone;
+        node = node < left ? node : left;
+        if (gone + node > most || (t->limit && gone + node > t->limit))
+            break;
+        gone += node;
+    }
+    return gone;
+}
+
+/* The same where groups have a say: entries that have to stay are passed over, `most` of those before `behind` may go. */
+static uint64_t trim_each(stream *s, const trim *t, uint64_t most)
+{
+    uint64_t gone = 0, passed = 0;
+    const uint64_t looks = t->by == TRIM_LENGTH && !t->about ? s->meta.length : most;
+    stream_refs refs;
+    nd_place p;
+    stream_refs_begin(s, &refs, t->refs);
+    while (gone < most && gone + passed < looks) {
+        if (!nd_coll_at(&s->h, ND_TREE_MAIN, nd_coll_count(&s->h) - s->meta.length + passed, &p))
+            break;
+        if (stream_refs_release(s, &refs, stream_id_of(&p.elem.key, 0))) {
+            cmd_remove_range(&s->h, nd_coll_count(&s->h) - s->meta.length + passed, 1);
+            s->meta.length--;
+            gone++;
+        } else {
+            passed++;
+        }
+    }
+    stream_refs_end(&refs);
+    if (gone)
+        stream_keep(s);
+    return gone;
+}
+
+/* Remove the oldest entries: how many. */
+static uint64_t do_trim(stream *s, const trim *t)
+{
+    if (!t->by || s->meta.length == 0 || (t->by == TRIM_LENGTH && s->meta.length <= t->length))
+        return 0;
+    uint64_t first = nd_coll_count(&s->h) - s->meta.length;
+    uint64_t gone = t->by == TRIM_LENGTH ? s->meta.length - t->length : stream_entries_from(s, t->from) - first;
+    if (t->about)
+        gone = whole_nodes(s, t, gone);
+    if (gone == 0)
+        return 0;
+    if (t->refs > REFS_KEEP)
+        return trim_each(s, t, gone);
+    cmd_remove_range(&s->h, first, gone);
+    s->meta.length -= gone;
+    stream_keep(s);
+    return gone;
+}
+
+static void cmd_xtrim(nd_cmd *c)
+{
+    trim t = {0};
+    stream s;
+    for (uint32_t i = 2; i < c->argc && !cmd_stopped(c); i++) {
+        const bool more = i + 1 < c->argc;
+        if (more && (cmd_word(cmd_arg(c, i), "maxlen") || cmd_word(cmd_arg(c, i), "minid"))) {
+            i = parse_threshold(c, i, &t);
+        } else if (more && cmd_word(cmd_arg(c, i), "limit")) {
+            t.limit = parse_limit(c, ++i);
+            t.limited = true;
+        } else if (!t.refs && stream_refs_word(cmd_arg(c, i))) {
+            t.refs = stream_refs_word(cmd_arg(c, i));
+        } else {
+            cmd_error(c, ERR_SYNTAX);
+        }
+    }
+    if (!t.by && !t.limit)
+        cmd_error(c, "ERR syntax error, XTRIM must be called with a trimming strategy");
+    check_trim(c, &t);
+    stream_open(c, 1, &s);
+    cmd_reply_int(c, cmd_stopped(c) || !s.h.exists ? 0 : (int64_t)do_trim(&s, &t));
+}
+
+/* ---- XADD ---- */
+
+typedef struct addition {
+    trim trim;
+    bool makes; /* a stream, if there is none */
+    bool star;  /* the whole id is the node's to choose */
+    stream_id id;
+    stream_id_form form;
+    uint32_t pairs; /* the first name */
+} addition;
+
+static addition parse_addition(nd_cmd *c)
+{
+    addition a = {.makes = true, .form = STREAM_ID_WHOLE};
+    uint32_t i = 2;
+    for (; i < c->argc && !cmd_stopped(c); i++) {
+        const nd_arg *arg = cmd_arg(c, i);
+        const bool more = i + 1 < c->argc;
+        a.star = arg->len == 1 && arg->ptr[0] == '*';
+        if (a.star)
+            break;
+        if (more && (cmd_word(arg, "maxlen") || cmd_word(arg, "minid"))) {
+            i = parse_threshold(c, i, &a.trim);
+        } else if (more && cmd_word(arg, "limit")) {
+            a.trim.limit = parse_limit(c, ++i);
+            a.trim.limited = true;
+        } else if (cmd_word(arg, "nomkstream")) {
+            a.makes = false;
+        } else if (!a.trim.refs && stream_refs_word(arg)) {
+            a.trim.refs = stream_refs_word(arg);
+        } else if (stream_id_parse(arg, 0, &a.id, &a.form)) {
+            break;
+        } else {
+            cmd_error(c, ERR_STREAM_ID);
+        }
+    }
+    check_trim(c, &a.trim);
+    a.pairs = i + 1;
+    if (!cmd_stopped(c) && (c->argc < i + 3 || (c->argc - i - 1) % 2))
+        cmd_wrong_arity(c, "xadd");
+    if (!a.star && a.form != STREAM_ID_STAR && stream_id_is_zero(a.id))
+        cmd_error(c, "ERR The ID specified in XADD must be greater than 0-0");
+    return a;
+}
+
+/* The id of the new entry, above all before it. */
+static stream_id choose_id(nd_cmd *c, const stream *s, const addition *a)
+{
+    const stream_id last = s->meta.last;
+    stream_id id = a->id;
+    if (last.ms == UINT64_MAX && last.seq == UINT64_MAX)
+        cmd_error(c, "ERR The stream has exhausted the last possible ID, unable to add more items");
+    if (a->star) {
+        id = (stream_id){(uint64_t)c->now_ms, 0};
+        if (id.ms <= last.ms) {
+            id = last;
+            stream_id_next(&id);
+        }
+    } else if (a->form == STREAM_ID_STAR && id.ms == last.ms && last.seq != UINT64_MAX) {
+        id.seq = last.seq + 1;
+    }
+    if (stream_id_compare(id, last) <= 0)
+        cmd_error(c, "ERR The ID specified in XADD is equal or smaller than the target stream top item");
+    return id;
+}
+
+static void cmd_xadd(nd_cmd *c)
+{
+    stream s;
+    addition a = parse_addition(c);
+    stream_open(c, 1, &s);
+    if (cmd_stopped(c))
+        return;
+    if (!s.h.exists && !a.makes) {
+        cmd_reply_nil(c);
+        return;
+    }
+    stream_id id = choose_id(c, &s, &a);
+    if (cmd_stopped(c))
+        return;
+    stream_append(&s, id, cmd_arg(c, a.pairs), (c->argc - a.pairs) / 2);
+    do_trim(&s, &a.trim);
+    stream_reply_id(c, id);
+}
+
+/* ---- ranges ---- */
+
+static void range(nd_cmd *c, bool back)
+{
+    stream s;
+    stream_id lo = stream_arg_bound(c, back ? 3 : 2, false), hi = stream_arg_bound(c, back ? 2 : 3, true);
+    int64_t count = INT64_MAX;
+    for (uint32_t i = 4; i < c->argc && !cmd_stopped(c); i += 2) {
+        if (i + 1 < c->argc && cmd_word(cmd_arg(c, i), "count"))
+            count = cmd_arg_int(c, i + 1);
+        else
+            cmd_error(c, ERR_SYNTAX);
+    }
+    stream_open(c, 1, &s);
+    if (cmd_stopped(c))
+        return;
+    if (s.h.exists && count <= 0) {
+        nd_reply_nil_array(c->reply);
+        return;
+    }
+    uint64_t from = 0, end = 0;
+    if (s.meta.length && stream_id_compare(lo, hi) <= 0) {
+        from = stream_entries_from(&s, lo);
+        end = stream_id_next(&hi) ? stream_entries_from(&s, hi) : nd_coll_count(&s.h);
+    }
+    uint64_t n = end - from < (uint64_t)count ? end - from : (uint64_t)count;
+    stream_reply_entries(c, &s, back && n ? end - 1 : from, n, back);
+}
+
+static void cmd_xrange(nd_cmd *c) { range(c, false); }
+
+static void cmd_xrevrange(nd_cmd *c) { range(c, true); }
+
+/* ---- the rest ---- */
+
+static void cmd_xlen(nd_cmd *c)
+{
+    stream s;
+    stream_open(c, 1, &s);
+    cmd_reply_int(c, (int64_t)s.meta.length);
+}
+
+static void cmd_xdel(nd_cmd *c)
+{
+    stream s;
+    int64_t gone = 0;
+    stream_open(c, 1, &s);
+    for (uint32_t i = 2; i < c->argc && s.h.exists; i++)
+        (void)stream_arg_id(c, i, 0);
+    for (uint32_t i = 2; i < c->argc && !cmd_stopped(c) && s.h.exists; i++) {
+        const uint64_t before = s.meta.length;
+        stream_drop_entry(&s, stream_arg_id(c, i, 0));
+        gone += before != s.meta.length;
+    }
+    if (gone)
+        stream_keep(&s);
+    cmd_reply_int(c, gone);
+}
+
+/* XSETID key id [ENTRIESADDED n] [MAXDELETEDID id] */
+static void cmd_xsetid(nd_cmd *c)
+{
+    stream s;
+    stream_id last = stream_arg_id(c, 2, 0), deleted = {0, 0}, greatest;
+    int64_t added = -1;
+    for (uint32_t i = 3; i < c->argc && !cmd_stopped(c); i += 2) {
+        if (i + 1 < c->argc && cmd_word(cmd_arg(c, i), "entriesadded")) {
+            added = cmd_arg_int(c, i + 1);
+            if (added < 0)
+                cmd_error(c, "ERR entries_added must be positive");
+        } else if (i + 1 < c->argc && cmd_word(cmd_arg(c, i), "maxdeletedid")) {
+            deleted = stream_arg_id(c, i + 1, 0);
+            if (stream_id_compare(last, deleted) < 0)
+                cmd_error(c, "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id");
+        } else {
+            cmd_error(c, ERR_SYNTAX);
+        }
+    }
+    stream_open(c, 1, &s);
+    if (!cmd_stopped(c) && !s.h.exists)
+        cmd_error(c, ERR_NO_KEY);
+    if (cmd_stopped(c))
+        return;
+    if (stream_last_entry(&s, &greatest) && stream_id_compare(last, greatest) < 0)
+        cmd_error(c, "ERR The ID specified in XSETID is smaller than the target stream top item");
+    if (s.meta.length && added >= 0 && (uint64_t)added < s.meta.length)
+        cmd_error(c, "ERR The entries_added specified in XSETID is smaller than the target stream length");
+    if (cmd_stopped(c))
+        return;
+    s.meta.last = last;
+    if (added >= 0)
+        s.meta.added = (uint64_t)added;
+    if (!stream_id_is_zero(deleted))
+        s.meta.deleted = deleted;
+    stream_keep(&s);
+    cmd_reply_ok(c);
+}
+
+const nd_cmd_reg nd_cmds_stream[] = {{"xadd", cmd_xadd},           {"xlen", cmd_xlen}, {"xrange", cmd_xrange},
+                                     {"xrevrange", cmd_xrevrange}, {"xdel", cmd_xdel}, {"xtrim", cmd_xtrim},
+                                     {"xsetid", cmd_xsetid},       {NULL, NULL}};

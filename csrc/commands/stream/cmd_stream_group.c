@@ -1,0 +1,478 @@
+/* cmd_stream_group.c: XGROUP, and what becomes of entries that consumers were given: XACK, XPENDING, XCLAIM, XAUTOCLAIM. */
+#include "commands/stream/group.h"
+
+/* ---- XGROUP ---- */
+
+/* ENTRIESREAD n and, if it may stand there, MKSTREAM, from argv[5] on. */
+static int64_t parse_group_options(nd_cmd *c, bool *makes)
+{
+    int64_t read = STREAM_READ_UNKNOWN;
+    for (uint32_t i = 5; i < c->argc && !cmd_stopped(c); i++) {
+        if (makes && cmd_word(cmd_arg(c, i), "mkstream")) {
+            *makes = true;
+        } else if (i + 1 < c->argc && cmd_word(cmd_arg(c, i), "entriesread")) {
+            read = cmd_arg_int(c, ++i);
+            if (read < 0 && read != STREAM_READ_UNKNOWN)
+                cmd_error(c, "ERR value for ENTRIESREAD must be positive or -1");
+        } else {
+            cmd_errorf(c, "ERR unknown subcommand or wrong number of arguments for '%.*s'. Try XGROUP HELP.",
+                       (int)cmd_arg(c, 1)->len, cmd_arg(c, 1)->ptr);
+        }
+    }
+    return read;
+}
+
+/* The stream in argv[2] and the group in argv[3]; an error where there is none, but for who makes it. */
+static bool open_group(nd_cmd *c, stream *s, group_state *g, bool makes_stream, bool needs_group)
+{
+    stream_open(c, 2, s);
+    if (!cmd_stopped(c) && !s->h.exists && !makes_stream)
+        cmd_error(c,
+                  "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the "
+                  "MKSTREAM option to create an empty stream automatically.");
+    const bool found = !cmd_stopped(c) && group_find(s, cmd_arg(c, 3), g);
+    if (!found && needs_group && !cmd_stopped(c)) {
+        nd_arg name = nd_db_name(cmd_arg(c, 2));
+        cmd_errorf(c, "NOGROUP No such consumer group '%.*s' for key name '%.*s'", (int)cmd_arg(c, 3)->len,
+                   cmd_arg(c, 3)->ptr, (int)name.len, name.ptr);
+    }
+    return found;
+}
+
+/* "$" is the last one. */
+static stream_id parse_group_id(nd_cmd *c, const stream *s, uint32_t i)
+{
+    const nd_arg *a = cmd_arg(c, i);
+    return a->len == 1 && a->ptr[0] == '$' ? s->meta.last : stream_arg_id(c, i, 0);
+}
+
+static void cmd_xgroup_create(nd_cmd *c)
+{
+    bool makes = false;
+    stream s;
+    group_state g = {.read = parse_group_options(c, &makes)};
+    int64_t read = g.read;
+    bool found = open_group(c, &s, &g, makes, false);
+    group_check_name(c, cmd_arg(c, 3));
+    stream_id last = parse_group_id(c, &s, 4);
+    if (found)
+        cmd_error(c, "BUSYGROUP Consumer Group name already exists");
+    if (cmd_stopped(c))
+        return;
+    g = (group_state){.last = last, .read = read};
+    group_create(&s, cmd_arg(c, 3), &g);
+    cmd_reply_ok(c);
+}
+
+static void cmd_xgroup_setid(nd_cmd *c)
+{
+    stream s;
+    group_state g;
+    int64_t read = parse_group_options(c, NULL);
+    open_group(c, &s, &g, false, true);
+    stream_id last = parse_group_id(c, &s, 4);
+    if (cmd_stopped(c))
+        return;
+    g.last = last;
+    g.read = read;
+    group_put(&s, cmd_arg(c, 3), &g);
+    cmd_reply_ok(c);
+}
+
+static void cmd_xgroup_destroy(nd_cmd *c)
+{
+    stream s;
+    group_state g;
+    bool found = open_group(c, &s, &g, false, false);
+    if (found)
+        group_drop(&s, cmd_arg(c, 3), &g);
+    cmd_reply_int(c, found);
+}
+
+static void cmd_xgroup_createconsumer(nd_cmd *c)
+{
+    stream s;
+    group_state g;
+    consumer_state who;
+    open_group(c, &s, &g, false, true);
+    group_check_name(c, cmd_arg(c, 4));
+    if (cmd_stopped(c))
+        return;
+    bool there = consumer_find(&s, g.number, cmd_arg(c, 4), &who);
+    if (!there)
+        consumer_see(&s, g.number, cmd_arg(c, 4), c->now_ms);
+    cmd_reply_int(c, !there);
+}
+
+static void cmd_xgroup_delconsumer(nd_cmd *c)
+{
+    stream s;
+    group_state g;
+    consumer_state who;
+    open_group(c, &s, &g, false, true);
+    bool there = !cmd_stopped(c) && consumer_find(&s, g.number, cmd_arg(c, 4), &who);
+    cmd_reply_int(c, there ? (int64_t)consumer_drop(&s, g.number, cmd_arg(c, 4), &who) : 0);
+}
+
+static void cmd_xgroup_help(nd_cmd *c)
+{
+    static const char *const lines[] = {
+        "XGROUP <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+        "CREATE <key> <groupname> <id|$> [option]",
+        "    Create a new consumer group. Options are:",
+        "    * MKSTREAM",
+        "      Create the empty stream if it does not exist.",
+        "    * ENTRIESREAD entries_read",
+        "      Set the group's entries_read counter (internal use).",
+        "CREATECONSUMER <key> <groupname> <consumer>",
+        "    Create a new consumer in the specified group.",
+        "DELCONSUMER <key> <groupname> <consumer>",
+        "    Remove the specified consumer.",
+        "DESTROY <key> <groupname>",
+        "    Remove the specified group.",
+        "SETID <key> <groupname> <id|$> [ENTRIESREAD entries_read]",
+        "    Set the current group ID and entries_read counter.",
+        "HELP",
+        "    Prints this help.",
+    };
+    nd_reply_array(c->reply, sizeof lines / sizeof *lines);
+    for (size_t i = 0; i < sizeof lines / sizeof *lines; i++)
+        nd_reply_simple(c->reply, lines[i]);
+}
+
+/* ---- XACK ---- */
+
+static void cmd_xack(nd_cmd *c)
+{
+    stream s;
+    group_state g;
+    pending_state p;
+    int64_t gone = 0;
+    stream_open(c, 1, &s);
+    const bool found = !cmd_stopped(c) && group_find(&s, cmd_arg(c, 2), &g);
+    for (uint32_t i = 3; found && i < c->argc; i++)
+        (void)stream_arg_id(c, i, 0);
+    for (uint32_t i = 3; found && i < c->argc && !cmd_stopped(c); i++) {
+        stream_id id = stream_arg_id(c, i, 0);
+        if (!pending_find(&s, g.number, id, &p))
+            continue;
+        pending_drop(&s, g.number, id, &p);
+        gone++;
+    }
+    cmd_reply_int(c, gone);
+}
+
+/* ---- XPENDING ---- */
+
+static int64_t idle_ms(const nd_cmd *c, int64_t since_ms) { return since_ms < c->now_ms ? c->now_ms - since_ms : 0; }
+
+static void reply_id_at(nd_cmd *c, stream *s, uint64_t rank)
+{
+    nd_place p;
+    if (nd_coll_at(&s->h, ND_TREE_MAIN, rank, &p))
+        stream_reply_id(c, pending_id(&p.elem));
+}
+
+/* How many entries the group owes, the first and the last, and how many each consumer. */
+static void reply_summary(nd_cmd *c, stream *s, uint32_t group)
+{
+    const uint64_t first = pending_from(s, group, 0, STREAM_ID_LEAST), n = group_pending(s, group);
+    cmd_reply_array(c, 4);
+    cmd_reply_int(c, (int64_t)n);
+    if (n == 0) {
+        cmd_reply_nil(c);
+        cmd_reply_nil(c);
+        nd_reply_nil_array(c->reply);
+        return;
+    }
+    reply_id_at(c, s, first);
+    reply_id_at(c, s, first + n - 1);
+    const size_t at = c->reply->len;
+    uint64_t owing = 0;
+    nd_walker w;
+    nd_elem e;
+    consumers_walk(s, group, &w);
+    while (cmd_reply_fits(c, at) && nd_walker_next(&w, &e)) {
+        char text[24];
+        nd_arg name;
+        const uint64_t owed = consumer_pending(s, group, consumer_of(&e, &name).number);
+        if (owed == 0)
+            continue;
+        owing++;
+        cmd_reply_array(c, 2);
+        cmd_reply_bulk(c, &name);
+        cmd_reply_bulk(c, &(nd_arg){(const uint8_t *)text, nd_print_i64(text, (int64_t)owed)});
+    }
+    nd_walker_end(&w);
+    cmd_reply_array_at(c, at, owing);
+}
+
+typedef struct pending_range {
+    int64_t idle_min, count;
+    stream_id lo, hi;
+    uint32_t consumer; /* argument, 0 = any */
+} pending_range;
+
+/* [IDLE min-idle] start end count [consumer] */
+static pending_range parse_pending_range(nd_cmd *c)
+{
+    uint32_t i = 3;
+    pending_range r = {0};
+    if (c->argc < 6 || c->argc > 9) {
+        cmd_error(c, ERR_SYNTAX);
+        return r;
+    }
+    if (cmd_word(cmd_arg(c, i), "idle")) {
+        r.idle_min = cmd_arg_int(c, i + 1);
+        i += 2;
+        if (c->argc < 8) {
+            cmd_error(c, ERR_SYNTAX);
+            return r;
+        }
+    }
+    r.count = cmd_arg_int(c, i + 2);
+    r.lo = stream_arg_bound(c, i, false);
+    r.hi = stream_arg_bound(c, i + 1, true);
+    r.consumer = c->argc > i + 3 ? i + 3 : 0;
+    return r;
+}
+
+static void reply_pending(nd_cmd *c, stream *s, uint32_t group, const pending_range *r)
+{
+    const size_t at = c->reply->len;
+    consumer_state who = {0};
+    const bool there = !r->consumer || consumer_find(s, group, cmd_arg(c, r->consumer), &who);
+    uint64_t from = 0, end = 0;
+    int64_t given = 0;
+    stream_id behind = r->hi;
+    nd_walker w;
+    nd_elem e;
+    if (there && r->count > 0 && stream_id_compare(r->lo, r->hi) <= 0) {
+        from = pending_from(s, group, who.number, r->lo);
+        end = stream_id_next(&behind) ? pending_from(s, group, who.number, behind) : pending_end(s, group, who.number);
+    }
+    nd_walker_begin(&w, &s->h, ND_TREE_MAIN, from, end - from, false);
+    while (given < r->count && cmd_reply_fits(c, at) && nd_walker_next(&w, &e)) {
+        const stream_id id = pending_id(&e);
+        pending_state p;
+        nd_place place;
+        if (!pending_find(s, group, id, &p) || (r->idle_min && c->now_ms - p.given_ms < r->idle_min))
+            continue;
+        given++;
+        cmd_reply_array(c, 4);
+        stream_reply_id(c, id);
+        nd_arg name = consumer_name(s, group, p.consumer, &place);
+        cmd_reply_bulk(c, &name);
+        cmd_reply_int(c, idle_ms(c, p.given_ms));
+        cmd_reply_int(c, p.times);
+    }
+    nd_walker_end(&w);
+    cmd_reply_array_at(c, at, (uint64_t)given);
+}
+
+static void cmd_xpending(nd_cmd *c)
+{
+    stream s;
+    group_state g;
+    pending_range r = {0};
+    if (c->argc != 3)
+        r = parse_pending_range(c);
+    stream_open(c, 1, &s);
+    group_of_args(c, &s, &g);
+    if (cmd_stopped(c))
+        return;
+    if (c->argc == 3)
+        reply_summary(c, &s, g.number);
+    else
+        reply_pending(c, &s, g.number, &r);
+}
+
+/* ---- XCLAIM, XAUTOCLAIM ---- */
+
+typedef struct claim {
+    int64_t idle_min, given_ms, times; /* times < 0: one more than before */
+    bool force, only_ids;
+    consumer_state who; /* made with the first entry that it gets */
+} claim;
+
+/* Gives a pending entry to its new consumer, and adds its part of the reply; returns about how many bytes that is. */
+static size_t claim_entry(nd_cmd *c, stream *s, uint32_t group, claim *how, stream_id id, const pending_state *was,
+                          const nd_elem *entry)
+{
+    size_t bytes = STREAM_ID_CHARS;
+    if (how->only_ids)
+        stream_reply_id(c, id);
+    else
+        bytes = stream_reply_entry(c, s, entry);
+    if (!how->who.number)
+        how->who = consumer_see(s, group, cmd_arg(c, 3), c->now_ms);
+    uint32_t times = was->times + (how->only_ids ? 0 : was->times < UINT32_MAX);
+    if (how->times >= 0)
+        times = how->times < UINT32_MAX ? (uint32_t)how->times : UINT32_MAX;
+    pending_give(s, group, id,
+                 &(pending_state){.given_ms = how->given_ms, .consumer = how->who.number, .times = times});
+    return bytes;
+}
+
+static bool find_entry(stream *s, stream_id id, nd_place *p)
+{
+    uint8_t key[STREAM_KEY_BYTES];
+    nd_arg k = {key, stream_id_key(key, id)};
+    return stream_find(s, &k, p);
+}
+
+/* The options behind XCLAIM's ids; *last: the group has got so far at least. */
+static void parse_claim(nd_cmd *c, uint32_t i, claim *how, stream_id *last)
+{
+    for (; i < c->argc && !cmd_stopped(c); i++) {
+        const nd_arg *a = cmd_arg(c, i);
+        const bool more = i + 1 < c->argc;
+        if (cmd_word(a, "force"))
+            how->force = true;
+        else if (cmd_word(a, "justid"))
+            how->only_ids = true;
+        else if (more && cmd_word(a, "idle"))
+            how->given_ms = (int64_t)((uint64_t)c->now_ms -
+                                      (uint64_t)cmd_arg_within(c, ++i, INT64_MIN, INT64_MAX,
+                                                               "ERR Invalid IDLE option argument for XCLAIM"));
+        else if (more && cmd_word(a, "time"))
+            how->given_ms = cmd_arg_within(c, ++i, INT64_MIN, INT64_MAX, "ERR Invalid TIME option argument for XCLAIM");
+        else if (more && cmd_word(a, "retrycount"))
+            how->times =
+                cmd_arg_within(c, ++i, INT64_MIN, INT64_MAX, "ERR Invalid RETRYCOUNT option argument for XCLAIM");
+        else if (more && cmd_word(a, "lastid"))
+            *last = stream_arg_id(c, ++i, 0);
+        else
+            cmd_errorf(c, "ERR Unrecognized XCLAIM option '%.*s'", (int)a->len, a->ptr);
+    }
+    if (how->given_ms < 0 || how->given_ms > c->now_ms)
+        how->given_ms = c->now_ms;
+}
+
+static void cmd_xclaim(nd_cmd *c)
+{
+    stream s;
+    group_state g;
+    claim how = {.given_ms = c->now_ms, .times = -1};
+    stream_id last = {0, 0}, id;
+    uint32_t end = 5;
+    stream_open(c, 1, &s);
+    group_of_args(c, &s, &g);
+    how.idle_min = cmd_arg_within(c, 4, INT64_MIN, INT64_MAX, "ERR Invalid min-idle-time argument for XCLAIM");
+    while (end < c->argc && stream_id_parse(cmd_arg(c, end), 0, &id, NULL))
+        end++;
+    parse_claim(c, end, &how, &last);
+    group_check_name(c, cmd_arg(c, 3));
+    if (cmd_stopped(c))
+        return;
+    if (stream_id_compare(last, g.last) > 0) {
+        g.last = last;
+        group_put(&s, cmd_arg(c, 2), &g);
+    }
+    const size_t at = c->reply->len;
+    size_t bytes = 0;
+    uint64_t claimed = 0;
+    for (uint32_t i = 5; i < end && bytes < CMD_TAKEN_BYTES_MAX; i++) {
+        pending_state p = {.times = 1};
+        nd_place entry;
+        id = stream_arg_id(c, i, 0);
+        const bool pending = pending_find(&s, g.number, id, &p);
+        if (!find_entry(&s, id, &entry)) {
+            if (pending)
+                pending_drop(&s, g.number, id, &p);
+            continue;
+        }
+        if ((!pending && !how.force) || (pending && how.idle_min > 0 && c->now_ms - p.given_ms < how.idle_min))
+            continue;
+        bytes += claim_entry(c, &s, g.number, &how, id, &p, &entry.elem);
+        claimed++;
+    }
+    cmd_reply_array_at(c, at, claimed);
+}
+
+static uint64_t parse_autoclaim(nd_cmd *c, claim *how)
+{
+    int64_t count = 100;
+    for (uint32_t i = 6; i < c->argc && !cmd_stopped(c); i++) {
+        if (i + 1 < c->argc && cmd_word(cmd_arg(c, i), "count"))
+            count = cmd_arg_within(c, ++i, 1, INT64_MAX / 16, "ERR COUNT must be > 0");
+        else if (cmd_word(cmd_arg(c, i), "justid"))
+            how->only_ids = true;
+        else
+            cmd_error(c, ERR_SYNTAX);
+    }
+    return (uint64_t)count;
+}
+
+#define AUTOCLAIM_LOOKS 10 /* at so many times the entries that are wanted */
+
+static void cmd_xautoclaim(nd_cmd *c)
+{
+    stream s;
+    group_state g;
+    claim how = {.given_ms = c->now_ms, .times = -1};
+    how.idle_min = cmd_arg_within(c, 4, INT64_MIN, INT64_MAX, "ERR Invalid min-idle-time argument for XAUTOCLAIM");
+    const stream_id start = stream_arg_bound(c, 5, false);
+    uint64_t count = parse_autoclaim(c, &how), looks = count * AUTOCLAIM_LOOKS, claimed = 0, gone_n = 0;
+    stream_open(c, 1, &s);
+    group_of_args(c, &s, &g);
+    group_check_name(c, cmd_arg(c, 3));
+    if (cmd_stopped(c))
+        return;
+    nd_reply *to = c->reply, entries = {.resp = to->resp, .discard = to->discard}, gone = entries;
+    uint64_t rank = pending_from(&s, g.number, 0, start), end = pending_end(&s, g.number, 0);
+    size_t bytes = 0;
+    c->reply = &entries; /* cppcheck-suppress autoVariables; it is put back below */
+    for (nd_place p; looks-- && count && bytes < CMD_TAKEN_BYTES_MAX && rank < end; rank++) {
+        pending_state was;
+        nd_place entry;
+        if (!nd_coll_at(&s.h, ND_TREE_MAIN, rank, &p))
+            break;
+        const stream_id id = pending_id(&p.elem);
+        memcpy(&was, p.elem.val.ptr, sizeof was);
+        const bool there = find_entry(&s, id, &entry);
+        if (there && how.idle_min > 0 && c->now_ms - was.given_ms < how.idle_min)
+            continue;
+        count--;
+        if (there) {
+            const bool first = !how.who.number;
+            bytes += claim_entry(c, &s, g.number, &how, id, &was, &entry.elem);
+            claimed++;
+            if (first) { /* a new consumer stands before what is pending */
+                rank = pending_from(&s, g.number, 0, id);
+                end = pending_end(&s, g.number, 0);
+            }
+            continue;
+        }
+        char text[STREAM_ID_CHARS];
+        nd_reply_bulk(&gone, text, stream_id_print(text, id));
+        gone_n++;
+        pending_drop(&s, g.number, id, &was);
+        rank--;
+        end--;
+    }
+    c->reply = to;
+    cmd_reply_array(c, 3);
+    if (rank < end)
+        reply_id_at(c, &s, rank);
+    else
+        stream_reply_id(c, STREAM_ID_LEAST);
+    cmd_reply_array(c, claimed);
+    nd_reply_raw(to, entries.buf, entries.len);
+    cmd_reply_array(c, gone_n);
+    nd_reply_raw(to, gone.buf, gone.len);
+    nd_reply_free(&entries);
+    nd_reply_free(&gone);
+}
+
+const nd_cmd_reg nd_cmds_stream_group[] = {{"xgroup_create", cmd_xgroup_create},
+                                           {"xgroup_setid", cmd_xgroup_setid},
+                                           {"xgroup_destroy", cmd_xgroup_destroy},
+                                           {"xgroup_createconsumer", cmd_xgroup_createconsumer},
+                                           {"xgroup_delconsumer", cmd_xgroup_delconsumer},
+                                           {"xgroup_help", cmd_xgroup_help},
+                                           {"xack", cmd_xack},
+                                           {"xpending", cmd_xpending},
+                                           {"xclaim", cmd_xclaim},
+                                           {"xautoclaim", cmd_xautoclaim},
+                                           {NULL, NULL}};

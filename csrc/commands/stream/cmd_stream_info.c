@@ -1,0 +1,259 @@
+/* cmd_stream_info.c: XINFO. */
+#include "commands/stream/group.h"
+
+#define FULL_COUNT 10       /* entries, and pending ones of each group and consumer */
+#define NODE_ENTRIES 100ull /* Redis keeps so many together */
+
+static void map(nd_cmd *c, size_t pairs)
+{
+    if (!cmd_stopped(c))
+        nd_reply_map(c->reply, pairs);
+}
+
+static void name(nd_cmd *c, const char *text)
+{
+    cmd_reply_bulk(c, &(nd_arg){(const uint8_t *)text, (uint32_t)strlen(text)});
+}
+
+static void number(nd_cmd *c, const char *text, int64_t v)
+{
+    name(c, text);
+    cmd_reply_int(c, v);
+}
+
+static void id_named(nd_cmd *c, const char *text, stream_id id)
+{
+    name(c, text);
+    stream_reply_id(c, id);
+}
+
+/* The stream in argv[2]; without it there is an error. */
+static void open_stream(nd_cmd *c, stream *s)
+{
+    stream_open(c, 2, s);
+    if (!cmd_stopped(c) && !s->h.exists)
+        cmd_error(c, ERR_NO_KEY);
+}
+
+static void wrong_form(nd_cmd *c)
+{
+    cmd_errorf(c, "ERR unknown subcommand or wrong number of arguments for '%.*s'. Try XINFO HELP.",
+               (int)cmd_arg(c, 1)->len, cmd_arg(c, 1)->ptr);
+}
+
+/* ---- groups ---- */
+
+/* Entries read so far, and how many are still to come; either may be unknown. */
+static void reply_progress(nd_cmd *c, stream *s, const group_state *g)
+{
+    int64_t read = g->read;
+    name(c, "entries-read");
+    if (read == STREAM_READ_UNKNOWN)
+        cmd_reply_nil(c);
+    else
+        cmd_reply_int(c, read);
+    name(c, "lag");
+    if (read == STREAM_READ_UNKNOWN || stream_has_gap(s, g->last))
+        read = stream_read_at(s, g->last);
+    if (s->meta.added == 0)
+        cmd_reply_int(c, 0);
+    else if (read == STREAM_READ_UNKNOWN)
+        cmd_reply_nil(c);
+    else
+        cmd_reply_int(c, (int64_t)s->meta.added - read);
+}
+
+static void cmd_xinfo_groups(nd_cmd *c)
+{
+    stream s;
+    nd_walker w;
+    nd_elem e;
+    nd_arg own;
+    const size_t at = c->reply->len;
+    open_stream(c, &s);
+    if (cmd_stopped(c))
+        return;
+    cmd_reply_array(c, groups_walk(&s, &w));
+    while (cmd_reply_fits(c, at) && nd_walker_next(&w, &e)) {
+        const group_state g = group_of(&e, &own);
+        nd_walker consumers;
+        map(c, 6);
+        name(c, "name");
+        cmd_reply_bulk(c, &own);
+        number(c, "consumers", (int64_t)consumers_walk(&s, g.number, &consumers));
+        number(c, "pending", (int64_t)group_pending(&s, g.number));
+        id_named(c, "last-delivered-id", g.last);
+        reply_progress(c, &s, &g);
+    }
+    nd_walker_end(&w);
+}
+
+static void cmd_xinfo_consumers(nd_cmd *c)
+{
+    stream s;
+    group_state g;
+    nd_walker w;
+    nd_elem e;
+    nd_arg own;
+    const size_t at = c->reply->len;
+    open_stream(c, &s);
+    if (!cmd_stopped(c) && !group_find(&s, cmd_arg(c, 3), &g)) {
+        nd_arg key = nd_db_name(cmd_arg(c, 2));
+        cmd_errorf(c, "NOGROUP No such consumer group '%.*s' for key name '%.*s'", (int)cmd_arg(c, 3)->len,
+                   cmd_arg(c, 3)->ptr, (int)key.len, key.ptr);
+    }
+    if (cmd_stopped(c))
+        return;
+    cmd_reply_array(c, consumers_walk(&s, g.number, &w));
+    while (cmd_reply_fits(c, at) && nd_walker_next(&w, &e)) {
+        const consumer_state who = consumer_of(&e, &own);
+        map(c, 3);
+        name(c, "name");
+        cmd_reply_bulk(c, &own);
+        number(c, "pending", (int64_t)consumer_pending(&s, g.number, who.number));
+        number(c, "idle", who.seen_ms < c->now_ms ? c->now_ms - who.seen_ms : 0);
+    }
+    nd_walker_end(&w);
+}
+
+/* ---- STREAM ---- */
+
+/* The first entries that a group owes, or one of its consumers; the group's with the consumer's name. */
+static void reply_owed(nd_cmd *c, stream *s, uint32_t group, uint32_t consumer, uint64_t most)
+{
+    const uint64_t from = pending_from(s, group, consumer, STREAM_ID_LEAST), n = pending_end(s, group, consumer) - from;
+    const uint64_t shown = n < most ? n : most;
+    const size_t at = c->reply->len;
+    nd_walker w;
+    nd_elem e;
+    number(c, "pel-count", (int64_t)n);
+    name(c, "pending");
+    cmd_reply_array(c, shown);
+    nd_walker_begin(&w, &s->h, ND_TREE_MAIN, from, shown, false);
+    while (cmd_reply_fits(c, at) && nd_walker_next(&w, &e)) {
+        pending_state p = {0};
+        nd_place place;
+        pending_find(s, group, pending_id(&e), &p);
+        cmd_reply_array(c, consumer ? 3 : 4);
+        stream_reply_id(c, pending_id(&e));
+        if (!consumer) {
+            nd_arg own = consumer_name(s, group, p.consumer, &place);
+            cmd_reply_bulk(c, &own);
+        }
+        cmd_reply_int(c, p.given_ms);
+        cmd_reply_int(c, p.times);
+    }
+    nd_walker_end(&w);
+}
+
+static void reply_group(nd_cmd *c, stream *s, const nd_elem *group, uint64_t most)
+{
+    const size_t at = c->reply->len;
+    nd_arg own;
+    nd_walker w;
+    nd_elem e;
+    const group_state g = group_of(group, &own);
+    map(c, 7);
+    name(c, "name");
+    cmd_reply_bulk(c, &own);
+    id_named(c, "last-delivered-id", g.last);
+    reply_progress(c, s, &g);
+    reply_owed(c, s, g.number, 0, most);
+    name(c, "consumers");
+    cmd_reply_array(c, consumers_walk(s, g.number, &w));
+    while (cmd_reply_fits(c, at) && nd_walker_next(&w, &e)) {
+        const consumer_state who = consumer_of(&e, &own);
+        map(c, 4);
+        name(c, "name");
+        cmd_reply_bulk(c, &own);
+        number(c, "seen-time", who.seen_ms);
+        reply_owed(c, s, g.number, who.number, most);
+    }
+    nd_walker_end(&w);
+}
+
+static void reply_full(nd_cmd *c, stream *s, uint64_t most)
+{
+    const uint64_t shown = s->meta.length < most ? s->meta.length : most;
+    const size_t at = c->reply->len;
+    nd_walker w;
+    nd_elem e;
+    name(c, "entries");
+    stream_reply_entries(c, s, nd_coll_count(&s->h) - s->meta.length, shown, false);
+    name(c, "groups");
+    cmd_reply_array(c, groups_walk(s, &w));
+    while (cmd_reply_fits(c, at) && nd_walker_next(&w, &e))
+        reply_group(c, s, &e, most);
+    nd_walker_end(&w);
+}
+
+static void reply_edge(nd_cmd *c, stream *s, const char *text, uint64_t rank)
+{
+    nd_place p;
+    name(c, text);
+    if (s->meta.length && nd_coll_at(&s->h, ND_TREE_MAIN, rank, &p))
+        stream_reply_entry(c, s, &p.elem);
+    else
+        cmd_reply_nil(c);
+}
+
+/* XINFO STREAM key [FULL [COUNT n]] */
+static void cmd_xinfo_stream(nd_cmd *c)
+{
+    stream s;
+    nd_walker w;
+    stream_id first = {0, 0};
+    int64_t most = FULL_COUNT;
+    const bool full = c->argc > 3;
+    open_stream(c, &s);
+    if (full && (!cmd_word(cmd_arg(c, 3), "full") || c->argc == 5 || c->argc > 6 ||
+                 (c->argc == 6 && !cmd_word(cmd_arg(c, 4), "count"))))
+        wrong_form(c);
+    if (c->argc == 6) {
+        most = cmd_arg_int(c, 5);
+        most = most < 0 ? FULL_COUNT : most == 0 ? INT64_MAX : most;
+    }
+    if (cmd_stopped(c))
+        return;
+    const uint64_t nodes = (s.meta.length + NODE_ENTRIES - 1) / NODE_ENTRIES, n = nd_coll_count(&s.h);
+    stream_first_from(&s, STREAM_ID_LEAST, &first);
+    map(c, full ? 9 : 10);
+    number(c, "length", (int64_t)s.meta.length);
+    number(c, "radix-tree-keys", (int64_t)nodes);
+    number(c, "radix-tree-nodes", (int64_t)nodes + 1);
+    id_named(c, "last-generated-id", s.meta.last);
+    id_named(c, "max-deleted-entry-id", s.meta.deleted);
+    number(c, "entries-added", (int64_t)s.meta.added);
+    id_named(c, "recorded-first-entry-id", first);
+    if (full) {
+        reply_full(c, &s, (uint64_t)most);
+        return;
+    }
+    number(c, "groups", (int64_t)groups_walk(&s, &w));
+    reply_edge(c, &s, "first-entry", n - s.meta.length);
+    reply_edge(c, &s, "last-entry", n - 1);
+}
+
+static void cmd_xinfo_help(nd_cmd *c)
+{
+    static const char *const lines[] = {
+        "XINFO <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+        "CONSUMERS <key> <groupname>",
+        "    Show consumers of <groupname>.",
+        "GROUPS <key>",
+        "    Show the stream consumer groups.",
+        "STREAM <key> [FULL [COUNT <count>]",
+        "    Show information about the stream.",
+        "HELP",
+        "    Prints this help.",
+    };
+    nd_reply_array(c->reply, sizeof lines / sizeof *lines);
+    for (size_t i = 0; i < sizeof lines / sizeof *lines; i++)
+        nd_reply_simple(c->reply, lines[i]);
+}
+
+const nd_cmd_reg nd_cmds_stream_info[] = {{"xinfo_stream", cmd_xinfo_stream},
+                                          {"xinfo_groups", cmd_xinfo_groups},
+                                          {"xinfo_consumers", cmd_xinfo_consumers},
+                                          {"xinfo_help", cmd_xinfo_help},
+                                          {NULL, NULL}};

@@ -1,0 +1,26 @@
+/* refs.h: what becomes of consumer groups' references when entries go: KEEPREF, DELREF, ACKED of XDELEX, XACKDEL, XTRIM, XADD. */
+#ifndef ND_COMMANDS_STREAM_REFS_H
+#define ND_COMMANDS_STREAM_REFS_H
+#include "commands/stream/group.h"
+
+typedef enum stream_refs_rule {
+    REFS_NONE, /* not said: as KEEPREF */
+    REFS_KEEP, /* groups go on to owe entries that have gone */
+    REFS_DROP, /* they do not */
+    REFS_ACKED /* entries stay until every group was given them and owes them no more */
+} stream_refs_rule;
+
+/* The rule that a word names; REFS_NONE: it names none. */
+stream_refs_rule stream_refs_word(const nd_arg *word);
+
+typedef struct stream_refs {
+    stream_refs_rule rule;
+    uint64_t n;
+    group_state *groups; /* freed by stream_refs_end */
+} stream_refs;
+
+void stream_refs_begin(stream *s, stream_refs *r, stream_refs_rule rule);
+void stream_refs_end(stream_refs *r);
+/* False: the entry has to stay. Else what the rule takes away has gone, and the caller deletes the entry. */
+bool stream_refs_release(stream *s, const stream_refs *r, stream_id id);
+#endif

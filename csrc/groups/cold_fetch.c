@@ -1,0 +1,227 @@
+/* cold_fetch.c: see cold_fetch.h. */
+#include "groups/cold_fetch.h"
+
+#include <errno.h>
+
+#include "groups/apply.h"
+#include "groups/batch.h"
+
+#define SCAN_ROWS 200
+#define DUE_BYTES (4u << 20) /* of parts that are taken at once */
+
+void cold_fetch_init(nd_engine *e)
+{
+    colds *all = e->colds;
+    nd_reply_init(&all->cold.wants);
+    nd_reply_init(&all->given);
+    nd_reply_init(&all->found);
+    all->number = 1;
+}
+
+void cold_fetch_end(nd_engine *e)
+{
+    colds *all = e->colds;
+    while (all->first) {
+        deferred_cmd *next = all->first->next;
+        free(all->first);
+        all->first = next;
+    }
+    cold_free(&all->cold.cache);
+    nd_reply_free(&all->cold.wants);
+    nd_reply_free(&all->given);
+    nd_reply_free(&all->found);
+}
+
+/* ---- those that wait ---- */
+
+static void add(colds *all, deferred_cmd *k, uint64_t until)
+{
+    k->until = until;
+    if (all->first)
+        all->last->next = k;
+    else
+        all->first = k;
+    all->last = k;
+}
+
+void cold_fetch_keep(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                     const dest *to)
+{
+    deferred_cmd *k = deferred_new(e, row, vshard, argv, argc, to);
+    if (k)
+        add(e->colds, k, e->colds->number);
+}
+
+static nd_arg first_key(const deferred_cmd *k)
+{
+    nd_arg key = {NULL, 0};
+    nd_arg *argv = args_take(k->args, k->argc);
+    const uint32_t at = nd_cmdrow_key(k->row, argv, k->argc, 0);
+    if (at)
+        key = argv[at]; /* its bytes are the command's */
+    free(argv);
+    return key;
+}
+
+bool cold_fetch_follows(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                        const dest *to)
+{
+    const uint32_t at = nd_cmdrow_key(row, argv, argc, 0);
+    const deferred_cmd *before = NULL;
+    if (!at || (to->conn & CONN_CALL && to->src == SRC_LOCAL))
+        return false;
+    for (const deferred_cmd *k = e->colds->first; k; k = k->next) {
+        const bool client = k->to.src == to->src && k->to.gen == to->gen &&
+                            (k->to.conn == to->conn || to->src & SRC_REMOTE); /* there it is a number of the command */
+        if (!client || k->vshard != vshard)
+            continue;
+        const nd_arg key = first_key(k);
+        if (key.ptr && nd_same(&key, &argv[at]))
+            before = k;
+    }
+    if (!before)
+        return false;
+    const uint64_t until = before->until;
+    deferred_cmd *k = deferred_new(e, row, vshard, argv, argc, to);
+    if (k)
+        add(e->colds, k, until);
+    return true;
+}
+
+/* ---- what Python does for them ---- */
+
+void nd_engine_cold_room(nd_engine *e, uint64_t bytes_max, uint32_t used)
+{
+    e->colds->cold.cache.bytes_max = bytes_max;
+    e->colds->used = used != 0;
+}
+
+uint64_t nd_engine_cold_wants(nd_engine *e, const uint8_t **p, uint64_t *n)
+{
+    colds *all = e->colds;
+    if (!all->cold.wants.len)
+        return 0;
+    const nd_reply wants = all->cold.wants;
+    all->cold.wants = all->given;
+    all->cold.wants.len = 0;
+    all->given = wants;
+    *p = wants.buf;
+    *n = wants.len;
+    return all->number++;
+}
+
+int nd_engine_cold_fetched(nd_engine *e, const uint8_t *part, uint32_t n, uint64_t hash)
+{
+    const bool same = cold_hash(part, n) == hash;
+    if (same)
+        cold_put(&e->colds->cold.cache, part, n);
+    return same;
+}
+
+void nd_engine_cold_go(nd_engine *e, uint64_t number, const char *error)
+{
+    colds *all = e->colds;
+    deferred_cmd *k = all->first, *next, *ready = NULL, **end = &ready;
+    all->first = all->last = NULL; /* some may have to wait again */
+    for (; k; k = next) {
+        next = k->next;
+        k->next = NULL;
+        if (k->until != number) {
+            add(all, k, k->until);
+            continue;
+        }
+        *end = k;
+        end = &k->next;
+    }
+    for (k = ready; k && !e->fatal; k = next) {
+        next = k->next;
+        if (!*error) {
+            deferred_go_on(e, k);
+            continue;
+        }
+        if (!deferred_is_late(e, k))
+            deliver_text(e, &k->to, error);
+        deferred_drop(e, k);
+    }
+}
+
+/* ---- what leaves ---- */
+
+typedef struct series_keys {
+    bytes keys; /* {u32 length, key} */
+} series_keys;
+
+static void note_series(void *ctx, const nd_arg *key, const nd_row *row)
+{
+    series_keys *k = ctx;
+    if (!cmd_is_series(row->type))
+        return;
+    uint8_t *p = bytes_room(&k->keys, 4 + (size_t)key->len);
+    put32(p, key->len);
+    memcpy(p + 4, key->ptr, key->len);
+    k->keys.len += 4 + key->len;
+}
+
+typedef void series_fn_of(nd_cmd *c, const nd_arg *key, int64_t after_ms, nd_reply *to);
+
+static void add_due(nd_cmd *c, const nd_arg *key, int64_t after_ms, nd_reply *to)
+{
+    series_due(c, key, after_ms, DUE_BYTES, to);
+}
+
+static void add_objects(nd_cmd *c, const nd_arg *key, int64_t after_ms, nd_reply *to) { series_objects(c, key, to); }
+
+/* Has fn look at the series among the next rows; those of a scan that is not ended are looked at again. */
+static int scan(nd_engine *e, uint32_t vshard, uint64_t *cursor, int64_t after_ms, series_fn_of *fn, size_t bytes_max)
+{
+    const entry_time when = read_moment(e);
+    nd_reply *to = &e->colds->found;
+    series_keys k = {0};
+    uint64_t next = *cursor;
+    to->len = 0;
+    const int looked = nd_store_scan(e->store, vshard, &next, SCAN_ROWS, when.now_ms, note_series, &k);
+    if (looked < 0)
+        e->fatal = looked;
+    for (size_t at = 0; at < k.keys.len && to->len < bytes_max && !e->fatal;) {
+        const nd_arg key = {k.keys.p + at + 4, get32(k.keys.p + at)};
+        nd_cmd c = {.store = e->store,
+                    .tab = e->tab,
+                    .vshard = vshard,
+                    .stamp = when.stamp,
+                    .now_ms = when.now_ms,
+                    .reply = &e->reply};
+        fn(&c, &key, after_ms, to);
+        e->fatal = c.fatal;
+        at += 4 + key.len;
+    }
+    free(k.keys.p);
+    if (to->len < bytes_max)
+        *cursor = next;
+    return e->fatal ? e->fatal : to->len >= bytes_max;
+}
+
+static int give(const nd_engine *e, int rc, const uint8_t **p, uint64_t *n)
+{
+    *p = e->colds->found.buf;
+    *n = e->colds->found.len;
+    return rc;
+}
+
+int nd_engine_cold_due(nd_engine *e, uint32_t vshard, uint64_t *cursor, int64_t after_ms, const uint8_t **p,
+                       uint64_t *n)
+{
+    e->colds->found.len = 0;
+    if (nd_store_count(e->store, vshard) == 0 || !proposes_for(e, vshard)) {
+        *cursor = 0;
+        return give(e, 0, p, n);
+    }
+    return give(e, scan(e, vshard, cursor, after_ms, add_due, DUE_BYTES), p, n);
+}
+
+int nd_engine_cold_objects(nd_engine *e, uint32_t vshard, uint64_t *cursor, const uint8_t **p, uint64_t *n)
+{
+    e->colds->found.len = 0;
+    if (!proposes_for(e, vshard))
+        return give(e, -EAGAIN, p, n);
+    return give(e, scan(e, vshard, cursor, 0, add_objects, SIZE_MAX), p, n);
+}

@@ -1,0 +1,25 @@
+/* entry_time.h: when a command runs, and the only chance that it may use.
+ *
+ * An entry's stamp orders: it rises from each entry of a group to the next, whatever the clock does. Expiry is judged by time, which
+ * people set back. As a rule the stamp's milliseconds are the time. While stamps are further ahead of the clock than clocks may
+ * differ, an entry begins with the internal command `nd.time ms`, and that is the time of all its commands, on every replica and at
+ * every replay.
+ */
+#ifndef ND_ENTRY_TIME_H
+#define ND_ENTRY_TIME_H
+#include "engine/engine.h"
+
+typedef struct entry_time {
+    uint64_t stamp; /* milliseconds << 16 | logical */
+    int64_t now_ms; /* by which expiry is judged */
+    uint64_t seed;
+} entry_time;
+
+/* Puts nd.time in front of the commands of a batch that goes into the log, if its entry needs one. */
+void entry_time_begin(nd_engine *e, batch *b, uint64_t stamp);
+/* The time of entries that are given this stamp now. */
+int64_t entry_time_next(const nd_engine *e, uint64_t stamp);
+int64_t entry_time_told(const nd_arg *ms); /* by nd.time */
+/* The batch is applied: reads of this turn may not be before its writes. */
+void reads_follow(nd_engine *e, const batch *b);
+#endif

@@ -1,0 +1,162 @@
+/* follower_read.c: see follower_read.h.
+ *
+ * The answer to nd.closed (little-endian): u8 'c', then for each group that is led there: u32 group, u64 last entry applied, i64 time by
+ * which expiry is judged.
+ */
+#include "groups/follower_read.h"
+
+#include "base/clock.h"
+#include "commands/claim.h"
+#include "groups/apply.h"
+#include "groups/forward.h"
+#include "groups/txn/participants.h"
+
+#define ROW_BYTES 20
+#define ASK_AGAIN_US 1000000 /* a question without an answer keeps others back for so long */
+
+void follower_read_init(nd_engine *e)
+{
+    follower_reads *all = e->follower_reads;
+    all->closed = calloc(ND_GROUPS_MAX, sizeof *all->closed);
+    all->clears = calloc(ND_GROUPS_MAX, sizeof *all->clears);
+    ND_ASSERT(all->closed && all->clears);
+}
+
+void follower_read_free(nd_engine *e)
+{
+    free(e->follower_reads->closed);
+    free(e->follower_reads->clears);
+}
+
+void nd_engine_clears(nd_engine *e, uint32_t number) { e->follower_reads->clears[number] = true; }
+
+/* ---- the leader ---- */
+
+bool follower_read_take(nd_engine *e, const nd_cmdrow *row, const dest *to)
+{
+    if (row != e->follower_reads->row)
+        return false;
+    bytes out = {0};
+    *bytes_room(&out, 1) = 'c';
+    out.len = 1;
+    for (uint32_t i = 0; i < e->cfg.groups; i++) {
+        const group *g = &e->groups[i];
+        if (!g->shared || g->halted || !is_leased(g))
+            continue;
+        uint8_t *p = bytes_room(&out, ROW_BYTES);
+        put32(p, i);
+        put64(p + 4, g->applied);
+        put64(p + 12, e->stamp >> 16);
+        out.len += ROW_BYTES;
+    }
+    deliver(e, to, out.p, out.len);
+    free(out.p);
+    return true;
+}
+
+/* ---- who asks it ---- */
+
+static void ask(nd_engine *e, group *g, uint64_t bound_us)
+{
+    follower_reads *all = e->follower_reads;
+    remote *leader = g->leader && g->leader != e->member ? remote_of(e, g->leader) : NULL;
+    if (!leader || !all->row || all->row->level > e->level || e->leaving)
+        return;
+    follower_read_ask *last = &all->asks[leader - e->remotes];
+    const uint64_t now_us = nd_clock_us(), age_us = now_us - last->asked_us;
+    if (last->asked_us && (age_us < bound_us / 4 || (last->open && age_us < ASK_AGAIN_US)))
+        return;
+    *last = (follower_read_ask){.asked_us = now_us, .number = (uint16_t)(last->number + 1), .open = true};
+    const dest to = {.conn = CONN_CALL,
+                     .gen = e->life,
+                     .seq = (uint32_t)last->number << 16 | ASK_CLOSED << 11 | (uint32_t)(leader - e->remotes),
+                     .src = SRC_LOCAL,
+                     .resp = 2,
+                     .patient = true};
+    const nd_arg name = row_name(all->row);
+    forward_keep(e, g, all->row, g->first, &name, 1, &to);
+}
+
+void follower_read_told(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
+{
+    follower_read_ask *asked = &e->follower_reads->asks[to->seq & PART_MASK];
+    if (to->seq >> 16 != asked->number)
+        return; /* another one is under way */
+    asked->open = false;
+    if (n == 0 || p[0] != 'c')
+        return;
+    for (size_t at = 1; n - at >= ROW_BYTES; at += ROW_BYTES) {
+        const uint32_t number = get32(p + at);
+        const nd_closed_mark mark = {asked->asked_us, get64(p + at + 4), (int64_t)get64(p + at + 12)};
+        if (number < e->cfg.groups)
+            nd_closed_note(&e->follower_reads->closed[number], e->groups[number].applied, &mark);
+    }
+}
+
+/* ---- reads ---- */
+
+static bool is_claimed(nd_engine *e, uint32_t vshard)
+{
+    nd_claim claim;
+    int found = nd_claim_get(e->store, vshard, &claim);
+    if (found < 0)
+        e->fatal = found;
+    return found < 0 || claim.open;
+}
+
+bool follower_read_serve(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                         uint32_t argc, const dest *to)
+{
+    const uint32_t number = (uint32_t)(g - e->groups);
+    const uint64_t bound_us = to->stale * STALE_UNIT_MS * 1000ull;
+    if (!(row->flags & ND_CMD_READ) || (row->flags & ND_CMD_BLOCKS) || reads_group(row))
+        return false;
+    ask(e, g, bound_us);
+    const nd_closed_mark *mark = nd_closed_reached(&e->follower_reads->closed[number], g->applied);
+    if (!mark || e->follower_reads->clears[number] || nd_clock_us() - mark->asked_us > bound_us ||
+        is_claimed(e, vshard))
+        return false;
+    const uint64_t asked_us = mark->asked_us;
+    const int64_t now_ms = g->now_ms > mark->now_ms ? g->now_ms : mark->now_ms;
+    e->reply.len = 0;
+    e->reply.resp = to->resp;
+    run(e, row, vshard, argv, argc, &(entry_time){(uint64_t)now_ms << 16, now_ms, read_seed(e)}, &e->reply);
+    /* this worker stood still meanwhile, or the leader fetches what it lacks */
+    if (nd_clock_us() - asked_us > bound_us || e->lacks)
+        return false;
+    e->m->commands_read++;
+    e->m->commands_stale++;
+    count_command(e, vshard);
+    deliver(e, to, e->reply.buf, e->reply.len);
+    return true;
+}
+
+/* ---- connections ---- */
+
+static void set(nd_engine *e, conn *c, uint32_t ms)
+{
+    follower_reads *all = e->follower_reads;
+    all->readers += (ms != 0) - (uint32_t)(c->stale_ms != 0);
+    c->stale_ms = ms;
+    if (ms)
+        all->ms = all->readers > 1 && all->ms < ms ? all->ms : ms;
+}
+
+int nd_engine_conn_stale(nd_engine *e, uint32_t idx, uint32_t gen, uint32_t ms)
+{
+    conn *c = conn_find(e, idx, gen);
+    if (!c)
+        return 0;
+    set(e, c, ms);
+    follower_read_tick(e); /* its first reads find an answer */
+    return 1;
+}
+
+void follower_read_ended(nd_engine *e, conn *c) { set(e, c, 0); }
+
+void follower_read_tick(nd_engine *e)
+{
+    for (uint32_t i = 0; i < e->cfg.groups && e->follower_reads->readers && e->shared_n; i++)
+        if (e->groups[i].shared && !e->groups[i].leads)
+            ask(e, &e->groups[i], e->follower_reads->ms * 1000ull);
+}

@@ -1,0 +1,47 @@
+/* follower_read.h: reads that a member answers which does not lead the group, for clients that take values of a certain age (READONLY).
+ *
+ * The member's copy is complete up to the moment when it last asked the leader (raft/closed.h). It asks for all groups of that leader
+ * at once, and only while somebody reads so. A vShard that a transaction has claimed may lack its part of it: such reads go to
+ * the leader, like all that the copy is too old for. A connection sees its own writes: for it nothing counts from before the last one
+ * was answered.
+ */
+#ifndef ND_FOLLOWER_READ_H
+#define ND_FOLLOWER_READ_H
+#include "clients/conn.h"
+#include "engine/remotes.h"
+#include "raft/closed.h"
+
+/* cffi:begin */
+/* How old the values may be that the connection reads; 0 = they are the newest. 1 / 0 = it is gone. */
+int nd_engine_conn_stale(nd_engine *e, uint32_t conn, uint32_t gen, uint32_t ms);
+/* The rows of the group's replica here are about to be deleted. */
+void nd_engine_clears(nd_engine *e, uint32_t group);
+/* cffi:end */
+
+typedef struct follower_read_ask { /* the newest question to a member */
+    uint64_t asked_us;
+    uint16_t number;
+    bool open;
+} follower_read_ask;
+
+typedef struct follower_reads { /* of the engine */
+    nd_closed *closed;          /* by group */
+    bool *clears;               /* likewise: nd_engine_clears */
+    follower_read_ask asks[REMOTES_MAX];
+    uint32_t readers; /* connections that take old values */
+    uint32_t ms;      /* the least that one of them asked for */
+    const nd_cmdrow *row;
+} follower_reads;
+
+void follower_read_init(nd_engine *e);
+void follower_read_free(nd_engine *e);
+void follower_read_ended(nd_engine *e, conn *c);
+void follower_read_tick(nd_engine *e); /* every 100 ms or so */
+
+/* A command for a group that is led elsewhere; false: it is not answered here. */
+bool follower_read_serve(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                         uint32_t argc, const dest *to);
+/* nd.closed, which a member asks the leader; false: it is something else. */
+bool follower_read_take(nd_engine *e, const nd_cmdrow *row, const dest *to);
+void follower_read_told(nd_engine *e, const dest *to, const uint8_t *p, size_t n); /* the answer */
+#endif

@@ -1,0 +1,520 @@
+/* forward.c: see forward.h.
+ *
+ * Messages (any number of items, little-endian, unaligned):
+ *
+ *   COMMANDS  u32 id, u32 vShard, u64 term, u16 command id, u8 resp, u8 1 = to be passed on, u32 argc, argc × {u32 length, bytes}
+ *   REPLIES   u32 id, u32 vShard, u32 outcome, u32 length, bytes: what the client is told, if it cannot be done elsewhere. An answer
+ *             that is larger than a message comes in several parts, one behind the other
+ *   MESSAGES  as workers of one node tell each other of them: pubsub.c
+ */
+#include "groups/forward.h"
+
+#include <errno.h>
+
+#include "channels/pubsub.h"
+#include "channels/tracking.h"
+#include "groups/apply.h"
+#include "groups/txn/coordinator.h"
+#include "groups/txn/txn.h"
+
+#define COMMAND_PREFIX 20
+#define REPLY_PREFIX 16
+#define WHOLE_BYTES_MAX \
+    (ND_ENTRY_BYTES_MAX - REPLY_PREFIX) /* of an answer in one part: a message holds it behind others */
+#define PART_BYTES 1048576              /* of a larger one */
+#define LEVEL_OF_PARTS 7                /* of the cluster: older versions know none */
+#define ASK_OTHERS_MS 250               /* after so long without a leader it asks members that may know one */
+
+enum outcome {
+    ANSWERED = 0,
+    NOT_LEADER = 1,     /* in that term: nothing is done of this one and of those behind it */
+    LEADS_NO_MORE = 2,  /* nothing is done of this one; of those behind it, some may be */
+    TO_BE_CONTINUED = 3 /* the beginning of an answer */
+};
+
+static group *group_of(nd_engine *e, uint32_t vshard) { return &e->groups[vshard * e->cfg.groups / ND_VSHARDS]; }
+
+static void put_reply(remote *r, const dest *to, uint32_t outcome, const uint8_t *p, size_t n)
+{
+    uint8_t *q = mail_item(&r->replies, REPLY_PREFIX + n);
+    put32(q, to->conn);
+    put32(q + 4, to->seq);
+    put32(q + 8, outcome);
+    put32(q + 12, (uint32_t)n);
+    memcpy(q + REPLY_PREFIX, p, n);
+}
+
+/* To the worker whose client asked. */
+static void reply(nd_engine *e, const dest *to, uint32_t outcome, const uint8_t *p, size_t n)
+{
+    static const char too_large[] = "-ERR this answer is more than 17 MiB: ask for fewer elements at a time, or "
+                                    "the node that leads the key\r\n";
+    remote *r = &e->remotes[to->src & ~SRC_REMOTE];
+    if (!r->up || r->origin.gen != to->gen)
+        return; /* its node has answered the client by itself */
+    for (; n > WHOLE_BYTES_MAX && e->level >= LEVEL_OF_PARTS; p += PART_BYTES, n -= PART_BYTES)
+        put_reply(r, to, TO_BE_CONTINUED, p, PART_BYTES);
+    if (n > WHOLE_BYTES_MAX)
+        put_reply(r, to, outcome, (const uint8_t *)too_large, sizeof too_large - 1);
+    else
+        put_reply(r, to, outcome, p, n);
+}
+
+/* Nothing was done of the command, as the group is not led here (any more). */
+static void refuse(nd_engine *e, const dest *to) { reply(e, to, NOT_LEADER, (const uint8_t *)"", 0); }
+
+/* ---- the worker whose client asked ---- */
+
+static void send_one(nd_engine *e, group *g, remote *r, forward_cmd *k)
+{
+    uint8_t *q = mail_item(&r->commands, COMMAND_PREFIX + 4 + k->n);
+    put32(q, k->id);
+    put32(q + 4, k->vshard);
+    put64(q + 8, g->term);
+    put16(q + 16, k->row->id);
+    q[18] = k->to.resp;
+    q[19] = r->member != g->leader;
+    put32(q + COMMAND_PREFIX, k->argc);
+    memcpy(q + COMMAND_PREFIX + 4, k->args, k->n);
+    k->sent = true;
+    g->away.sent++;
+    e->m->commands_forwarded++;
+}
+
+static forward_cmd *take_off(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k)
+{
+    if (before)
+        before->next = k->next;
+    else
+        g->away.first = k->next;
+    if (g->away.last == k)
+        g->away.last = before;
+    if (g->away.unsent == k)
+        g->away.unsent = k->next;
+    if (g->away.returned == k)
+        g->away.returned = before;
+    g->away.sent -= k->sent;
+    e->gathered_bytes -= k->n;
+    e->pending--;
+    return k;
+}
+
+static void take_here(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                      const dest *to, origin *from)
+{
+    if (row->flags & ND_CMD_TXN)
+        txn_or_part(e, row, vshard, argv, argc, to);
+    else
+        submit_led(e, row, vshard, argv, argc, to, from);
+}
+
+/* The group is led here by now: its commands take the usual way, oldest first. */
+static void run_here(nd_engine *e, group *g)
+{
+    while (g->away.first && is_leased(g) && !e->fatal) {
+        e->went_on = true;
+        forward_cmd *k = take_off(e, g, NULL, g->away.first);
+        nd_arg *argv = args_take(k->args, k->argc);
+        take_here(e, k->row, k->vshard, argv, k->argc, &k->to, origin_of(e, &k->to));
+        free(argv);
+        free(k);
+    }
+}
+
+/* Commands that came from other nodes and cannot be done here or passed on any more: their nodes look for the leader anew. */
+static void give_back(nd_engine *e, group *g)
+{
+    forward_cmd *before = NULL, *next;
+    g->away.guests = false;
+    for (forward_cmd *k = g->away.first; k; k = next) {
+        next = k->next;
+        if (k->to.src & SRC_REMOTE && !k->sent) {
+            take_off(e, g, before, k);
+            refuse(e, &k->to);
+            free(k);
+        } else {
+            g->away.guests |= (k->to.src & SRC_REMOTE) != 0;
+            before = k;
+        }
+    }
+}
+
+/* The member to which the group's commands are sent: its leader, or a member that may hear it. NULL = nobody now. */
+static remote *way_to_leader(nd_engine *e, const group *g)
+{
+    uint32_t now_ms = (uint32_t)(e->now_us / 1000);
+    remote *leader = g->leader ? remote_of(e, g->leader) : NULL;
+    if (g->term <= g->away.refused)
+        return NULL;
+    if (leader && leader->up)
+        return leader;
+    if (!g->leader && now_ms - g->away.first->start_ms < ASK_OTHERS_MS)
+        return NULL; /* there is none yet, as a rule */
+    for (uint32_t i = 0; i < e->remotes_n; i++) {
+        remote *r = &e->remotes[(now_ms / ASK_OTHERS_MS + i) % e->remotes_n];
+        if (r->up)
+            return r;
+    }
+    return NULL;
+}
+
+void forward_look(nd_engine *e, group *g)
+{
+    away *a = &g->away;
+    if (a->guests && !g->leads)
+        give_back(e, g);
+    if (!a->first || (a->sent && (a->term != g->term || a->leader != g->leader)))
+        return; /* those that are out are decided first */
+    if (g->open || g->sealed)
+        return; /* some may be older: the log takes or returns them first */
+    if (g->leads) {
+        if (!a->declined)
+            run_here(e, g);
+        return;
+    }
+    remote *r = a->unsent ? way_to_leader(e, g) : NULL;
+    if (!r || (a->sent && a->member != r->member))
+        return;
+    a->term = g->term;
+    a->leader = g->leader;
+    a->member = r->member;
+    for (forward_cmd *k = a->unsent; k; k = k->next)
+        if (!k->sent)
+            send_one(e, g, r, k);
+    a->unsent = NULL;
+}
+
+/* NULL: there is no room, and the client was told. */
+static forward_cmd *kept(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                         const dest *to)
+{
+    const size_t n = args_bytes(argv, argc);
+    if (e->gathered_bytes + n > 2 * e->cfg.gather_bytes_max) {
+        e->m->overload_refusals++;
+        deliver_text(e, to, e->texts[ND_TEXT_OVERLOAD]);
+        return NULL;
+    }
+    forward_cmd *k = malloc(sizeof *k + n);
+    ND_ASSERT(k);
+    *k = (forward_cmd){.to = *to,
+                       .row = row,
+                       .id = ++e->remote_id,
+                       .vshard = vshard,
+                       .argc = argc,
+                       .start_ms = (uint32_t)(e->now_us / 1000),
+                       .n = n};
+    args_put(k->args, argv, argc);
+    e->gathered_bytes += n;
+    e->pending++;
+    return k;
+}
+
+static void append(away *a, forward_cmd *k)
+{
+    if (a->last)
+        a->last->next = k;
+    else
+        a->first = k;
+    a->last = k;
+}
+
+void forward_keep(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                  const dest *to)
+{
+    forward_cmd *k = kept(e, row, vshard, argv, argc, to);
+    if (!k)
+        return;
+    append(&g->away, k);
+    if (!g->away.unsent)
+        g->away.unsent = k;
+    g->away.guests |= (to->src & SRC_REMOTE) != 0;
+    forward_look(e, g);
+}
+
+static bool is_same_client(const dest *a, const dest *b)
+{
+    return a->src == b->src && a->conn == b->conn && a->gen == b->gen;
+}
+
+/* Returns true if something that its client sent later may be done already: asked again it would see that, or not be seen by it. */
+static bool is_overtaken(const forward_cmd *k)
+{
+    for (const forward_cmd *later = k->next; later; later = later->next)
+        if (later->sent && is_same_client(&later->to, &k->to) && ((k->row->flags | later->row->flags) & ND_CMD_WRITE))
+            return true;
+    return false;
+}
+
+static void depose_guest(nd_engine *e, const dest *to)
+{
+    e->reply.len = 0;
+    nd_reply_error(&e->reply, e->texts[ND_TEXT_DEPOSED]);
+    reply(e, to, LEADS_NO_MORE, e->reply.buf, e->reply.len);
+}
+
+void forward_depose(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                    const dest *to)
+{
+    const origin *from = origin_of(e, to);
+    if (to->src & SRC_REMOTE)
+        depose_guest(e, to);
+    else if (to->patient && !(from && from->pending))
+        forward_keep(e, g, row, vshard, argv, argc, to);
+    else
+        deliver_text(e, to, e->texts[ND_TEXT_DEPOSED]);
+}
+
+void forward_return(nd_engine *e, group *g, const batch *b, const char *text)
+{
+    forward_cmd *before = g->away.returned, *rest = before ? before->next : g->away.first;
+    bool in_order = g->away.sent == 0;
+    for (uint32_t i = 0; i < b->n_ops; i++) {
+        const op *o = &b->ops[i];
+        const bytes *from = o->read ? &b->reads : &b->entry;
+        size_t at = o->offset + 4;
+        uint32_t argc = decode_args(e, from->p, from->len, &at);
+        settle(e, o);
+        if (o->to.src & SRC_REMOTE) {
+            refuse(e, &o->to);
+            continue;
+        }
+        forward_cmd *k = NULL;
+        if (in_order && o->to.patient)
+            k = kept(e, o->row, o->vshard, e->argv, argc, &o->to);
+        else
+            deliver_text(e, &o->to, text);
+        if (!k)
+            continue;
+        k->next = rest;
+        if (before)
+            before->next = k;
+        else
+            g->away.first = k;
+        if (!rest)
+            g->away.last = k;
+        before = k;
+    }
+    g->away.returned = before;
+    g->away.unsent = g->away.first;
+}
+
+/* Where this node has no replica, or a halted one, it does not hear of changes. */
+static void answer(nd_engine *e, const group *g, const forward_cmd *k, const uint8_t *p, size_t n)
+{
+    deliver(e, &k->to, p, n);
+    if (!tracking_listens(e->tracking) || (k->to.src & SRC_REMOTE) || (g->applied && !g->halted))
+        return;
+    nd_arg *argv = args_take(k->args, k->argc);
+    tracking_unheard(e, k->row, argv, k->argc);
+    free(argv);
+}
+
+static void take_answer(nd_engine *e, const group *g, const forward_cmd *k, remote *from, const uint8_t *p, size_t n)
+{
+    if (from->begun.len) {
+        bytes_add(&from->begun, p, n);
+        answer(e, g, k, from->begun.p, from->begun.len);
+    } else {
+        answer(e, g, k, p, n);
+    }
+}
+
+static bool take_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n, size_t *at)
+{
+    const uint8_t *q = p + *at;
+    if (n - *at < REPLY_PREFIX || n - *at - REPLY_PREFIX < get32(q + 12) || get32(q + 4) >= ND_VSHARDS)
+        return false;
+    *at += REPLY_PREFIX + get32(q + 12);
+    if (get32(q + 8) == TO_BE_CONTINUED) {
+        bytes_add(&from->begun, q + REPLY_PREFIX, get32(q + 12));
+        return true;
+    }
+    group *g = group_of(e, get32(q + 4));
+    forward_cmd *before = NULL, *k = g->away.first;
+    for (; k && (k->id != get32(q) || !k->sent); k = k->next)
+        before = k;
+    if (!k) { /* its client was told something else meanwhile */
+        remote_forget(from);
+        return true;
+    }
+    uint32_t outcome = get32(q + 8);
+    if (k->to.src & SRC_REMOTE && outcome != ANSWERED) { /* it was passed on */
+        take_off(e, g, before, k);
+        reply(e, &k->to, outcome, q + REPLY_PREFIX, get32(q + 12));
+        free(k);
+    } else if (outcome == NOT_LEADER || (outcome == LEADS_NO_MORE && !is_overtaken(k))) {
+        k->sent = false;
+        g->away.sent--;
+        g->away.unsent = g->away.first;
+        g->away.refused = g->away.term;
+    } else {
+        take_off(e, g, before, k);
+        take_answer(e, g, k, from, q + REPLY_PREFIX, get32(q + 12));
+        free(k);
+    }
+    remote_forget(from);
+    if (g->away.sent == 0)
+        forward_look(e, g);
+    return true;
+}
+
+static void end(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k, const char *text)
+{
+    take_off(e, g, before, k);
+    deliver_text(e, &k->to, text);
+    free(k);
+}
+
+void forward_expire(nd_engine *e, uint32_t now_ms)
+{
+    uint32_t wait_ms = e->cfg.deadline_ms - e->cfg.deadline_ms / 8; /* before the client's own worker gives up */
+    for (uint32_t i = 0; i < e->cfg.groups && e->shared_n; i++) {
+        group *g = &e->groups[i];
+        while (g->away.first && now_ms - g->away.first->start_ms >= wait_ms) {
+            forward_cmd *k = g->away.first;
+            uint32_t kind = !k->sent                       ? ND_TEXT_CLUSTERDOWN
+                            : k->row->flags & ND_CMD_WRITE ? ND_TEXT_UNKNOWN
+                                                           : ND_TEXT_DEADLINE;
+            end(e, g, NULL, k, kind == ND_TEXT_CLUSTERDOWN && g->halted ? g->halted : e->texts[kind]);
+        }
+        g->away.refused = 0; /* a leader that could not hand the group over leads on, in the same term */
+        g->away.declined = false;
+        forward_look(e, g);
+    }
+}
+
+/* ---- the leader's worker, or one that passes on ---- */
+
+void forward_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t n) { reply(e, to, ANSWERED, p, n); }
+
+/* To the leader, whom the sender cannot reach. False: nor can this worker, or others wait here too. */
+static bool pass_on(nd_engine *e, group *g, const remote *from, const nd_cmdrow *row, uint32_t vshard,
+                    const nd_arg *argv, uint32_t argc, const dest *to)
+{
+    away *a = &g->away;
+    remote *leader = g->leader ? remote_of(e, g->leader) : NULL;
+    bool waits = a->unsent || (a->sent && (a->term != g->term || a->member != g->leader));
+    if (!leader || !leader->up || leader == from || waits)
+        return false;
+    forward_cmd *k = kept(e, row, vshard, argv, argc, to);
+    if (!k)
+        return true;
+    append(a, k);
+    a->guests = true;
+    a->term = g->term;
+    a->leader = a->member = g->leader;
+    send_one(e, g, leader, k);
+    return true;
+}
+
+static bool take_command(nd_engine *e, uint32_t number, const uint8_t *p, size_t n, size_t *at)
+{
+    const uint8_t *q = p + *at;
+    if (n - *at < COMMAND_PREFIX)
+        return false;
+    *at += COMMAND_PREFIX;
+    uint32_t vshard = get32(q + 4), argc = decode_args(e, p, n, at);
+    const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(q + 16));
+    if (!argc || !row || !(row->fn || row->flags & ND_CMD_TXN) || vshard < e->vshard_first || vshard > e->vshard_last)
+        return false;
+    nd_arg asked[5], *argv = e->argv;
+    if (row->flags & ND_CMD_TXN && argc <= 5) /* looking at what it holds decodes more */
+        argv = memcpy(asked, argv, argc * sizeof *argv);
+    if (row->flags & ND_CMD_TXN && !txn_is_whole(e, row, vshard, argv, argc))
+        return false;
+    remote *r = &e->remotes[number];
+    dest to = {
+        .conn = get32(q), .gen = r->origin.gen, .seq = vshard, .src = (uint16_t)(SRC_REMOTE | number), .resp = q[18]};
+    group *g = shared_group(e, vshard);
+    e->m->commands_served_for_peers++;
+    bool same_term = g && g->term == get64(q + 8);
+    if (same_term && !g->leads && q[19] && pass_on(e, g, r, row, vshard, argv, argc, &to))
+        return true;
+    if (!same_term || !g->leads)
+        refuse(e, &to);
+    else if (g->away.first || !g->lease_us)
+        forward_keep(e, g, row, vshard, argv, argc, &to);
+    else
+        take_here(e, row, vshard, argv, argc, &to, &r->origin);
+    return true;
+}
+
+/* ---- messages ---- */
+
+int nd_engine_went_on(nd_engine *e)
+{
+    bool did = e->went_on;
+    e->went_on = false;
+    return did;
+}
+
+int nd_engine_remote_take(nd_engine *e, uint32_t member, uint32_t kind, const uint8_t *p, uint64_t n, uint64_t now_us,
+                          uint64_t stamp)
+{
+    e->now_us = now_us;
+    see_stamp(e, stamp);
+    if (kind == ND_REMOTE_MESSAGES)
+        return pubsub_hear(e, p, n) ? 0 : -EBADMSG;
+    remote *r = remote_of(e, member);
+    bool good = r && (kind == ND_REMOTE_COMMANDS || kind == ND_REMOTE_REPLIES);
+    for (size_t at = 0; good && at < n && !e->fatal;)
+        good = kind == ND_REMOTE_REPLIES ? take_reply(e, r, p, n, &at)
+                                         : take_command(e, (uint32_t)(r - e->remotes), p, n, &at);
+    coordinator_look(e);
+    return good ? (e->open_groups.n || e->txns->first ? ND_TURN_PROPOSE : 0) : -EBADMSG;
+}
+
+/* Decides about commands that were sent to a member which is gone: a write may be done or not, a read is asked again unless its
+ * client wrote behind it. */
+static void lose(nd_engine *e, group *g)
+{
+    forward_cmd *before = NULL, *next;
+    for (forward_cmd *k = g->away.first; k; k = next) {
+        next = k->next;
+        if (k->sent && (k->row->flags & ND_CMD_WRITE)) {
+            end(e, g, before, k, e->texts[ND_TEXT_UNKNOWN]);
+            continue;
+        }
+        if (k->sent && k->to.src & SRC_REMOTE) { /* the worker whose client asked knows what came behind it */
+            take_off(e, g, before, k);
+            depose_guest(e, &k->to);
+            free(k);
+            continue;
+        }
+        if (k->sent && is_overtaken(k)) {
+            end(e, g, before, k, e->texts[ND_TEXT_DEPOSED]);
+            continue;
+        }
+        g->away.sent -= k->sent;
+        k->sent = false;
+        before = k;
+    }
+    g->away.unsent = g->away.first;
+}
+
+void nd_engine_remote_up(nd_engine *e, uint32_t member, uint32_t up)
+{
+    remote *r = remote_of(e, member);
+    if (!r)
+        return;
+    r->up = up != 0;
+    if (!up) {
+        remote_forget(r);
+        mail_drop(&r->commands);
+        mail_drop(&r->replies);
+        mail_drop(&r->messages);
+    }
+    for (uint32_t i = 0; i < e->cfg.groups; i++) {
+        group *g = &e->groups[i];
+        if (!up && g->away.member == member)
+            lose(e, g);
+        forward_look(e, g);
+    }
+}
+
+void forward_free(nd_engine *e)
+{
+    for (uint32_t i = 0; i < e->cfg.groups; i++)
+        while (e->groups[i].away.first)
+            free(take_off(e, &e->groups[i], NULL, e->groups[i].away.first));
+}

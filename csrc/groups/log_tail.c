@@ -1,0 +1,201 @@
+/* log_tail.c: see log_tail.h. */
+#include "groups/log_tail.h"
+#include "groups/txn/locks.h"
+
+#include <string.h>
+
+#include "channels/tracking.h"
+#include "groups/changes.h"
+#include "groups/follower_read.h"
+#include "groups/forward.h"
+#include "groups/txn/coordinator.h"
+
+#define PART_HEADER 8 /* u32 bytes, u32 kind */
+
+static log_tail_entry *slot_of(log_tail *t, uint64_t index)
+{
+    return &t->v[(t->head + (uint32_t)(index - t->first)) & (t->cap - 1)];
+}
+
+log_tail_entry *log_tail_at(log_tail *t, uint64_t index)
+{
+    return t->n && index >= t->first && index < t->first + t->n ? slot_of(t, index) : NULL;
+}
+
+static void drop(nd_engine *e, log_tail_entry *x)
+{
+    e->tail_bytes -= x->len;
+    if (!x->own)
+        free(x->p);
+}
+
+static void cut_from(nd_engine *e, log_tail *t, uint64_t index)
+{
+    while (t->n && t->first + t->n > index) {
+        drop(e, slot_of(t, t->first + t->n - 1));
+        t->n--;
+    }
+}
+
+static void drop_oldest(nd_engine *e, log_tail *t)
+{
+    drop(e, slot_of(t, t->first));
+    t->head = (t->head + 1) & (t->cap - 1);
+    t->first++;
+    t->n--;
+}
+
+static void grow(log_tail *t)
+{
+    uint32_t cap = t->cap ? t->cap * 2 : 16;
+    log_tail_entry *v = malloc(cap * sizeof *v);
+    ND_ASSERT(v);
+    for (uint32_t i = 0; i < t->n; i++)
+        v[i] = t->v[(t->head + i) & (t->cap - 1)];
+    free(t->v);
+    t->v = v;
+    t->cap = cap;
+    t->head = 0;
+}
+
+static void add(nd_engine *e, group *g, uint64_t index, log_tail_entry x)
+{
+    log_tail *t = &g->tail;
+    cut_from(e, t, index);
+    ND_ASSERT(t->n == 0 || index == t->first + t->n);
+    if (t->n == 0)
+        t->first = index;
+    if (t->n == t->cap)
+        grow(t);
+    t->n++;
+    *slot_of(t, index) = x;
+    e->tail_bytes += x.len;
+    while (e->tail_bytes > ND_TAIL_BYTES_MAX && t->n > 1 && t->first <= g->applied && !slot_of(t, t->first)->own)
+        drop_oldest(e, t);
+}
+
+void log_tail_add_own(nd_engine *e, group *g, batch *b)
+{
+    add(e, g, b->index, (log_tail_entry){b->term, b->entry.p, b, (uint32_t)b->entry.len, ND_WAL_DATA});
+}
+
+void log_tail_take_over(nd_engine *e, group *g, batch *b)
+{
+    log_tail_entry *x = log_tail_at(&g->tail, b->index);
+    if (!x || x->own != b)
+        return;
+    x->own = NULL;
+    x->p = b->entry.p;
+    b->entry = (bytes){0};
+}
+
+void log_tail_free(nd_engine *e, group *g)
+{
+    cut_from(e, &g->tail, 0);
+    free(g->tail.v);
+    g->tail = (log_tail){0};
+}
+
+void nd_engine_share(nd_engine *e, uint32_t number, uint32_t shared)
+{
+    ND_ASSERT(number < e->cfg.groups);
+    group *g = &e->groups[number];
+    if (g->shared == (shared != 0))
+        return;
+    g->shared = shared != 0;
+    e->shared_n += shared ? 1 : -1u;
+    if (!shared)
+        log_tail_free(e, g);
+    locks_shared(e, number);
+}
+
+void nd_engine_serve(nd_engine *e, uint32_t number, uint32_t leads, uint64_t lease_us, uint64_t term, uint32_t leader)
+{
+    ND_ASSERT(number < e->cfg.groups);
+    group *g = &e->groups[number];
+    if (g->leader != leader) /* nobody may have told what changed meanwhile */
+        tracking_lost(e);
+    g->leads = leads != 0;
+    g->lease_us = lease_us;
+    g->leader = leader;
+    e->m->groups[number].leader = leader;
+    g->term = term;
+    e->m->groups[number].term = term;
+    g->away.declined = false;
+    locks_led(e, number);
+    if (number == 0)
+        coordinator_led(e);
+    forward_look(e, g);
+}
+
+void nd_engine_keep(nd_engine *e, uint32_t number, uint64_t index, uint64_t term, uint32_t kind, const uint8_t *p,
+                    uint32_t len)
+{
+    group *g = &e->groups[number];
+    uint8_t *copy = malloc(len ? len : 1);
+    ND_ASSERT(g->shared && copy);
+    memcpy(copy, p, len);
+    add(e, g, index, (log_tail_entry){term, copy, NULL, len, kind});
+    if (kind == ND_WAL_DATA && len >= ENTRY_HEADER && get64(p + 8) > e->newest)
+        e->newest = get64(p + 8); /* the next leader writes with a later stamp */
+}
+
+uint64_t nd_engine_kept_from(nd_engine *e, uint32_t number)
+{
+    const log_tail *t = &e->groups[number].tail;
+    return t->n ? t->first : 0;
+}
+
+uint64_t nd_engine_entries_bytes(nd_engine *e, uint32_t number, uint64_t first, uint64_t last)
+{
+    log_tail *t = &e->groups[number].tail;
+    if (!log_tail_at(t, first) || !log_tail_at(t, last))
+        return 0;
+    uint64_t total = 0;
+    for (uint64_t index = first; index <= last; index++)
+        total += PART_HEADER + slot_of(t, index)->len;
+    return total;
+}
+
+void nd_engine_entries(nd_engine *e, uint32_t number, uint64_t first, uint64_t last, uint8_t *out)
+{
+    log_tail *t = &e->groups[number].tail;
+    for (uint64_t index = first; index <= last; index++) {
+        const log_tail_entry *x = slot_of(t, index);
+        put32(out, x->len);
+        put32(out + 4, x->kind);
+        memcpy(out + PART_HEADER, x->p, x->len);
+        out += PART_HEADER + x->len;
+    }
+}
+
+uint64_t nd_tail_parts(const nd_wal_rec *recs, uint32_t n, uint8_t *out)
+{
+    uint64_t total = 0;
+    for (uint32_t i = 0; i < n; i++) {
+        if (out) {
+            put32(out + total, recs[i].len);
+            put32(out + total + 4, recs[i].kind);
+            memcpy(out + total + PART_HEADER, recs[i].data, recs[i].len);
+        }
+        total += PART_HEADER + recs[i].len;
+    }
+    return total;
+}
+
+void nd_engine_installed(nd_engine *e, uint32_t number, uint64_t index, uint64_t term)
+{
+    group *g = &e->groups[number];
+    while (g->flying && g->flying->index <= index) {
+        batch *b = g->flying;
+        g->flying = b->next;
+        refuse_batch(e, b, e->texts[ND_TEXT_UNKNOWN]);
+    }
+    while (g->tail.n && g->tail.first <= index)
+        drop_oldest(e, &g->tail);
+    g->applied = index;
+    g->applied_term = term;
+    e->follower_reads->clears[number] = false;
+    for (uint32_t v = g->first; v <= g->last; v++)
+        vshard_changed(e, v, CHANGE_INSTALLED);
+}

@@ -1,0 +1,78 @@
+/* row_growth.c: how much larger than its arguments a command may make a row. Such a command counts as that much among the bytes that
+ * are gathered for the log: some in flight could else make more rows than memory has, and again at each replay.
+ */
+#include "groups/batch.h"
+#include "json/path.h"
+
+#include <string.h>
+
+#define SMALL_BYTES 65536 /* of less nothing is looked up: positions in most values */
+
+/* The decimal number in an argument, "#" before it left out; anything else is 0, as the command will refuse it. */
+static uint64_t position(const nd_arg *arg)
+{
+    uint64_t value = 0;
+    for (uint32_t i = arg->len > 0 && arg->ptr[0] == '#'; i < arg->len; i++) {
+        if (arg->ptr[i] < '0' || arg->ptr[i] > '9' || value > ND_VALUE_BYTES_MAX * 8ull)
+            return 0;
+        value = value * 10 + (arg->ptr[i] - '0');
+    }
+    return value;
+}
+
+/* Bytes up to where the command writes into its first key's value. */
+static uint64_t reach(const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+{
+    if (strcmp(row->name, "setrange") == 0)
+        return position(&argv[2]) + argv[3].len;
+    uint64_t bits = 0;
+    for (uint32_t i = 2; i < argc; i++) {
+        uint64_t at = position(&argv[i]) * (argv[i].len && argv[i].ptr[0] == '#' ? 64 : 1);
+        bits = at > bits ? at : bits;
+    }
+    return bits / 8;
+}
+
+static uint64_t length(nd_engine *e, uint32_t vshard, const nd_arg *key)
+{
+    nd_row value = {0};
+    return nd_store_get(e->store, vshard, key, (int64_t)(e->stamp >> 16), false, &value) == 1 ? value.len : 0;
+}
+
+/* JSON: a path may lead to many places, which all get the arguments. None has fewer than two bytes. */
+static uint64_t many_places(uint64_t now, const nd_arg *argv, uint32_t argc)
+{
+    uint64_t more = 0;
+    bool many = false;
+    for (uint32_t i = 2; i < argc; i++) {
+        const nd_arg *a = &argv[i];
+        for (uint32_t k = 0; k < a->len && k < JSON_PATH_BYTES_MAX && !many; k++)
+            many = memchr("*?,:", a->ptr[k], 4) || (k && a->ptr[k] == '.' && a->ptr[k - 1] == '.');
+        more += a->len;
+    }
+    return many ? now / 2 * more : 0;
+}
+
+uint64_t row_growth(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
+{
+    uint32_t begin = 0;
+    const nd_cmdrow *inner = nd_cmdtab_inner(e->tab, row, argv, argc, &begin);
+    if (!inner || !(inner->flags & ND_CMD_GROWS) || !nd_cmdrow_arity_fits(inner, argc - begin))
+        return 0;
+    argv += begin;
+    argc -= begin;
+    uint64_t most = 0;
+    if (strncmp(inner->name, "json.", 5) == 0) {
+        most = many_places(length(e, vshard, &argv[1]), argv, argc);
+    } else if (inner->key_first != inner->key_last) { /* a value made of others is as long as the longest */
+        uint32_t k = nd_cmdrow_key(inner, argv, argc, 0);
+        for (uint32_t n = 0; k; k = nd_cmdrow_key(inner, argv, argc, ++n)) {
+            uint64_t size = length(e, vshard, &argv[k]);
+            most = size > most ? size : most;
+        }
+    } else if ((most = reach(inner, argv, argc)) > SMALL_BYTES) {
+        uint64_t now = length(e, vshard, &argv[inner->key_first]);
+        most = most > now ? most - now : 0;
+    }
+    return most < SMALL_BYTES ? 0 : most < ND_VALUE_BYTES_MAX ? most : ND_VALUE_BYTES_MAX;
+}

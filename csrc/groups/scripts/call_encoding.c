@@ -1,0 +1,102 @@
+/* call_encoding.c: a script's call (speculate.h) as one piece of memory, and in the form in which workers hand it on. */
+#include "base/database.h"
+#include "engine/entry.h"
+#include "groups/scripts/speculate.h"
+
+#include <string.h>
+
+script_call *call_copy(const script_call *call)
+{
+    size_t n = sizeof *call + call->argc * sizeof *call->argv + call->lists.len;
+    for (uint32_t i = 0; i < call->argc; i++)
+        n += call->argv[i].len;
+    script_call *own = malloc(n);
+    ND_ASSERT(own);
+    *own = *call;
+    nd_arg *argv = (nd_arg *)(own + 1);
+    uint8_t *p = (uint8_t *)(argv + call->argc);
+    for (uint32_t i = 0; i < call->argc; i++) {
+        argv[i] = (nd_arg){p, call->argv[i].len};
+        if (argv[i].len)
+            memcpy(p, call->argv[i].ptr, argv[i].len);
+        p += argv[i].len;
+    }
+    own->argv = argv;
+    own->lists.ptr = p;
+    if (call->lists.len)
+        memcpy(p, call->lists.ptr, call->lists.len);
+    nd_script_ref(own->script);
+    if (own->user)
+        nd_acl_user_ref(own->user);
+    return own;
+}
+
+void call_release(script_call *call)
+{
+    nd_script_unref(call->script);
+    if (call->user)
+        nd_acl_user_free(call->user);
+}
+
+void call_free(script_call *call)
+{
+    call_release(call);
+    free(call);
+}
+
+uint32_t call_encode(nd_engine *e, const script_call *call, uint8_t head[CALL_HEAD_BYTES], const nd_arg **argv)
+{
+    script_state *s = e->script;
+    const uint32_t argc = CALL_FIXED + call->argc + (call->lists.len != 0);
+    if (argc > s->argv_cap) {
+        s->argv = realloc(s->argv, argc * sizeof *s->argv);
+        ND_ASSERT(s->argv);
+        s->argv_cap = argc;
+    }
+    put32(head, call->keys_n);
+    head[4] = call->db;
+    head[5] = call->flags | (call->lists.len ? CALL_LISTS : 0);
+    put16(head + 6, 0);
+    put32(head + 8, 0);
+    s->argv[0] = row_name(s->call_row);
+    s->argv[1] = (nd_arg){head, CALL_HEAD_BYTES};
+    s->argv[2] = call->user ? call->user->form : (nd_arg){(const uint8_t *)"", 0};
+    s->argv[3] = call->script ? call->script->text : (nd_arg){(const uint8_t *)"", 0};
+    if (call->argc)
+        memcpy(s->argv + CALL_FIXED, call->argv, call->argc * sizeof *s->argv);
+    if (call->lists.len)
+        s->argv[argc - 1] = call->lists;
+    *argv = s->argv;
+    return argc;
+}
+
+/* Arguments of nd.script that are none of the script's. */
+static uint32_t behind(const nd_arg *argv) { return get16(argv[1].ptr + 6) + ((argv[1].ptr[5] & CALL_LISTS) != 0); }
+
+bool call_is_whole(const nd_arg *argv, uint32_t argc)
+{
+    return argc >= CALL_FIXED && argv[1].len == CALL_HEAD_BYTES &&
+           (uint64_t)get32(argv[1].ptr) + behind(argv) <= argc - CALL_FIXED && argv[1].ptr[4] < ND_DATABASES;
+}
+
+const char *call_decode(nd_engine *e, const nd_arg *argv, uint32_t argc, script_call *call)
+{
+    const char *error = NULL;
+    nd_vm *vm = script_vm(e);
+    nd_script *script = vm ? nd_vm_compile(vm, &argv[3], &error) : NULL;
+    if (!script)
+        return vm ? error : ND_NO_VM_TEXT;
+    nd_acl_user *user = argv[2].len ? nd_acl_user_new(argv[2].ptr, argv[2].len) : NULL;
+    if (argv[2].len && !user)
+        return "ERR the rules of the script's user are of another version: send it again when all nodes have the same";
+    *call = (script_call){.script = nd_script_ref(script),
+                          .user = user,
+                          .db = argv[1].ptr[4],
+                          .flags = argv[1].ptr[5] & ~CALL_LISTS,
+                          .keys_n = get32(argv[1].ptr),
+                          .argc = argc - CALL_FIXED - behind(argv),
+                          .argv = argv + CALL_FIXED};
+    if (argv[1].ptr[5] & CALL_LISTS)
+        call->lists = call->argv[call->argc];
+    return NULL;
+}

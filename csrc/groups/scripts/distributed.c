@@ -1,0 +1,507 @@
+/* distributed.c: see distributed.h. */
+#include "groups/scripts/distributed.h"
+
+#include "base/clock.h"
+#include "base/slot.h"
+#include "channels/pubsub.h"
+#include "clients/clients.h"
+#include "commands/claim.h"
+#include "groups/apply.h"
+#include "groups/scripts/key_cache.h"
+#include "groups/scripts/speculate.h"
+
+#define WORDS (2 * ND_VSHARDS / 64) /* of marks: vShards, then hashes of lines */
+#define JOBS_MAX 256
+#define RUN_NS \
+    10000000u /* the CPU time that a transaction's scripts may take together: the others go into the next one */
+
+typedef struct script_job {
+    struct script_job *next;
+    script_call *call; /* NULL: it is a transaction with scripts among its commands: */
+    txn_ask ask;       /* owns its bytes, in one piece behind this */
+    dest to;
+    uint64_t began_ms;
+    size_t size;
+    uint64_t marks[WORDS]; /* vShards of its known keys, and the client whose scripts are done in their order */
+    bytes found;           /* a key that it does not name */
+    bytes answer;
+    bool alone; /* could not be done with others */
+} script_job;
+
+struct distributed_batch {
+    uint64_t marks[WORDS];    /* of all its scripts */
+    script_job *first, *left; /* left: from this one on they had no time */
+    list keys;                /* copies that it needs */
+    uint32_t asked;           /* of these: the claims bring them */
+    bytes effects;
+};
+
+/* ---- those that wait ---- */
+
+static void mark(uint64_t marks[WORDS], uint32_t i) { marks[i / 64] |= 1ull << (i % 64); }
+
+static bool meet(const uint64_t a[WORDS], const uint64_t b[WORDS])
+{
+    uint64_t both = 0;
+    for (uint32_t i = 0; i < WORDS; i++)
+        both |= a[i] & b[i];
+    return both != 0;
+}
+
+static void join(uint64_t to[WORDS], const uint64_t from[WORDS])
+{
+    for (uint32_t i = 0; i < WORDS; i++)
+        to[i] |= from[i];
+}
+
+static void free_job(nd_engine *e, script_job *job)
+{
+    e->gathered_bytes -= job->size;
+    if (job->call)
+        call_free(job->call);
+    free(job->found.p);
+    free(job->answer.p);
+    free(job);
+}
+
+static void free_jobs(nd_engine *e, script_job *jobs)
+{
+    while (jobs) {
+        script_job *next = jobs->next;
+        free_job(e, jobs);
+        jobs = next;
+    }
+}
+
+static void end_job(nd_engine *e, script_job *job, const uint8_t *p, size_t n)
+{
+    deliver(e, &job->to, p, n);
+    e->pending--;
+    free_job(e, job);
+}
+
+/* Each key that it names, or was found to need. */
+static void each_key(nd_engine *e, const script_job *job, void (*fn)(void *ctx, const nd_arg *key), void *ctx)
+{
+    command c;
+    for (uint32_t i = 0; job->call && i < job->call->keys_n; i++)
+        fn(ctx, &job->call->argv[i]);
+    if (job->found.p)
+        fn(ctx, &(nd_arg){job->found.p, (uint32_t)job->found.len});
+    for (size_t at = 0; next_command(e, &job->ask, &at, &c);) {
+        for (uint32_t i = 0; is_script(&c) && i < get32(c.argv[1].ptr); i++)
+            fn(ctx, &c.argv[CALL_FIXED + i]);
+        for (uint32_t n = 0, k; !is_script(&c) && (k = nd_cmdrow_key(c.row, c.argv, c.argc, n)) != 0; n++)
+            fn(ctx, &c.argv[k]);
+    }
+}
+
+static void mark_key(void *marks, const nd_arg *key) { mark(marks, nd_vshard_of_key(key)); }
+static void want_key(void *key_cache, const nd_arg *key) { key_cache_want(key_cache, key); }
+
+/* It waits for its turn. */
+static void enqueue(nd_engine *e, script_job *job, const dest *to)
+{
+    script_job **at = &e->coordinator->jobs;
+    while (*at)
+        at = &(*at)->next;
+    *at = job;
+    job->to = *to;
+    job->began_ms = dist_txn_now(e);
+    e->gathered_bytes += job->size;
+    e->pending++;
+    e->coordinator->due = true;
+    each_key(e, job, mark_key, job->marks);
+}
+
+void distributed_submit_all(nd_engine *e, const txn_ask *ask, const dest *to)
+{
+    script_job *job = calloc(1, sizeof *job + ask->commands.len + ask->watches.len);
+    ND_ASSERT(job);
+    uint8_t *p = (uint8_t *)(job + 1);
+    memcpy(p, ask->commands.ptr, ask->commands.len);
+    if (ask->watches.len)
+        memcpy(p + ask->commands.len, ask->watches.ptr, ask->watches.len);
+    job->ask = *ask;
+    job->ask.commands.ptr = p;
+    job->ask.watches.ptr = p + ask->commands.len;
+    job->size = ask->commands.len + ask->watches.len;
+    job->alone = ask->watches.len != 0;
+    enqueue(e, job, to);
+}
+
+void distributed_submit(nd_engine *e, const nd_arg *argv, uint32_t argc, const dest *to)
+{
+    script_call call;
+    const char *error = call_decode(e, argv, argc, &call);
+    if (error) {
+        deliver_text(e, to, error);
+        return;
+    }
+    script_job *job = calloc(1, sizeof *job);
+    ND_ASSERT(job);
+    job->call = call_copy(&call);
+    call_release(&call);
+    job->size = log_bytes(call.argv, call.argc) + call.lists.len;
+    if (get16(argv[1].ptr + 6)) {
+        const nd_arg *found = &argv[argc - 1];
+        bytes_add(&job->found, found->ptr, found->len);
+    }
+    if (get32(argv[1].ptr + 8)) {
+        const uint64_t line = nd_mix64((uint64_t)to->src << 32 | get32(argv[1].ptr + 8));
+        mark(job->marks, ND_VSHARDS + (uint32_t)(line % ND_VSHARDS));
+    }
+    enqueue(e, job, to);
+}
+
+void distributed_free_all(nd_engine *e)
+{
+    free_jobs(e, e->coordinator->jobs);
+    e->coordinator->jobs = NULL;
+}
+
+/* ---- a transaction ---- */
+
+/* The claims bring copies that are not asked for yet: the parts of their vShards are awaited. */
+static void ask_for_more(nd_engine *e, dist_txn *s)
+{
+    distributed_batch *j = s->scripts;
+    uint16_t *places = places_of(e, s);
+    for (; j->asked < j->keys.n; j->asked++) {
+        const key_copy *c = &e->coordinator->key_cache.v[j->keys.v[j->asked]];
+        participant *p = participant_of(s, places, c->vshard);
+        key_cache_ask(e, c, &p->reads);
+        p->awaited = true;
+        mark(j->marks, c->vshard);
+    }
+}
+
+/* Whether the script needed keys that it does not name when it ran last: scripts that share a place share that. */
+static bool *habit(nd_engine *e, const script_job *job)
+{
+    const uint8_t *sha = job->call->script->sha;
+    return &e->coordinator->finds[(sha[0] | sha[1] << 8) % HABITS];
+}
+
+static void run_jobs(nd_engine *e, distributed_batch *j);
+
+/* Finds the keys that the scripts need by running them on the copies that are there, before anything is claimed. */
+static void guess_keys(nd_engine *e, distributed_batch *j)
+{
+    key_cache *cs = &e->coordinator->key_cache;
+    bool more = false;
+    key_cache_begin(e, cs, &j->keys, true, (int64_t)(e->stamp >> 16));
+    for (const script_job *job = j->first; job; job = job->next) {
+        each_key(e, job, want_key, cs);
+        more |= !job->call || *habit(e, job);
+    }
+    if (more)
+        run_jobs(e, j);
+    key_cache_end(e, cs, false);
+}
+
+static void begin(nd_engine *e, script_job *jobs)
+{
+    dist_txn *s = dist_txn_begin(e, &(txn_ask){.single = true}, true, &(dest){0});
+    s->to = (dest){.conn = CONN_CALL | s->id,
+                   .gen = e->life,
+                   .seq = ASK_SCRIPTS << 11,
+                   .src = SRC_LOCAL,
+                   .resp = jobs->to.resp}; /* of what it says if a watched key has changed */
+    s->apart = true;
+    bytes_add(&s->reply, (const uint8_t *)"+", 1);
+    s->began_ms = jobs->began_ms;
+    s->scripts = calloc(1, sizeof *s->scripts);
+    ND_ASSERT(s->scripts);
+    s->scripts->first = jobs;
+    for (const script_job *job = jobs; job; job = job->next)
+        join(s->scripts->marks, job->marks);
+    guess_keys(e, s->scripts);
+    ask_for_more(e, s);
+    participants_add_watches(s, places_of(e, s), &jobs->ask);
+    if (s->n == 0) /* no script names a key */
+        participant_new(s, ND_ORDERS_VSHARD);
+    dist_txn_order(e, s);
+}
+
+/* Those that can be done with the first, in their order, leave the queue. */
+static script_job *take_together(script_job **first, const uint64_t busy[WORDS])
+{
+    script_job *jobs = *first, **end = &jobs->next, **at;
+    uint64_t shared[WORDS], later[WORDS];
+    uint32_t n = 1;
+    memcpy(shared, jobs->marks, sizeof shared);
+    memcpy(later, busy, sizeof later);
+    *first = jobs->next;
+    jobs->next = NULL;
+    for (at = first; *at && n < JOBS_MAX && !jobs->alone;) {
+        script_job *job = *at;
+        if (job->alone || meet(later, job->marks) || !meet(shared, job->marks)) {
+            join(later, job->marks);
+            at = &job->next;
+            continue;
+        }
+        join(shared, job->marks);
+        *at = job->next;
+        job->next = NULL;
+        *end = job;
+        end = &job->next;
+        n++;
+    }
+    return jobs;
+}
+
+void distributed_look(nd_engine *e)
+{
+    uint64_t busy[WORDS] = {0};
+    bool any = false;
+    for (uint32_t i = 0; e->coordinator->jobs && i < e->coordinator->cap; i++) {
+        const dist_txn *s = e->coordinator->v[i];
+        if (!s || !s->scripts || s->passed || s->answered)
+            continue;
+        any = true;
+        join(busy, s->scripts->marks);
+    }
+    if (key_cache_is_large(&e->coordinator->key_cache) && any)
+        return; /* they are needed still */
+    if (key_cache_is_large(&e->coordinator->key_cache))
+        key_cache_free(&e->coordinator->key_cache);
+    for (script_job **at = &e->coordinator->jobs; *at;) {
+        if (meet(busy, (*at)->marks)) {
+            join(busy, (*at)->marks);
+            at = &(*at)->next;
+            continue;
+        }
+        script_job *jobs = take_together(at, busy);
+        for (const script_job *job = jobs; job; job = job->next)
+            join(busy, job->marks);
+        begin(e, jobs);
+    }
+}
+
+void distributed_free(nd_engine *e, distributed_batch *j)
+{
+    if (!j)
+        return;
+    free_jobs(e, j->first);
+    free(j->keys.v);
+    free(j->effects.p);
+    free(j);
+    e->coordinator->due = true;
+}
+
+/* ---- running ---- */
+
+/* The copies are right, but for those whose parts are awaited: an older answer came in place of theirs. NULL, or why there can be none. */
+static const char *take_copies(nd_engine *e, dist_txn *s, int64_t *now_ms)
+{
+    const distributed_batch *j = s->scripts;
+    key_cache *cs = &e->coordinator->key_cache;
+    const uint16_t *places = places_of(e, s);
+    const char *error = NULL;
+    *now_ms = (int64_t)(e->stamp >> 16);
+    for (uint32_t i = 0; i < s->n; i++) {
+        participant *p = &s->parts[i];
+        p->at = p->commands.len = 0;
+        p->awaited = false;
+        *now_ms = p->now_ms > *now_ms ? p->now_ms : *now_ms;
+    }
+    for (uint32_t i = 0; i < j->asked && !error; i++) {
+        key_copy *c = &cs->v[j->keys.v[i]];
+        participant *p = &s->parts[places[c->vshard] - 1u];
+        p->awaited |= p->at >= p->results.len;
+        if (p->awaited)
+            continue;
+        const nd_arg answer = next_result(p);
+        if (c->version != p->version)
+            error = key_cache_take(e, cs, c, p->version, &answer, s->error);
+    }
+    return error;
+}
+
+static void run_job(nd_engine *e, distributed_batch *j, script_job *job)
+{
+    const speculation *t = &e->script->speculation;
+    key_cache *cs = &e->coordinator->key_cache;
+    const size_t before = nd_store_try(cs->workspace.store);
+    const uint32_t known = j->keys.n;
+    const bool ran = speculate_on_key_cache(e, job->call, &job->ask, cs, &job->to);
+    if (job->call)
+        *habit(e, job) |= j->keys.n > known;
+    job->answer.len = 0;
+    bytes_add(&job->answer, t->answer.buf, t->answer.len);
+    if (ran)
+        bytes_add(&j->effects, t->effects.p, t->effects.len);
+    int rc = ran ? 0 : nd_store_take_back(cs->workspace.store, before);
+    e->fatal = rc < 0 && !e->fatal ? rc : e->fatal;
+}
+
+static void run_jobs(nd_engine *e, distributed_batch *j)
+{
+    const uint64_t began_ns = nd_clock_ns(CLOCK_THREAD_CPUTIME_ID);
+    j->effects.len = 0;
+    j->left = NULL;
+    for (script_job *job = j->first; job && !e->fatal && !j->left; job = job->next)
+        if (job != j->first && nd_clock_ns(CLOCK_THREAD_CPUTIME_ID) - began_ns > RUN_NS)
+            j->left = job;
+        else
+            run_job(e, j, job);
+}
+
+/* Gives each vShard its effects, in their order; *size gets the bytes that an order has to keep. Returns NULL, or why the effects
+ * cannot be logged. */
+static const char *take_effects(nd_engine *e, dist_txn *s, size_t *size)
+{
+    const distributed_batch *j = s->scripts;
+    key_cache *cs = &e->coordinator->key_cache;
+    const uint16_t *places = places_of(e, s);
+    command c;
+    char text[24];
+    const int n = snprintf(text, sizeof text, "%lld", (long long)cs->workspace.now_ms);
+    const nd_arg now[2] = {row_name(e->time_row), {(const uint8_t *)text, (uint32_t)n}};
+    for (uint32_t i = 0; i < s->n; i++)
+        log_encode(&s->parts[i].commands, e->time_row->id, s->parts[i].vshard, now, 2);
+    const size_t empty = s->parts[0].commands.len;
+    const txn_ask effects = {.commands = bytes_view(&j->effects)};
+    for (size_t at = 0; next_command(e, &effects, &at, &c);)
+        if (c.vshard != ND_VSHARD_NONE)
+            log_encode(&s->parts[places[c.vshard] - 1u].commands, c.row->id, (uint16_t)c.vshard, c.argv, c.argc);
+    for (uint32_t i = 0; i < j->keys.n; i++) {
+        const key_copy *k = &cs->v[j->keys.v[i]];
+        bytes *writes = &s->parts[places[k->vshard] - 1u].commands;
+        const char *error = k->whole ? key_cache_write(e, cs, k, writes, s->error) : NULL;
+        if (error)
+            return error;
+    }
+    for (uint32_t i = 0; i < s->n; i++) {
+        if (s->parts[i].commands.len == empty)
+            s->parts[i].commands.len = 0;
+        *size += s->parts[i].commands.len ? PART_HEADER + s->parts[i].commands.len : 0;
+    }
+    return *size > TXN_BYTES_MAX ? DIST_TXN_TOO_LARGE : NULL;
+}
+
+static void widen(nd_engine *e, dist_txn *s)
+{
+    uint16_t vshards[ND_VSHARDS], again[ND_VSHARDS];
+    uint32_t again_n = 0;
+    const uint32_t had = s->n;
+    ask_for_more(e, s);
+    for (uint32_t i = 0; i < had; i++)
+        if (s->parts[i].awaited)
+            again[again_n++] = (uint16_t)i;
+    for (uint32_t i = had; i < s->n; i++)
+        vshards[i - had] = s->parts[i].vshard;
+    nd_sequencer_widen(e->coordinator->orders, s->id, again, again_n, vshards, s->n - had);
+}
+
+void distributed_judge(nd_engine *e, dist_txn *s)
+{
+    distributed_batch *j = s->scripts;
+    key_cache *cs = &e->coordinator->key_cache;
+    int64_t now_ms;
+    size_t size = 0;
+    const char *error = take_copies(e, s, &now_ms);
+    bool lacks = false;
+    for (uint32_t i = 0; i < s->n; i++)
+        lacks |= s->parts[i].awaited;
+    if (!error && !lacks) {
+        key_cache_begin(e, cs, &j->keys, false, now_ms);
+        run_jobs(e, j);
+        lacks = cs->blind != 0;
+        error = lacks ? NULL : take_effects(e, s, &size);
+        key_cache_end(e, cs, !lacks && !error);
+    }
+    if (error) {
+        dist_txn_tell(e, s, error);
+    } else if (lacks) {
+        widen(e, s);
+        return;
+    } else if (size == 0) {
+        dist_txn_tell_reply(e, s);
+    }
+    nd_sequencer_judge(e->coordinator->orders, s->id, size > 0 && !s->answered);
+}
+
+/* ---- the end ---- */
+
+/* They begin anew, before all that came later. */
+static void put_back(nd_engine *e, script_job *jobs, bool alone)
+{
+    script_job **end = &jobs;
+    for (; *end; end = &(*end)->next)
+        (*end)->alone |= alone;
+    *end = e->coordinator->jobs;
+    e->coordinator->jobs = jobs;
+}
+
+/* Messages of scripts leave when all else that these have done is done. */
+static void publish(nd_engine *e, const distributed_batch *j)
+{
+    const txn_ask effects = {.commands = bytes_view(&j->effects)};
+    nd_reply heard;
+    command c;
+    nd_reply_init(&heard);
+    for (size_t at = 0; next_command(e, &effects, &at, &c);)
+        if (c.vshard == ND_VSHARD_NONE)
+            pubsub_run(e, c.row, c.argv, c.argc, &heard);
+    nd_reply_free(&heard);
+}
+
+void distributed_told(nd_engine *e, dist_txn *s, const uint8_t *p, size_t n)
+{
+    distributed_batch *j = s->scripts;
+    const bool failed = n == 0 || p[0] != '+';
+    script_job *job = j->first, *left = j->left;
+    j->first = j->left = NULL;
+    e->coordinator->due = true;
+    if (failed && job->next) {
+        put_back(e, job, true);
+        return;
+    }
+    while (job != left) {
+        script_job *next = job->next;
+        if (failed)
+            end_job(e, job, p, n);
+        else
+            end_job(e, job, job->answer.p, job->answer.len);
+        job = next;
+    }
+    if (left)
+        put_back(e, left, false);
+    if (!failed)
+        publish(e, j);
+}
+
+void distributed_resign(nd_engine *e, dist_txn *s)
+{
+    distributed_batch *j = s->scripts;
+    script_job *job = j->first, *left = s->logged ? j->left : job;
+    j->first = j->left = NULL;
+    while (job != left) {
+        script_job *next = job->next;
+        e->reply.len = 0;
+        nd_reply_error(&e->reply, e->texts[ND_TEXT_UNKNOWN]);
+        end_job(e, job, e->reply.buf, e->reply.len);
+        job = next;
+    }
+    if (left)
+        put_back(e, left, false);
+}
+
+void distributed_hand_on(nd_engine *e)
+{
+    script_job *job = e->coordinator->jobs;
+    e->coordinator->jobs = NULL;
+    while (job) {
+        script_job *next = job->next;
+        const nd_arg found = bytes_view(&job->found);
+        e->pending--;
+        if (job->call)
+            coordinator_script(e, job->call, job->found.p ? &found : NULL, &job->to);
+        else
+            coordinator_submit(e, &job->ask, true, &job->to);
+        free_job(e, job);
+        job = next;
+    }
+}

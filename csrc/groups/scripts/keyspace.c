@@ -1,0 +1,210 @@
+/* keyspace.c: see keyspace.h. */
+#include "groups/scripts/keyspace.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/num.h"
+#include "clients/clients.h"
+#include "commands/cmd_util.h"
+#include "engine/entry.h"
+#include "groups/scripts/key_cache.h"
+#include "groups/txn/txn.h"
+
+#define LISTS_MAX 64 /* of one call */
+#define LISTS_BYTES_MAX (16u << 20)
+
+static const char TOO_MANY[] = "-ERR these keys are more than a script can be given: ask for fewer\r\n";
+static const char NOT_LISTED[] =
+    "ERR where several workers have the keys, a script has to call KEYS, SCAN and DBSIZE by name, with patterns "
+    "that do not depend on what it reads";
+
+/* ---- lists: u32 length, what it is of, u32 length, its reply; the last one may be without, and is waited for ---- */
+
+static bool next_part(const nd_arg *lists, size_t *at, nd_arg *part)
+{
+    const size_t left = lists->len - *at;
+    if (left < 4 || get32(lists->ptr + *at) > left - 4)
+        return false;
+    *part = (nd_arg){lists->ptr + *at + 4, get32(lists->ptr + *at)};
+    *at += 4 + part->len;
+    return true;
+}
+
+static void add_part(bytes *lists, const void *p, size_t n)
+{
+    put32(bytes_room(lists, 4), (uint32_t)n);
+    lists->len += 4;
+    bytes_add(lists, p, n);
+}
+
+/* The last one's reply is not there. */
+static bool last_waits(const nd_arg *lists, nd_arg *of)
+{
+    nd_arg reply;
+    for (size_t at = 0; next_part(lists, &at, of);)
+        if (!next_part(lists, &at, &reply))
+            return true;
+    return false;
+}
+
+static bool find_list(const nd_arg *lists, const bytes *of, nd_arg *reply)
+{
+    nd_arg one;
+    for (size_t at = 0; next_part(lists, &at, &one) && next_part(lists, &at, reply);)
+        if (one.len == of->len && memcmp(one.ptr, of->p, of->len) == 0)
+            return true;
+    return false;
+}
+
+/* ---- what a script asks for ---- */
+
+/* The options of SCAN that choose among keys; or what is wrong with them. */
+static const char *read_options(const nd_arg *argv, uint32_t argc, nd_arg *pattern, nd_arg *type)
+{
+    for (uint32_t i = 2; i < argc; i += 2) {
+        int64_t count = 1;
+        if (i + 1 == argc)
+            return "ERR syntax error";
+        if (cmd_word(&argv[i], "match"))
+            *pattern = argv[i + 1];
+        else if (cmd_word(&argv[i], "type"))
+            *type = argv[i + 1];
+        else if (!cmd_word(&argv[i], "count"))
+            return "ERR syntax error";
+        else if (!nd_parse_i64(argv[i + 1].ptr, argv[i + 1].len, &count))
+            return "ERR value is not an integer or out of range";
+        if (count < 1)
+            return "ERR syntax error";
+    }
+    return NULL;
+}
+
+/* NULL, or what is wrong with the command. */
+static const char *name_list(uint8_t db, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, bytes *of)
+{
+    const nd_arg all = {(const uint8_t *)"*", 1};
+    nd_arg pattern = argc > 1 ? argv[1] : all, type = {0};
+    uint64_t cursor;
+    bytes_add(of, &db, 1);
+    if (row->name[0] == 'd') {
+        add_part(of, "dbsize", 6);
+        return NULL;
+    }
+    if (row->name[0] == 's') {
+        if (!nd_parse_u64(argv[1].ptr, argv[1].len, &cursor))
+            return "ERR invalid cursor";
+        pattern = all;
+        const char *wrong = read_options(argv, argc, &pattern, &type);
+        if (wrong)
+            return wrong;
+    }
+    add_part(of, "keys", 4);
+    add_part(of, pattern.ptr, pattern.len);
+    if (type.ptr) {
+        add_part(of, "type", 4);
+        add_part(of, type.ptr, type.len);
+    }
+    return NULL;
+}
+
+/* All keys come with the first call of SCAN: behind it there are none. */
+static bool goes_on(const nd_cmdrow *row, const nd_arg *cursor)
+{
+    return row->name[0] == 's' && !(cursor->len == 1 && cursor->ptr[0] == '0');
+}
+
+nd_called keyspace_call(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply,
+                        char error[ND_CALL_ERROR_BYTES])
+{
+    speculation *t = &e->script->speculation;
+    nd_called done = ND_CALL_DONE;
+    nd_arg list = {(const uint8_t *)"*0\r\n", 4};
+    bytes of = {0};
+    const char *wrong = name_list(t->db, row, argv, argc, &of);
+    if (wrong) {
+        nd_reply_error(reply, wrong);
+    } else if (goes_on(row, &argv[argc > 1]) || find_list(&t->call->lists, &of, &list)) {
+        if (row->name[0] == 's' && list.ptr[0] != '-') {
+            nd_reply_array(reply, 2);
+            nd_reply_bulk(reply, "0", 1);
+        }
+        nd_reply_raw(reply, list.ptr, list.len);
+    } else if (t->wanted) {
+        bytes_add(t->wanted, of.p, of.len);
+        t->end = SPECULATE_APART;
+        done = ND_CALL_ENDS;
+    } else {
+        snprintf(error, ND_CALL_ERROR_BYTES, "%s", NOT_LISTED);
+        done = ND_CALL_REFUSED;
+    }
+    free(of.p);
+    return done;
+}
+
+/* ---- before it runs ---- */
+
+/* Runs the script to learn of the first list that it wants and does not have. */
+static void find_wanted(nd_engine *e, const script_call *call, const dest *to, bytes *wanted)
+{
+    speculation *t = &e->script->speculation;
+    key_cache cs = {0};
+    list keys = {0};
+    const dest *served = e->clients->served;
+    key_cache_begin(e, &cs, &keys, true, (int64_t)(e->stamp >> 16));
+    t->wanted = wanted;
+    speculate_on_key_cache(e, call, &(txn_ask){0}, &cs, to);
+    t->wanted = NULL;
+    key_cache_end(e, &cs, false);
+    key_cache_free(&cs);
+    free(keys.v);
+    e->clients->served = served;
+}
+
+bool keyspace_lacks(nd_engine *e, conn *c, script_call *call, const dest *to)
+{
+    bytes wanted = {0};
+    uint32_t n = 0;
+    nd_arg part;
+    if (!c->asked)
+        c->lists.len = 0;
+    if (!call->script->lists || (e->cfg.workers == 1 && !e->shared_n))
+        return false;
+    call->lists = bytes_view(&c->lists);
+    for (size_t at = 0; next_part(&call->lists, &at, &part);)
+        n++;
+    if (n < 2 * LISTS_MAX)
+        find_wanted(e, call, to, &wanted);
+    if (wanted.len)
+        add_part(&c->lists, wanted.p, wanted.len);
+    free(wanted.p);
+    return wanted.len != 0;
+}
+
+void keyspace_free(conn *c)
+{
+    free(c->lists.p);
+    c->lists = (bytes){0};
+}
+
+const uint8_t *nd_engine_list_wanted(nd_engine *e, uint32_t idx, uint32_t gen, uint64_t *n)
+{
+    const conn *c = conn_find(e, idx, gen);
+    const nd_arg lists = c ? bytes_view(&c->lists) : (nd_arg){0};
+    nd_arg of;
+    if (!last_waits(&lists, &of))
+        return NULL;
+    *n = of.len;
+    return of.ptr;
+}
+
+void nd_engine_list_give(nd_engine *e, uint32_t idx, uint32_t gen, const uint8_t *reply, uint64_t n)
+{
+    conn *c = conn_find(e, idx, gen);
+    if (!c)
+        return;
+    if (c->lists.len + n <= LISTS_BYTES_MAX)
+        add_part(&c->lists, reply, n);
+    else
+        add_part(&c->lists, TOO_MANY, sizeof TOO_MANY - 1);
+}

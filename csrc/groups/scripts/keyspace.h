@@ -1,0 +1,26 @@
+/* keyspace.h: KEYS, SCAN and DBSIZE in scripts, where other workers or nodes have some of the keys.
+ *
+ * A script runs in one worker and within one turn, so it cannot wait for the others. They are asked before it runs: a run on copies
+ * that takes nothing for true (key_cache.h) tells which lists of keys it wants. Python makes each as it answers KEYS, and the script gets
+ * them with its arguments. So they are of a moment before the script, and it has to call these commands by name, with patterns that
+ * do not depend on what it reads. SCAN gives all keys at once.
+ */
+#ifndef ND_GROUPS_SCRIPTS_KEYSPACE_H
+#define ND_GROUPS_SCRIPTS_KEYSPACE_H
+#include "groups/scripts/speculate.h"
+
+/* cffi:begin */
+/* Returns the list that the connection's script waits for, valid until it is given: u8 database, then the words of KEYS or DBSIZE,
+ * each behind a u32 length. SCAN has become KEYS with a pattern and perhaps TYPE. NULL: it waits for none. */
+const uint8_t *nd_engine_list_wanted(nd_engine *e, uint32_t conn, uint32_t gen, uint64_t *n);
+void nd_engine_list_give(nd_engine *e, uint32_t conn, uint32_t gen, const uint8_t *reply, uint64_t n);
+/* cffi:end */
+
+/* Gives the call the lists that its connection has for it. True: it wants another one, and Python has to be asked. */
+bool keyspace_lacks(nd_engine *e, conn *c, script_call *call, const dest *to);
+void keyspace_free(conn *c);
+
+/* redis.call, for multikey.c */
+nd_called keyspace_call(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply,
+                        char error[ND_CALL_ERROR_BYTES]);
+#endif

@@ -1,0 +1,317 @@
+/* multikey.c: see multikey.h. */
+#include "base/num.h"
+#include "base/slot.h"
+#include "engine/entry.h"
+#include "groups/apply.h"
+#include "groups/scripts/keyspace.h"
+#include "groups/scripts/multikey.h"
+#include "groups/txn/txn.h"
+#include "groups/workspace.h"
+
+#include <string.h>
+#include <strings.h>
+
+#define ARGS_MAX 8
+#define SCAN_STEP "8192"
+
+static nd_arg text(const char *s) { return (nd_arg){(const uint8_t *)s, (uint32_t)strlen(s)}; }
+
+/* Runs one of the steps; its reply replaces what is there. False: its reply is an error, or the store fails. */
+static bool part(nd_engine *e, uint32_t vshard, nd_reply *reply, const nd_arg *argv, uint32_t argc)
+{
+    const nd_cmdrow *row = nd_cmdtab_find(e->tab, argv, argc);
+    ND_ASSERT(row && nd_cmdrow_arity_fits(row, argc));
+    reply->len = 0;
+    txn_run_command(e, row, vshard, argv, argc, reply);
+    return !e->fatal && reply->len && reply->buf[0] != '-';
+}
+
+static bool part_of_key(nd_engine *e, nd_reply *reply, const char *name, const nd_arg *key, const nd_arg *value)
+{
+    nd_arg argv[3] = {text(name), *key};
+    if (value)
+        argv[2] = *value;
+    return part(e, nd_vshard_of_key(key), reply, argv, value ? 3 : 2);
+}
+
+static bool is_zero(const nd_reply *r) { return r->len >= 2 && r->buf[0] == ':' && r->buf[1] == '0'; }
+
+/* The bulk string that the reply is; ptr NULL: it is nil. */
+static nd_arg value_of(const nd_reply *r)
+{
+    const uint8_t *eol = memchr(r->buf, '\n', r->len);
+    if (r->buf[0] != '$' || r->buf[1] == '-')
+        return (nd_arg){0};
+    return (nd_arg){eol + 1, (uint32_t)strtoull((const char *)r->buf + 1, NULL, 10)};
+}
+
+/* ---- an element goes from one key to another ---- */
+
+static void move_element(nd_engine *e, const nd_arg *from, const nd_arg *to, bool from_left, bool to_left,
+                         nd_reply *reply)
+{
+    nd_reply scratch;
+    if (!part_of_key(e, reply, "llen", from, NULL))
+        return;
+    if (is_zero(reply)) {
+        reply->len = 0;
+        nd_reply_nil(reply);
+        return;
+    }
+    if (!part_of_key(e, reply, "llen", to, NULL) || !part_of_key(e, reply, from_left ? "lpop" : "rpop", from, NULL))
+        return;
+    nd_arg element = value_of(reply);
+    nd_reply_init(&scratch);
+    scratch.resp = reply->resp;
+    part_of_key(e, &scratch, to_left ? "lpush" : "rpush", to, &element);
+    nd_reply_free(&scratch);
+}
+
+static void move_member(nd_engine *e, const nd_arg *from, const nd_arg *to, const nd_arg *member, nd_reply *reply)
+{
+    if (!part_of_key(e, reply, "scard", from, NULL) || is_zero(reply))
+        return;
+    if (!part_of_key(e, reply, "scard", to, NULL) || !part_of_key(e, reply, "srem", from, member) || is_zero(reply))
+        return;
+    if (!part_of_key(e, reply, "sadd", to, member))
+        return;
+    reply->len = 0;
+    nd_reply_int(reply, 1);
+}
+
+/* An end of a list: 1 = left, 0 = right, -1 = the argument names none. */
+static int side(const nd_arg *arg)
+{
+    if (arg->len == 4 && strncasecmp((const char *)arg->ptr, "left", 4) == 0)
+        return 1;
+    return arg->len == 5 && strncasecmp((const char *)arg->ptr, "right", 5) == 0 ? 0 : -1;
+}
+
+static bool is_pop(const nd_cmdrow *row)
+{
+    static const char *const names[] = {"lmpop", "zmpop", "blmpop", "bzmpop", "blpop", "brpop", "bzpopmin", "bzpopmax"};
+    for (uint32_t i = 0; i < sizeof names / sizeof *names; i++)
+        if (strcmp(row->name, names[i]) == 0)
+            return true;
+    return false;
+}
+
+/* A pop looks at no key behind the first one that exists. So it runs with that key in the place of all others. */
+static void pop_first(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
+{
+    nd_arg *same = malloc(argc * sizeof *same), key = {0};
+    bool found = false;
+    ND_ASSERT(same);
+    memcpy(same, argv, argc * sizeof *same);
+    for (uint32_t n = 0, k; !found && !e->fatal && (k = nd_cmdrow_key(row, argv, argc, n)) != 0; n++) {
+        key = argv[k];
+        found = part_of_key(e, reply, "exists", &key, NULL) && !is_zero(reply);
+    }
+    for (uint32_t n = 0, k; (k = nd_cmdrow_key(row, argv, argc, n)) != 0; n++)
+        same[k] = key;
+    part(e, nd_vshard_of_key(&key), reply, same, argc);
+    free(same);
+}
+
+bool multikey_by_key(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
+{
+    const char *name = row->name;
+    if (strcmp(name, "rpoplpush") == 0 || strcmp(name, "brpoplpush") == 0) {
+        move_element(e, &argv[1], &argv[2], false, true, reply);
+    } else if (strcmp(name, "lmove") == 0 || strcmp(name, "blmove") == 0) {
+        int from = side(&argv[3]), to = side(&argv[4]);
+        if (from < 0 || to < 0)
+            nd_reply_error(reply, "ERR syntax error");
+        else
+            move_element(e, &argv[1], &argv[2], from, to, reply);
+    } else if (strcmp(name, "smove") == 0) {
+        move_member(e, &argv[1], &argv[2], &argv[3], reply);
+    } else if (is_pop(row)) {
+        pop_first(e, row, argv, argc, reply);
+    } else {
+        return false;
+    }
+    return true;
+}
+
+/* ---- in the workspace ---- */
+
+/* Runs the commands of `encoded` as commands of the script. Each reply is appended to `replies`, behind its u32 length. This must not
+ * use e->argv, which may hold the script's own arguments. */
+static void run_encoded(nd_engine *e, const bytes *encoded, nd_reply *replies)
+{
+    for (size_t at = 0; at < encoded->len && !e->fatal;) {
+        const uint8_t *p = encoded->p + at;
+        const uint32_t argc = get32(p + 4);
+        const size_t begun = replies->len;
+        nd_arg *argv = args_take(p + COMMAND_HEADER, argc);
+        nd_reply_raw(replies, &(uint32_t){0}, 4);
+        txn_run_command(e, nd_cmdtab_by_id(e->tab, get16(p)), get16(p + 2), argv, argc, replies);
+        put32(replies->buf + begun, (uint32_t)(replies->len - begun - 4));
+        at += log_bytes(argv, argc);
+        free(argv);
+    }
+}
+
+static const char *load_keys(nd_engine *e, workspace *w, borrowed_keys *keys, nd_reply *values, char *error)
+{
+    const char *problem = NULL;
+    bytes reads = {0};
+    for (uint32_t i = 0; i < keys->n; i++)
+        workspace_request(e, &keys->v[i], &reads);
+    run_encoded(e, &reads, values);
+    free(reads.p);
+    size_t at = 0;
+    for (uint32_t i = 0; i < keys->n && !problem && !e->fatal; i++) {
+        const nd_arg value = {values->buf + at + 4, get32(values->buf + at)};
+        problem = workspace_load(e, w, &keys->v[i], &value, error);
+        at += 4 + value.len;
+    }
+    return problem;
+}
+
+/* Runs a write in the workspace, and then its effects on the real rows. If that is not possible the reply is an error, and nothing
+ * has changed. */
+static void run_in_workspace(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
+{
+    char error[WORKSPACE_ERROR_BYTES];
+    borrowed_keys keys = {0};
+    bytes writes = {0};
+    nd_reply values;
+    borrowed_add(e, &keys, row, argv, argc);
+    borrowed_drop_duplicates(&keys);
+    nd_reply_init(&values);
+    values.resp = 2;
+    workspace *w = workspace_acquire(e, speculate_now_ms(e));
+    const char *problem = load_keys(e, w, &keys, &values, error);
+    const bool changed = !problem && !e->fatal && workspace_run(e, w, row, argv, argc, reply);
+    for (uint32_t i = 0; i < keys.n && changed && !problem; i++)
+        if (keys.v[i].written)
+            problem = workspace_write_back(e, w, &keys.v[i], &writes, error);
+    workspace_release(e, w);
+    if (problem) {
+        reply->len = 0;
+        nd_reply_error(reply, problem);
+    } else {
+        run_encoded(e, &writes, &values);
+    }
+    nd_reply_free(&values);
+    free(writes.p);
+    free(keys.v);
+}
+
+void multikey_call(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
+{
+    if (!(row->flags & ND_CMD_WRITE))
+        txn_run_command(e, row, ND_VSHARD_ANY, argv, argc, reply);
+    else if (!multikey_by_key(e, row, argv, argc, reply))
+        run_in_workspace(e, row, argv, argc, reply);
+}
+
+/* ---- all keys ---- */
+
+bool multikey_is_about_all(const nd_cmdrow *row)
+{
+    return strcmp(row->name, "keys") == 0 || strcmp(row->name, "scan") == 0 || strcmp(row->name, "dbsize") == 0;
+}
+
+static void count_keys(nd_engine *e, nd_reply *reply)
+{
+    uint64_t rows = 0, expiring;
+    for (uint32_t v = e->vshard_first; v <= e->vshard_last; v++)
+        rows += nd_store_db_count(e->store, v, e->script->speculation.db, &expiring);
+    nd_reply_int(reply, (int64_t)rows);
+}
+
+typedef struct listing { /* keys, as a reply has them */
+    bytes found;
+    uint64_t n, cursor; /* cursor 0: that were all */
+} listing;
+
+/* One step of nd.scan, whose reply is an array of the next cursor and an array of keys. False: it is an error. */
+static bool list_some(nd_engine *e, listing *l, const nd_arg *options, uint32_t n, nd_reply *piece)
+{
+    char db[8], from[24];
+    nd_arg argv[ARGS_MAX + 4] = {text("nd.scan")};
+    uint32_t argc = 2;
+    snprintf(from, sizeof from, "%llu", (unsigned long long)l->cursor);
+    snprintf(db, sizeof db, "%u", e->script->speculation.db);
+    argv[1] = text(from);
+    for (uint32_t i = 0; i < n; i++)
+        argv[argc++] = options[i];
+    argv[argc++] = text("nd.db");
+    argv[argc++] = text(db);
+    if (!part(e, (uint32_t)(l->cursor & (ND_VSHARDS - 1)), piece, argv, argc))
+        return false;
+    nd_arg next = value_of(&(nd_reply){.buf = piece->buf + 4, .len = piece->len - 4});
+    const uint8_t *end = piece->buf + piece->len, *count = next.ptr + next.len + 2;
+    const uint8_t *keys = (const uint8_t *)memchr(count, '\n', (size_t)(end - count)) + 1;
+    const size_t size = (size_t)(end - keys);
+    l->cursor = strtoull((const char *)next.ptr, NULL, 10);
+    l->n += strtoull((const char *)count + 1, NULL, 10);
+    if (size)
+        memcpy(bytes_room(&l->found, size), keys, size);
+    l->found.len += size;
+    return true;
+}
+
+/* Until there are `wanted` keys, or all; with the cursor behind them if `tells`. */
+static void list_keys(nd_engine *e, uint64_t cursor, const nd_arg *options, uint32_t n, uint64_t wanted, bool tells,
+                      nd_reply *reply)
+{
+    listing l = {.cursor = cursor};
+    nd_reply piece;
+    bool good = true;
+    nd_reply_init(&piece);
+    piece.resp = 2;
+    do
+        good = list_some(e, &l, options, n, &piece);
+    while (good && l.cursor != 0 && l.n < wanted && l.found.len < reply_max(e));
+    if (!good) {
+        nd_reply_raw(reply, piece.buf, piece.len);
+    } else {
+        char next[24];
+        if (tells) {
+            nd_reply_array(reply, 2);
+            nd_reply_bulk(reply, next, (size_t)snprintf(next, sizeof next, "%llu", (unsigned long long)l.cursor));
+        }
+        nd_reply_array(reply, l.n);
+        if (l.found.len)
+            nd_reply_raw(reply, l.found.p, l.found.len);
+    }
+    nd_reply_free(&piece);
+    free(l.found.p);
+}
+
+/* How many keys SCAN is to look for. */
+static uint64_t count_of(const nd_arg *options, uint32_t n)
+{
+    uint64_t count = 10;
+    for (uint32_t i = 0; i + 1 < n; i += 2)
+        if (options[i].len == 5 && strncasecmp((const char *)options[i].ptr, "count", 5) == 0)
+            nd_parse_u64(options[i + 1].ptr, options[i + 1].len, &count);
+    return count;
+}
+
+nd_called multikey_all_keys(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply,
+                            char error[ND_CALL_ERROR_BYTES])
+{
+    uint64_t cursor = 0;
+    if (e->cfg.workers > 1 || e->shared_n)
+        return keyspace_call(e, row, argv, argc, reply, error);
+    nd_called may = speculate_reach_all(e, error);
+    if (may != ND_CALL_DONE)
+        return may;
+    if (row->name[0] == 'd')
+        count_keys(e, reply);
+    else if (row->name[0] == 'k')
+        list_keys(e, 0, (const nd_arg[]){text("match"), argv[1], text("count"), text(SCAN_STEP)}, 4, UINT64_MAX, false,
+                  reply);
+    else if (argc > ARGS_MAX)
+        nd_reply_error(reply, "ERR syntax error");
+    else if (!nd_parse_u64(argv[1].ptr, argv[1].len, &cursor))
+        nd_reply_error(reply, "ERR invalid cursor");
+    else
+        list_keys(e, cursor, argv + 2, argc - 2, count_of(argv + 2, argc - 2), true, reply);
+    return ND_CALL_DONE;
+}

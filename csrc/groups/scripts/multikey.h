@@ -1,0 +1,26 @@
+/* multikey.h: commands of a script whose keys lie in several vShards of this worker, and commands about all keys.
+ *
+ * A log entry names one vShard for each command, so such a command cannot be logged as it is:
+ *
+ *   reads                          run on the real rows, each key in its own vShard
+ *   LMOVE, SMOVE and their kin     become a pop and a push
+ *   LMPOP, BLPOP and their kin     run on the first of their keys that exists
+ *   all other writes               run in the workspace (workspace.h)
+ *
+ * All this happens while the script runs (speculate.h), so nothing comes between the steps.
+ */
+#ifndef ND_GROUPS_SCRIPTS_MULTIKEY_H
+#define ND_GROUPS_SCRIPTS_MULTIKEY_H
+#include "groups/scripts/speculate.h"
+
+/* The reply must be empty before. */
+void multikey_call(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply);
+
+/* Runs a move or a pop as commands on single keys, in a distributed script too. False: the command is neither. */
+bool multikey_by_key(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply);
+
+/* KEYS, SCAN and DBSIZE: of the script's database. */
+bool multikey_is_about_all(const nd_cmdrow *row);
+nd_called multikey_all_keys(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply,
+                            char error[ND_CALL_ERROR_BYTES]);
+#endif

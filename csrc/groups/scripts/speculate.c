@@ -1,0 +1,625 @@
+/* speculate.c: see speculate.h: what redis.call does, and how a script's run begins and ends. */
+#include "groups/scripts/speculate.h"
+
+#include <string.h>
+
+#include "base/num.h"
+#include "base/slot.h"
+#include "channels/monitor.h"
+#include "channels/pubsub.h"
+#include "clients/clients.h"
+#include "clients/databases.h"
+#include "groups/apply.h"
+#include "groups/scripts/key_cache.h"
+#include "groups/scripts/multikey.h"
+#include "groups/txn/locks.h"
+#include "groups/txn/txn.h"
+
+#define KEPT_BYTES_MAX (256u << 20) /* of rows as they were before a script changed them */
+
+static const char TOO_MUCH[] =
+    "ERR the script changes more than one may, and nothing of it is done: do less in one script";
+static const char LEFT_OUT[] = "ERR done, but the answer is left out: it is more than a client may be owed";
+
+/* ---- redis.call ---- */
+
+static nd_called refuse(char error[ND_CALL_ERROR_BYTES], const char *text)
+{
+    snprintf(error, ND_CALL_ERROR_BYTES, "%s", text);
+    return ND_CALL_REFUSED;
+}
+
+static nd_called end(speculation *t, speculate_end why, uint32_t vshard)
+{
+    t->end = why;
+    t->vshard = vshard;
+    return ND_CALL_ENDS;
+}
+
+static nd_called miss(speculation *t, const nd_arg *key, speculate_end why)
+{
+    t->missing.len = 0;
+    bytes_add(&t->missing, key->ptr, key->len);
+    return end(t, why, 0);
+}
+
+/* The script may go on to a key of the vShard. */
+static nd_called reach(nd_engine *e, uint32_t vshard, const nd_arg *key, char error[ND_CALL_ERROR_BYTES])
+{
+    speculation *t = &e->script->speculation;
+    uint32_t number = vshard * e->cfg.groups / ND_VSHARDS;
+    const group *g = &e->groups[number];
+    if (e->locks->n && locks_bar(e, e->expire_row, vshard) != ND_VSHARD_NONE)
+        return end(t, SPECULATE_CLAIMED, vshard);
+    if (groups_have(&t->touched, number))
+        return ND_CALL_DONE;
+    if (nd_page_route(e->page, vshard).here != e->cfg.self + 1 || !g->mine ||
+        (g->shared && !(g->leads && g->lease_us))) {
+        if (t->touched_n == 0 && (t->held || (g->mine && !t->named)))
+            return end(t, SPECULATE_LEAVES, vshard);
+        return miss(t, key, t->held ? SPECULATE_CHANGES : SPECULATE_APART);
+    }
+    if (g->halted)
+        return refuse(error, g->halted);
+    if (!t->held && (g->flying || groups_have(&t->append->plain, number) || groups_have(&e->txns->held, number)))
+        return end(t, SPECULATE_WAITS, vshard);
+    groups_add(&t->touched, number);
+    t->touched_n++;
+    return ND_CALL_DONE;
+}
+
+/* Every group of this worker, for what is about all keys. */
+nd_called speculate_reach_all(nd_engine *e, char error[ND_CALL_ERROR_BYTES])
+{
+    static const nd_arg nothing = {(const uint8_t *)"", 0};
+    for (uint32_t i = 0; i < e->cfg.groups; i++) {
+        nd_called may = reach(e, e->groups[i].first, &nothing, error);
+        if (may != ND_CALL_DONE)
+            return may;
+    }
+    return ND_CALL_DONE;
+}
+
+/* The moment of the entry that the group gets in this append. */
+static entry_time moment_of(const nd_engine *e, const group *g, uint64_t seed)
+{
+    const uint64_t stamp =
+        e->script->speculation.now.stamp > g->stamp ? e->script->speculation.now.stamp : g->stamp + 1;
+    return (entry_time){stamp, entry_time_next(e, stamp), seed};
+}
+
+void speculate_effect(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
+{
+    speculation *t = &e->script->speculation;
+    log_encode(&t->effects, row->id, (uint16_t)vshard, argv, argc);
+    t->n++;
+    t->needs_space |= (row->flags & ND_CMD_DENYOOM) != 0;
+}
+
+void speculate_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                       nd_reply *reply)
+{
+    speculation *t = &e->script->speculation;
+    if (t->key_cache) {
+        key_cache_run(e, t->key_cache, row, vshard, argv, argc, reply);
+        return;
+    }
+    if (t->held || vshard == ND_VSHARD_NONE) {
+        const entry_time when = read_moment(e);
+        run(e, row, vshard == ND_VSHARD_NONE ? 0 : vshard, argv, argc, &when, reply);
+        return;
+    }
+    if (vshard == ND_VSHARD_ANY) {
+        run(e, row, vshard, argv, argc, &(entry_time){t->now.stamp, speculate_now_ms(e), read_seed(e)}, reply);
+        return;
+    }
+    uint32_t number = vshard * e->cfg.groups / ND_VSHARDS;
+    const group *g = &e->groups[number];
+    if (!(row->flags & ND_CMD_WRITE)) {
+        const entry_time when = moment_of(e, g, read_seed(e));
+        run(e, row, vshard, argv, argc, &when, reply);
+        return;
+    }
+    const uint32_t fresh = t->of[number].place ? t->of[number].place - 1 : t->append->n + t->fresh;
+    const uint32_t place = g->part ? g->part->place : fresh;
+    e->command = (g->part ? g->part->commands : 0) + t->of[number].commands + (e->seal_ms != 0); /* behind nd.time */
+    const entry_time when = moment_of(e, g, command_seed(t->now.seed + place, e->command));
+    (void)nd_store_touched(e->store);
+    run(e, row, vshard, argv, argc, &when, reply);
+    if (!nd_store_touched(e->store))
+        return; /* the log needs nothing of it */
+    speculate_effect(e, row, vshard, argv, argc);
+    t->of[number].commands++;
+    t->written = number + 1;
+    if (!g->part && !t->of[number].place) {
+        t->of[number].place = place + 1;
+        t->fresh++;
+    }
+}
+
+int64_t speculate_now_ms(const nd_engine *e)
+{
+    const speculation *t = &e->script->speculation;
+    if (t->key_cache)
+        return t->key_cache->workspace.now_ms;
+    return t->held ? (int64_t)(e->stamp >> 16) : entry_time_next(e, t->now.stamp);
+}
+
+static void reply_time(const nd_engine *e, nd_reply *reply)
+{
+    char text[24];
+    const uint64_t ms = (uint64_t)speculate_now_ms(e);
+    nd_reply_array(reply, 2);
+    nd_reply_bulk(reply, text, (size_t)snprintf(text, sizeof text, "%llu", (unsigned long long)(ms / 1000)));
+    nd_reply_bulk(reply, text, (size_t)snprintf(text, sizeof text, "%llu", (unsigned long long)(ms % 1000 * 1000)));
+}
+
+static nd_called select_database(speculation *t, const nd_arg *number, nd_reply *reply)
+{
+    int64_t db;
+    if (!nd_parse_i64(number->ptr, number->len, &db))
+        nd_reply_error(reply, "ERR value is not an integer or out of range");
+    else if (db < 0 || db >= ND_DATABASES)
+        nd_reply_error(reply, "ERR DB index is out of range");
+    else {
+        t->db = (uint8_t)db;
+        nd_reply_simple(reply, "OK");
+    }
+    return ND_CALL_DONE;
+}
+
+/* Returns true if this version runs the command in a script: all that C does with keys, and few others. */
+static bool is_allowed(const nd_cmdrow *row)
+{
+    const uint32_t never = ND_CMD_PYTHON | ND_CMD_SESSION | ND_CMD_ONCE | ND_CMD_SCRIPT | ND_CMD_TXN | ND_CMD_NO_AUTH;
+    return !(row->flags & never) && !((row->flags & ND_CMD_PUBSUB) && pubsub_needs_connection(row));
+}
+
+/* Why the script may not do it, whatever its keys are; NULL: it may. */
+static const char *forbidden(const nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+{
+    const script_call *call = e->script->speculation.call;
+    uint32_t at;
+    if (!row || (row->flags & ND_CMD_INTERNAL))
+        return "ERR Unknown Redis command called from script";
+    if (!nd_cmdrow_arity_fits(row, argc))
+        return "ERR Wrong number of args calling Redis command from script";
+    if (nd_cmdrow_level(row, argv, argc) > e->level)
+        return e->texts[ND_TEXT_NEWER];
+    int verdict = call->user ? acl_judge(call->user, row, argv, argc, &at) : ND_ACL_OK;
+    if (verdict == ND_ACL_DENIED_COMMAND)
+        return "ERR The user executing the script can't run this command or subcommand";
+    if (verdict == ND_ACL_DENIED_CHANNEL)
+        return "ERR The user executing the script can't publish to the channel mentioned in the command";
+    if (verdict != ND_ACL_OK)
+        return "ERR The user executing the script can't access at least one of the keys mentioned in the command "
+               "arguments";
+    if (!(row->flags & ND_CMD_WRITE))
+        return NULL;
+    if ((call->flags & CALL_READS_ONLY) || (call->script->flags & ND_SCRIPT_NO_WRITES))
+        return "ERR Write commands are not allowed from read-only scripts.";
+    bool refused = e->refuse >= 0 && (row->flags & ND_CMD_DENYOOM) && !(call->script->flags & ND_SCRIPT_ALLOW_OOM);
+    return refused ? e->texts[e->refuse] : NULL;
+}
+
+/* Where its keys are; several: they have different vShards. */
+static nd_called find_keys(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t *vshard,
+                           bool *several, char error[ND_CALL_ERROR_BYTES])
+{
+    speculation *t = &e->script->speculation;
+    const bool writes = (row->flags & ND_CMD_WRITE) && !t->now.alone; /* then only in one group */
+    *vshard = ND_VSHARD_NONE;
+    *several = false;
+    for (uint32_t n = 0, k; (k = nd_cmdrow_key(row, argv, argc, n)) != 0; n++) {
+        if (argv[k].len > ND_KEY_BYTES_MAX)
+            return refuse(error, e->texts[ND_TEXT_KEY_TOO_LONG]);
+        uint32_t of_key = nd_vshard_of_key(&argv[k]);
+        nd_called may = reach(e, of_key, &argv[k], error);
+        if (may != ND_CALL_DONE)
+            return may;
+        uint32_t number = of_key * e->cfg.groups / ND_VSHARDS;
+        const bool wide = writes && ((t->written && t->written != number + 1) ||
+                                     (n > 0 && number != *vshard * e->cfg.groups / ND_VSHARDS));
+        if (wide) /* whoever knows scripts knows how to do those over several groups */
+            return miss(t, &argv[k], t->held ? SPECULATE_CHANGES : SPECULATE_APART);
+        *several |= n > 0 && of_key != *vshard;
+        *vshard = n == 0 ? of_key : *vshard;
+    }
+    if (finds_other_keys(e, row, argv, argc, *several ? ND_VSHARD_NONE : *vshard))
+        return miss(t, &argv[1], t->held ? SPECULATE_CHANGES : SPECULATE_APART);
+    return ND_CALL_DONE;
+}
+
+/* PUBLISH is told when the rest is done: nobody knows yet how many will hear it. */
+static nd_called publish_later(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
+{
+    speculation *t = &e->script->speculation;
+    if (t->held)
+        return end(t, SPECULATE_CHANGES, 0);
+    log_encode(&t->effects, row->id, ND_VSHARD_NONE, argv, argc);
+    t->n++;
+    nd_reply_int(reply, 0);
+    return ND_CALL_DONE;
+}
+
+static bool publishes(const nd_cmdrow *row)
+{
+    return strcmp(row->name, "publish") == 0 || strcmp(row->name, "spublish") == 0;
+}
+
+static nd_called do_keyed(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply,
+                          char error[ND_CALL_ERROR_BYTES])
+{
+    speculation *t = &e->script->speculation;
+    uint32_t vshard;
+    bool several;
+    const char *wrong = databases_args(e, t->db, row, &argv, argc);
+    if (wrong)
+        return refuse(error, wrong);
+    if (t->key_cache)
+        return key_cache_call(e, t->key_cache, row, argv, argc, reply);
+    nd_called may = find_keys(e, row, argv, argc, &vshard, &several, error);
+    if (may != ND_CALL_DONE)
+        return may;
+    if (several && !(row->flags & ND_CMD_SPLIT))
+        multikey_call(e, row, argv, argc, reply);
+    else
+        txn_run_command(e, row, several && nd_cmdrow_parts(row, argc) ? ND_VSHARD_NONE : vshard, argv, argc, reply);
+    return ND_CALL_DONE;
+}
+
+static nd_called redis_call(void *engine, const nd_arg *argv, uint32_t argc, nd_reply *reply,
+                            char error[ND_CALL_ERROR_BYTES])
+{
+    nd_engine *e = engine;
+    speculation *t = &e->script->speculation;
+    const nd_cmdrow *row = nd_cmdtab_find(e->tab, argv, argc);
+    const char *wrong = forbidden(e, row, argv, argc);
+    if (wrong)
+        return refuse(error, wrong);
+    if (monitor_looks(e))
+        monitor_call(e, t->db, argv, argc);
+    nd_called done = ND_CALL_DONE;
+    if (strcmp(row->name, "time") == 0)
+        reply_time(e, reply);
+    else if (strcmp(row->name, "select") == 0)
+        done = select_database(t, &argv[1], reply);
+    else if (multikey_is_about_all(row))
+        done = multikey_all_keys(e, row, argv, argc, reply, error);
+    else if (!is_allowed(row))
+        return refuse(error, "ERR This Redis command is not allowed from script");
+    else if (publishes(row))
+        done = publish_later(e, row, argv, argc, reply);
+    else if (row->flags & ND_CMD_PUBSUB)
+        pubsub_run(e, row, argv, argc, reply);
+    else
+        done = do_keyed(e, row, argv, argc, reply, error);
+    if (e->fatal)
+        return end(t, e->fatal == ND_STORE_HELD ? SPECULATE_CHANGES : SPECULATE_FAILS, 0);
+    if (!t->held && (t->effects.len > TXN_BYTES_MAX ||
+                     nd_store_tried(t->key_cache ? t->key_cache->workspace.store : e->store) > KEPT_BYTES_MAX)) {
+        t->too_much = true;
+        return end(t, SPECULATE_RAN, 0);
+    }
+    return done;
+}
+
+static int permits(void *engine, const nd_arg *argv, uint32_t argc)
+{
+    nd_engine *e = engine;
+    const nd_acl_user *user = e->script->speculation.call->user;
+    const nd_cmdrow *row = nd_cmdtab_find(e->tab, argv, argc);
+    uint32_t at;
+    if (!row || (row->flags & ND_CMD_INTERNAL) || !nd_cmdrow_arity_fits(row, argc))
+        return -1;
+    return !user || acl_judge(user, row, argv, argc, &at) == ND_ACL_OK;
+}
+
+static void note(void *engine, int level, const char *text, size_t len)
+{
+    char line[128];
+    if (level < 2) /* debug and verbose: the node's log has no such lines */
+        return;
+    snprintf(line, sizeof line, "%.*s", (int)(len < sizeof line ? len : sizeof line - 1), text);
+    nd_engine_note(engine, ND_EVENT_SCRIPT, 0, (uint64_t)level, line);
+}
+
+/* ---- the interpreter ---- */
+
+void script_init(nd_engine *e)
+{
+    e->script->cpu_ms = 500;
+    nd_reply_init(&e->script->speculation.answer);
+}
+
+void script_free(nd_engine *e)
+{
+    free(e->script->speculation.missing.p);
+    nd_vm_free(e->script->vm);
+    nd_functions_free(e->script->functions);
+    nd_reply_free(&e->script->speculation.answer);
+    free(e->script->speculation.effects.p);
+    free(e->script->argv);
+}
+
+nd_vm *script_vm(nd_engine *e)
+{
+    if (!e->script->vm)
+        e->script->vm = nd_vm_new(e->script->cpu_ms);
+    return e->script->vm;
+}
+
+/* ---- a run ---- */
+
+/* Whether the script changed nothing when it ran last: texts that share a place share that. */
+static uint8_t *habit(nd_engine *e, const nd_script *s)
+{
+    return &e->script->speculation.reads[(s->sha[0] | s->sha[1] << 8) % sizeof e->script->speculation.reads];
+}
+
+/* Nobody else leads the groups that were read: their values were the newest. */
+static bool is_valid(const nd_engine *e, const speculation *t)
+{
+    for (uint32_t i = 0; i < e->cfg.groups && e->shared_n; i++)
+        if (groups_have(&t->touched, i) && e->groups[i].shared && !is_leased(&e->groups[i]))
+            return false;
+    return true;
+}
+
+/* Finds the parts of the append on which the script's answer rests. True: what it saw or did is in parts of the append
+ * that are committed together, or in one. False: it has to wait. */
+static bool find_rest(nd_engine *e, speculation *t)
+{
+    t->rests_on = ND_GROUPS_MAX;
+    if (t->now.alone) {
+        t->rests_on = t->append->n || t->fresh ? 0 : ND_GROUPS_MAX;
+        return true;
+    }
+    for (uint32_t i = 0; i < e->cfg.groups; i++) {
+        if (!groups_have(&t->touched, i) || !(e->groups[i].part || t->of[i].place))
+            continue;
+        if (t->rests_on != ND_GROUPS_MAX)
+            return false;
+        t->rests_on = i;
+    }
+    return true;
+}
+
+static void begin(nd_engine *e, const dest *to)
+{
+    speculation *t = &e->script->speculation;
+    t->end = SPECULATE_RAN;
+    t->too_much = t->needs_space = false;
+    t->touched = (group_set){0};
+    t->touched_n = t->n = t->fresh = t->written = 0;
+    t->effects.len = t->answer.len = 0;
+    t->answer.resp = to->resp;
+}
+
+/* The script's answer goes behind what is there. */
+static nd_ran run_script(nd_engine *e, const script_call *c)
+{
+    speculation *t = &e->script->speculation;
+    const nd_vm_run how = {.keys = c->argv,
+                           .keys_n = c->keys_n,
+                           .args = c->argv + c->keys_n,
+                           .args_n = c->argc - c->keys_n,
+                           .seed = read_seed(e),
+                           .answer_max = reply_max(e),
+                           .call = redis_call,
+                           .permits = permits,
+                           .log = note,
+                           .ctx = e};
+    t->call = c;
+    t->db = c->db;
+    const nd_ran ran = nd_vm_run_script(e->script->vm, c->script, &how, &t->answer);
+    if (monitor_looks(e))
+        monitor_called(e, t->end == SPECULATE_RAN && !t->wanted);
+    return ran;
+}
+
+static void answer_instead(speculation *t, const char *error)
+{
+    t->answer.len = 0;
+    nd_reply_error(&t->answer, error);
+}
+
+speculate_end speculate_probe(nd_engine *e, const script_call *c, const dest *to)
+{
+    speculation *t = &e->script->speculation;
+    t->held = true;
+    t->now = (sealing){.stamp = e->stamp, .alone = e->shared_n == 0};
+    nd_store_hold(e->store, true);
+    (void)nd_store_touched(e->store);
+    begin(e, to);
+    t->named = c->keys_n != 0;
+    const dest *served = e->clients->served;
+    e->clients->served = to;
+    t->on = true;
+    run_script(e, c);
+    t->on = false;
+    e->clients->served = served;
+    nd_store_hold(e->store, false);
+    t->held = false;
+    e->fatal = e->fatal == ND_STORE_HELD ? 0 : e->fatal;
+    if (nd_store_touched(e->store) && t->end == SPECULATE_RAN)
+        t->end = SPECULATE_CHANGES;
+    if (t->end == SPECULATE_CHANGES)
+        *habit(e, c->script) = false;
+    if (t->end == SPECULATE_RAN && !is_valid(e, t))
+        t->end = SPECULATE_WAITS;
+    if (t->answer.len > reply_max(e))
+        answer_instead(t, LEFT_OUT);
+    return t->end;
+}
+
+speculate_end speculate_read(nd_engine *e, const script_call *c, const dest *to)
+{
+    return *habit(e, c->script) && (c->flags & CALL_FIRST) ? speculate_probe(e, c, to) : SPECULATE_CHANGES;
+}
+
+/* Nothing of what it did stays. */
+static void undo(nd_engine *e, size_t mark)
+{
+    speculation *t = &e->script->speculation;
+    int rc = nd_store_take_back(e->store, mark);
+    e->fatal = rc < 0 && !e->fatal ? rc : e->fatal;
+    memset(t->of, 0, e->cfg.groups * sizeof *t->of);
+    t->effects.len = t->n = t->fresh = 0;
+}
+
+/* ---- commands between MULTI and EXEC, with scripts among them ---- */
+
+/* False: the transaction is over. */
+static bool run_queued_script(nd_engine *e, const nd_arg *argv, uint32_t argc)
+{
+    speculation *t = &e->script->speculation;
+    script_call c;
+    const size_t begun = t->answer.len;
+    const uint8_t flags = argv[1].ptr[5];
+    const char *unknown = flags & CALL_FUNCTION ? ND_NO_FUNCTION_TEXT : ND_NO_SCRIPT_TEXT;
+    const char *error = flags & CALL_UNKNOWN ? unknown : call_decode(e, argv, argc, &c);
+    if (error) {
+        nd_reply_error(&t->answer, error);
+        return true;
+    }
+    nd_ran ran = run_script(e, &c);
+    call_release(&c);
+    if (ran == ND_RAN_TOO_FAR) { /* nothing of the whole is done, and its error is the answer */
+        t->answer.len -= begun;
+        memmove(t->answer.buf, t->answer.buf + begun, t->answer.len);
+        t->failed = true;
+    }
+    return ran == ND_RAN;
+}
+
+static nd_called run_apart(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+{
+    speculation *t = &e->script->speculation;
+    nd_called may = ND_CALL_DONE;
+    nd_reply own; /* the replies of its steps overwrite each other */
+    nd_reply_init(&own);
+    own.resp = t->answer.resp;
+    if (t->key_cache)
+        may = key_cache_call(e, t->key_cache, row, argv, argc, &own);
+    else
+        multikey_call(e, row, argv, argc, &own);
+    if (may == ND_CALL_DONE)
+        nd_reply_raw(&t->answer, own.buf, own.len);
+    nd_reply_free(&own);
+    return may;
+}
+
+static bool run_queued(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
+{
+    speculation *t = &e->script->speculation;
+    char error[ND_CALL_ERROR_BYTES];
+    uint32_t at, place;
+    bool several;
+    if (row == e->script->call_row)
+        return run_queued_script(e, argv, argc);
+    if (!row->fn && !(row->flags & ND_CMD_PUBSUB)) { /* UNWATCH */
+        nd_reply_simple(&t->answer, "OK");
+        return true;
+    }
+    if (publishes(row))
+        return publish_later(e, row, argv, argc, &t->answer) == ND_CALL_DONE;
+    if (row->flags & ND_CMD_PUBSUB) {
+        pubsub_run(e, row, argv, argc, &t->answer);
+        return true;
+    }
+    const nd_cmdrow *inner = nd_cmdtab_inner(e->tab, row, argv, argc, &at);
+    if (t->key_cache && inner != row) {
+        nd_reply_error(&t->answer, "ERR ONCE cannot be in a transaction with scripts whose keys lie apart");
+        return true;
+    }
+    if (t->key_cache)
+        return run_apart(e, row, argv, argc) == ND_CALL_DONE;
+    nd_called may = find_keys(e, inner, argv + at, argc - at, &place, &several, error);
+    if (may == ND_CALL_DONE && several && !(inner->flags & ND_CMD_SPLIT))
+        may = run_apart(e, row, argv, argc);
+    else if (may == ND_CALL_DONE)
+        txn_run_command(e, row, vshard, argv, argc, &t->answer);
+    if (may == ND_CALL_REFUSED)
+        nd_reply_error(&t->answer, error);
+    if (e->fatal)
+        end(t, SPECULATE_FAILS, 0);
+    return may != ND_CALL_ENDS && !e->fatal;
+}
+
+static void run_all_queued(nd_engine *e, const txn_ask *ask)
+{
+    command c;
+    if (!ask->single)
+        nd_reply_array(&e->script->speculation.answer, ask->n);
+    for (size_t at = 0; next_command(e, ask, &at, &c) && run_queued(e, c.row, c.vshard, c.argv, c.argc);)
+        continue;
+}
+
+/* ---- for an append ---- */
+
+bool speculate_on_key_cache(nd_engine *e, const script_call *c, const txn_ask *ask, key_cache *key_cache,
+                            const dest *to)
+{
+    speculation *t = &e->script->speculation;
+    begin(e, to);
+    t->now = (sealing){.stamp = e->stamp, .alone = true};
+    t->key_cache = key_cache;
+    t->failed = false;
+    e->clients->served = to;
+    t->on = true;
+    if (c)
+        t->failed = run_script(e, c) == ND_RAN_TOO_FAR;
+    else
+        run_all_queued(e, ask);
+    t->on = false;
+    e->clients->served = NULL;
+    t->key_cache = NULL;
+    if (t->too_much)
+        answer_instead(t, TOO_MUCH);
+    else if (t->answer.len > reply_max(e))
+        answer_instead(t, LEFT_OUT);
+    return !t->failed && !t->too_much;
+}
+
+void speculate_skip(nd_engine *e)
+{
+    speculation *t = &e->script->speculation;
+    t->answer.len = t->effects.len = t->n = 0;
+    nd_reply_nil_array(&t->answer);
+    t->rests_on = ND_GROUPS_MAX;
+}
+
+speculate_end speculate_run(nd_engine *e, struct txn_append *a, const txn *txn, const sealing *now)
+{
+    speculation *t = &e->script->speculation;
+    t->append = a;
+    t->now = *now;
+    t->failed = false;
+    memset(t->of, 0, e->cfg.groups * sizeof *t->of);
+    const size_t mark = nd_store_try(e->store);
+    begin(e, &txn->to);
+    t->named = !txn->call || txn->call->keys_n != 0;
+    e->clients->served = &txn->to;
+    t->on = true;
+    if (txn->call)
+        t->failed = run_script(e, txn->call) != ND_RAN;
+    else
+        run_all_queued(e, &txn->ask);
+    t->on = false;
+    e->clients->served = NULL;
+    if (t->failed || t->too_much || t->end != SPECULATE_RAN)
+        undo(e, mark);
+    if (t->too_much)
+        answer_instead(t, TOO_MUCH);
+    if (t->end == SPECULATE_RAN && !(is_valid(e, t) && find_rest(e, t))) {
+        undo(e, mark);
+        t->end = SPECULATE_WAITS;
+        t->vshard = ND_VSHARD_NONE;
+    }
+    if (t->end == SPECULATE_RAN && txn->call)
+        *habit(e, txn->call->script) = t->n == 0;
+    if (t->answer.len > reply_max(e))
+        answer_instead(t, LEFT_OUT);
+    return t->end;
+}

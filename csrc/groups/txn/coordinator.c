@@ -1,0 +1,647 @@
+/* coordinator.c: see coordinator.h. participants.c has what concerns one transaction alone. */
+#include "groups/txn/coordinator.h"
+
+#include "base/slot.h"
+#include "groups/apply.h"
+#include "groups/follower_read.h"
+#include "groups/forward.h"
+#include "groups/scripts/distributed.h"
+#include "groups/scripts/speculate.h"
+#include "groups/txn/locks.h"
+#include "groups/txn/participants.h"
+
+#define TRIES 3       /* to see all vShards unchanged, before they are claimed */
+#define ROUNDS_MAX 16 /* of what is due at once, in one turn */
+
+/* ---- reading at one moment, without claims ---- */
+
+static void look(nd_engine *e, dist_txn *s, uint32_t what)
+{
+    const nd_cmdrow *row = e->locks->glance_row;
+    uint8_t how[9] = {what == ASK_CHECK};
+    const uint32_t id = s->id, n = s->n;
+    put64(how + 1, s->began_ms + s->id); /* commands that choose at random choose the same twice */
+    s->left = n;
+    for (uint32_t i = 0; i < n; i++)
+        s->parts[i].awaited = true;
+    for (uint32_t i = 0; i < n && dist_txn_find(e, id) == s; i++) /* an error ends it */
+        participants_ask(e, s, what, i, row, s->parts[i].vshard,
+                         (nd_arg[]){row_name(row), {how, 9}, bytes_view(&s->parts[i].reads)}, 3);
+}
+
+/* This worker runs the orders: it leads group 0, and knows all that was ordered before. */
+static bool leads_orders(const nd_engine *e)
+{
+    const group *g = &e->groups[0];
+    return e->coordinator->orders && (!g->shared || (g->leads && g->lease_us));
+}
+
+/* Returns true if it writes whatever it finds: it can be ordered while its claims are under way. */
+static bool goes_at_once(const dist_txn *s) { return s->writes && !s->apart && !s->ask.watches.len; }
+
+/* Has the vShards claimed, by the leader of group 0. */
+void dist_txn_order(nd_engine *e, dist_txn *s)
+{
+    uint16_t vshards[ND_VSHARDS];
+    if (!leads_orders(e)) {
+        uint8_t head[TXN_HEAD_BYTES];
+        nd_arg argv[4];
+        const nd_cmdrow *row = coordinator_command(e, &s->ask, s->writes, head, argv);
+        s->left = 1;
+        participants_ask(e, s, ASK_ORDERS, 0, row, ND_ORDERS_VSHARD, argv, 4);
+        return;
+    }
+    for (uint32_t i = 0; i < s->n; i++)
+        vshards[i] = s->parts[i].vshard;
+    s->ordered = true;
+    e->coordinator->due = true;
+    nd_sequencer_add(e->coordinator->orders, s->id, vshards, s->n, s->began_ms + e->cfg.deadline_ms * 3 / 4,
+                     goes_at_once(s));
+}
+
+static void on_look(nd_engine *e, dist_txn *s, uint32_t what, participant *p, const uint8_t *answer, size_t n)
+{
+    uint64_t seen[3];
+    ND_ASSERT(n >= GLANCE_BYTES);
+    memcpy(seen, answer + 1, sizeof seen);
+    if (what == ASK_GLANCE) {
+        memcpy(p->seen, seen, sizeof seen);
+        participant_results(p, answer + GLANCE_BYTES, n - GLANCE_BYTES);
+    }
+    s->unsteady |= memcmp(p->seen, seen, sizeof seen) != 0;
+    if (s->left)
+        return;
+    if (what == ASK_GLANCE && s->n > 1) {
+        look(e, s, ASK_CHECK);
+    } else if (!s->unsteady) {
+        (s->apart ? dist_txn_try : participants_join)(e, s);
+        dist_txn_forget(e, s);
+    } else {
+        s->unsteady = false;
+        if (++s->tries < TRIES)
+            look(e, s, ASK_GLANCE);
+        else
+            dist_txn_order(e, s);
+    }
+}
+
+/* ---- WATCH ---- */
+
+void coordinator_watch(nd_engine *e, const nd_arg *keys, uint32_t n, const dest *to)
+{
+    const nd_cmdrow *row = e->txns->watch_row;
+    dist_txn *s = dist_txn_begin(e, &(txn_ask){0}, false, to);
+    uint16_t *places = places_of(e, s);
+    for (uint32_t i = 0; i < n; i++) {
+        uint32_t vshard = nd_vshard_of_key(&keys[i]);
+        log_encode(&participant_of(s, places, vshard)->commands, row->id, (uint16_t)vshard,
+                   (nd_arg[]){row_name(row), keys[i]}, 2);
+    }
+    s->left = s->n;
+    for (uint32_t i = 0; i < s->n; i++)
+        s->parts[i].awaited = true;
+    const uint32_t id = s->id, parts = s->n;
+    for (uint32_t i = 0; i < parts && dist_txn_find(e, id) == s; i++) {
+        const bytes *all = &s->parts[i].commands;
+        nd_arg *argv = malloc((n + 1) * sizeof *argv);
+        uint32_t argc = 1;
+        ND_ASSERT(argv);
+        argv[0] = row_name(row);
+        for (size_t at = 4; at < all->len; at += 4) {
+            ND_ASSERT(decode_args(e, all->p, all->len, &at) == 2);
+            argv[argc++] = e->argv[1];
+        }
+        participants_ask(e, s, ASK_MARKS, i, row, s->parts[i].vshard, argv, argc);
+        free(argv);
+    }
+}
+
+/* The marks of one part: a bulk string. */
+static void on_marks(nd_engine *e, dist_txn *s, participant *p, const uint8_t *answer, size_t n)
+{
+    const uint8_t *end = memchr(answer, '\n', n);
+    ND_ASSERT(end);
+    participant_results(p, end + 1, strtoull((const char *)answer + 1, NULL, 10));
+    if (s->left)
+        return;
+    bytes all = {0};
+    for (uint32_t i = 0; i < s->n; i++)
+        bytes_add(&all, s->parts[i].results.p, s->parts[i].results.len);
+    e->reply.len = 0;
+    nd_reply_bulk(&e->reply, all.p, all.len);
+    free(all.p);
+    deliver(e, &s->to, e->reply.buf, e->reply.len);
+    dist_txn_answered(e, s);
+    dist_txn_forget(e, s);
+}
+
+/* ---- the orders ---- */
+
+const nd_cmdrow *coordinator_command(const nd_engine *e, const txn_ask *asked, bool writes,
+                                     uint8_t head[TXN_HEAD_BYTES], nd_arg argv[4])
+{
+    txn_command(e, asked, writes, head, argv);
+    head[4] = (uint8_t)(asked->single | writes << 1);
+    argv[0] = row_name(e->spread_row);
+    return e->spread_row;
+}
+
+uint32_t coordinator_worker(const nd_engine *e, bool writes, const txn_ask *asked)
+{
+    return writes || asked->watches.len ? nd_page_route(e->page, ND_ORDERS_VSHARD).here - 1u : e->cfg.self;
+}
+
+/* To who leads group 0, wherever that is. */
+static void hand_on(nd_engine *e, const txn_ask *asked, bool writes, const dest *to)
+{
+    uint8_t head[TXN_HEAD_BYTES];
+    nd_arg argv[4];
+    const nd_cmdrow *row = coordinator_command(e, asked, writes, head, argv);
+    dest waits = *to;
+    waits.patient = true;     /* there is no other node that could do it at once */
+    if (to->src & SRC_REMOTE) /* its node finds that one */
+        forward_depose(e, &e->groups[0], row, ND_ORDERS_VSHARD, argv, 4, to);
+    else
+        forward_keep(e, &e->groups[0], row, ND_ORDERS_VSHARD, argv, 4, &waits);
+}
+
+/* Whether the keys of the transaction are known only when it has run: it has a script, or a SORT that looks beyond its vShard. */
+static bool finds_keys(nd_engine *e, const txn_ask *asked)
+{
+    command c;
+    bool borrows = false, has_patterns = false;
+    for (size_t at = 0; next_command(e, asked, &at, &c);) {
+        if (is_script(&c) || finds_other_keys(e, c.row, c.argv, c.argc, c.vshard))
+            return true;
+        borrows |= needs_workspace(&c);
+        has_patterns |= finds_other_keys(e, c.row, c.argv, c.argc, ND_VSHARD_NONE);
+    }
+    return borrows && has_patterns;
+}
+
+/* Submits a script, or a transaction that has to run as scripts do. False: it is something else. */
+static bool submit_script(nd_engine *e, const txn_ask *asked, const dest *to)
+{
+    command c;
+    if (!finds_keys(e, asked))
+        return false;
+    next_command(e, asked, &(size_t){0}, &c);
+    if (leads_orders(e) && asked->single && is_script(&c))
+        distributed_submit(e, c.argv, c.argc, to);
+    else if (leads_orders(e))
+        distributed_submit_all(e, asked, to);
+    else
+        dist_txn_order(e, dist_txn_begin(e, asked, true, to));
+    return true;
+}
+
+void coordinator_submit(nd_engine *e, const txn_ask *asked, bool writes, const dest *to)
+{
+    if ((writes || asked->watches.len) && e->coordinator->orders && !leads_orders(e)) {
+        dist_txn_order(e, dist_txn_begin(e, asked, writes, to));
+        return;
+    }
+    if (submit_script(e, asked, to))
+        return;
+    dist_txn *s = dist_txn_begin(e, asked, writes, to);
+    size_t size = participants_split(e, s);
+    if (size > TXN_BYTES_MAX || s->error[0]) {
+        dist_txn_tell(e, s, s->error[0] ? s->error : DIST_TXN_TOO_LARGE);
+        dist_txn_forget(e, s);
+    } else if (s->n == 0) { /* no command has a key */
+        participants_join(e, s);
+        dist_txn_forget(e, s);
+    } else if (writes || asked->watches.len) {
+        dist_txn_order(e, s);
+    } else {
+        look(e, s, ASK_GLANCE);
+    }
+}
+
+void coordinator_script(nd_engine *e, const script_call *call, const nd_arg *found, const dest *to)
+{
+    uint8_t head[CALL_HEAD_BYTES];
+    const nd_arg *argv;
+    bytes command = {0};
+    uint32_t argc = call_encode(e, call, head, &argv);
+    nd_arg *all = malloc((argc + 1) * sizeof *all);
+    ND_ASSERT(all);
+    memcpy(all, argv, argc * sizeof *all);
+    if (to->src == SRC_LOCAL && !(to->conn & CONN_CALL))
+        put32(head + 8, to->conn + 1);
+    if (found) {
+        put16(head + 6, 1);
+        all[argc++] = *found;
+    }
+    log_encode(&command, e->script->call_row->id, ND_VSHARD_NONE, all, argc);
+    coordinator_submit(e, &(txn_ask){bytes_view(&command), {(const uint8_t *)"", 0}, 1, true}, true, to);
+    free(command.p);
+    free(all);
+}
+
+/* This worker begins to lead: its first entry gives it a number, and says what was left by the one before. */
+static void lead(nd_engine *e)
+{
+    const nd_cmdrow *row = e->coordinator->epoch_row;
+    if (e->coordinator->begins || nd_sequencer_leads(e->coordinator->orders) || !leads_orders(e))
+        return;
+    e->coordinator->begins = true;
+    participants_ask(e, NULL, ASK_EPOCH, e->coordinator->reigns, row, ND_ORDERS_VSHARD, (nd_arg[]){row_name(row)}, 1);
+}
+
+/* Another leads the orders by now. It goes on with what is in the log; what is not is its as if it had been asked. */
+static void resign(nd_engine *e)
+{
+    coordinator *all = e->coordinator;
+    list ordered = {0};
+    for (uint32_t i = 0; i < all->cap; i++)
+        if (all->v[i] && all->v[i]->ordered)
+            list_push(&ordered, all->v[i]->id);
+    nd_sequencer_leave(all->orders);
+    all->begins = all->looked = all->stale = false;
+    all->reigns = (all->reigns + 1) & PART_MASK;
+    for (uint32_t i = 0; i < ordered.n; i++) {
+        dist_txn *s = dist_txn_find(e, ordered.v[i]);
+        if (s->scripts && !s->answered) {
+            distributed_resign(e, s);
+        } else if (!s->answered && s->logged) {
+            dist_txn_tell(e, s, e->texts[ND_TEXT_UNKNOWN]);
+        } else if (!s->answered) {
+            dist_txn_answered(e, s);
+            hand_on(e, &s->ask, s->writes, &s->to);
+        }
+        dist_txn_forget(e, s);
+    }
+    free(ordered.v);
+    key_cache_free(&all->key_cache); /* the next leader's scripts change values, and do not count it */
+    all->due = true;
+}
+
+void coordinator_led(nd_engine *e)
+{
+    const group *g = &e->groups[0];
+    coordinator *all = e->coordinator;
+    if (!all->orders || !g->shared)
+        return;
+    const bool led = all->begins || nd_sequencer_leads(all->orders) || nd_sequencer_count(all->orders);
+    if (led && (!g->leads || (all->term && all->term != g->term))) {
+        resign(e);
+        all->term = 0;
+    }
+    if (g->leads && g->lease_us && all->term != g->term) { /* or it was alone, and goes on */
+        all->term = g->term;
+        all->looked = false;
+        all->due = true;
+    }
+}
+
+/* One that was ordered, and is not known to be done everywhere. */
+static void go_on_with(nd_engine *e, const nd_tx *tx)
+{
+    uint64_t len;
+    uint16_t vshards[ND_VSHARDS];
+    int failed;
+    uint8_t *all = nd_order_parts(e->store, tx, &len, &failed);
+    if (failed) {
+        e->fatal = failed;
+        return;
+    }
+    dist_txn *s = dist_txn_begin(e, &(txn_ask){0}, true, &(dest){.conn = CONN_CALL});
+    dist_txn_answered(e, s);
+    s->ordered = true;
+    s->tx = *tx;
+    const bool at_once = len && get16(all + 2);
+    for (size_t at = 0; at < len;) {
+        participant *p = participant_new(s, get16(all + at));
+        uint32_t n = get32(all + at + 4);
+        vshards[s->n - 1] = p->vshard;
+        bytes_add(&p->commands, all + at + PART_HEADER, n);
+        at += PART_HEADER + n;
+    }
+    free(all);
+    nd_sequencer_found(e->coordinator->orders, s->id, *tx, vshards, s->n, at_once);
+}
+
+static void on_epoch(nd_engine *e, uint32_t reign, const uint8_t *answer, size_t n)
+{
+    uint64_t epoch;
+    nd_tx *kept = NULL;
+    if (reign != e->coordinator->reigns)
+        return; /* it has led no more since it asked */
+    e->coordinator->begins = false;
+    if (n == 0 || answer[0] != ':')
+        return; /* the log took nothing: the next tick tries again */
+    int found = nd_orders_kept(e->store, &epoch, &kept);
+    nd_sequencer_lead(e->coordinator->orders, epoch);
+    for (int i = 0; i < found && !e->fatal; i++)
+        go_on_with(e, &kept[i]);
+    free(kept);
+    e->coordinator->due = true;
+    if (found < 0)
+        e->fatal = found;
+}
+
+static void judge(nd_engine *e, dist_txn *s)
+{
+    if (e->groups[0].shared && !is_leased(&e->groups[0]))
+        return; /* another leader may have ended its claims: it is asked again, or handed on */
+    if (s->scripts && !s->fails) {
+        distributed_judge(e, s);
+        return;
+    }
+    if (s->fails) {
+        e->reply.len = 0;
+        e->reply.resp = s->to.resp;
+        nd_reply_nil_array(&e->reply);
+        deliver(e, &s->to, e->reply.buf, e->reply.len);
+        dist_txn_answered(e, s);
+    } else if (s->apart) {
+        dist_txn_try(e, s);
+    } else if (!s->writes) {
+        participants_join(e, s);
+    }
+    nd_sequencer_judge(e->coordinator->orders, s->id, !s->answered);
+}
+
+static void write_order(nd_engine *e, dist_txn *s, const nd_arg *tx)
+{
+    bytes all = {0};
+    for (uint32_t i = 0; i < s->n; i++) {
+        const bytes *one = &s->parts[i].commands;
+        uint8_t *p = bytes_room(&all, PART_HEADER + one->len);
+        put16(p, s->parts[i].vshard);
+        put16(p + 2, goes_at_once(s));
+        put32(p + 4, (uint32_t)one->len);
+        if (one->len)
+            memcpy(p + PART_HEADER, one->p, one->len);
+        all.len += PART_HEADER + one->len;
+    }
+    const nd_cmdrow *row = e->coordinator->order_row;
+    s->logged = true;
+    participants_ask(e, s, ND_DUE_ORDER, 0, row, ND_ORDERS_VSHARD, (nd_arg[]){row_name(row), *tx, bytes_view(&all)}, 3);
+    free(all.p);
+}
+
+static void do_step(void *ctx, const nd_due_step *step)
+{
+    nd_engine *e = ctx;
+    dist_txn *s = dist_txn_find(e, step->id);
+    ND_ASSERT(s && s->ordered);
+    const nd_arg tx = {(const uint8_t *)&step->tx, ND_TX_BYTES}, none = {(const uint8_t *)"", 0};
+    const participant *p = s->n ? &s->parts[step->part] : NULL;
+    const nd_cmdrow *claim = e->locks->claim_row, *slice = e->locks->slice_row, *settled = e->coordinator->settled_row;
+    if (nd_tx_cmp(&s->tx, &step->tx) != 0)
+        s->fails = s->logged = false;
+    s->tx = step->tx;
+    switch (step->what) {
+    case ND_DUE_CLAIM:
+        participants_ask(e, s, step->what, step->part, claim, p->vshard,
+                         (nd_arg[]){row_name(claim),
+                                    tx,
+                                    {(const uint8_t *)"s", s->needs_space},
+                                    bytes_view(&p->watches),
+                                    bytes_view(&p->reads)},
+                         5);
+        break;
+    case ND_DUE_JUDGE:
+        judge(e, s);
+        break;
+    case ND_DUE_ORDER:
+        write_order(e, s, &tx);
+        break;
+    case ND_DUE_SLICE:
+    case ND_DUE_FREE:
+        e->coordinator->due |= step->what == ND_DUE_SLICE && !s->passed;
+        s->passed |= step->what == ND_DUE_SLICE;
+        participants_ask(e, s, step->what, step->part, slice, p->vshard,
+                         (nd_arg[]){row_name(slice), tx, step->what == ND_DUE_SLICE ? bytes_view(&p->commands) : none},
+                         3);
+        break;
+    case ND_DUE_RESULT:
+        if (!s->answered)
+            (s->apart ? dist_txn_tell_reply : participants_join)(e, s);
+        break;
+    case ND_DUE_SETTLE:
+        participants_ask(e, s, step->what, 0, settled, ND_ORDERS_VSHARD, (nd_arg[]){row_name(settled), tx}, 2);
+        break;
+    case ND_DUE_REFUSE:
+        dist_txn_tell(e, s, s->error[0] ? s->error : e->texts[ND_TEXT_TRYAGAIN]);
+        break;
+    case ND_DUE_FORGET:
+        dist_txn_forget(e, s);
+        break;
+    }
+}
+
+/* Errors that say no more than "not now". */
+static bool is_retryable(const uint8_t *p, size_t n)
+{
+    static const char *const codes[] = {"-TRYAGAIN", "-OVERLOAD", "-UNKNOWN", "-DEADLINE"};
+    for (uint32_t i = 0; i < sizeof codes / sizeof *codes; i++)
+        if (n > strlen(codes[i]) && memcmp(p, codes[i], strlen(codes[i])) == 0)
+            return true;
+    return false;
+}
+
+static void on_step(nd_engine *e, dist_txn *s, uint32_t what, uint32_t number, const uint8_t *answer, size_t n)
+{
+    participant *p = &s->parts[number];
+    enum nd_answer became = n == 0 || answer[0] == '-' ? ND_LATER : ND_DONE;
+    const nd_due_step step = {.what = what, .id = s->id, .part = number, .tx = s->tx};
+    if (became == ND_DONE && what == ND_DUE_ORDER && answer[1] == '0') {
+        e->coordinator->stale = e->coordinator->due = true;
+        return;
+    }
+    if (!nd_sequencer_awaits(e->coordinator->orders, &step))
+        return; /* of a step that is over, as it was asked twice */
+    if (became == ND_LATER && what == ND_DUE_CLAIM && n && !is_retryable(answer, n)) {
+        const uint8_t *end = memchr(answer, '\r', n);
+        snprintf(s->error, sizeof s->error, "%.*s", end ? (int)(end - answer - 1) : 0, answer + 1);
+        if (nd_sequencer_drop(e->coordinator->orders, s->id) && !s->answered) {
+            deliver(e, &s->to, answer, n);
+            dist_txn_answered(e, s);
+        }
+        e->coordinator->due = true;
+        return;
+    }
+    if (became == ND_DONE && what == ND_DUE_CLAIM && answer[0] != 'h' && answer[0] != 'w' && answer[0] != 'o')
+        became = ND_LATER;
+    if (became == ND_DONE && what == ND_DUE_CLAIM) {
+        became = answer[0] == 'o' ? ND_REFUSED : ND_DONE;
+        s->fails |= answer[0] == 'w';
+        ND_ASSERT(n >= CLAIM_BYTES);
+        p->now_ms = (int64_t)get64(answer + 1);
+        p->version = get64(answer + 9);
+        participant_results(p, answer + CLAIM_BYTES, n - CLAIM_BYTES);
+    }
+    if (became == ND_DONE && what == ND_DUE_SLICE && answer[0] == 'd') {
+        participant_results(p, answer + 1, n - 1);
+        p->applied = true;
+    } else if (became == ND_DONE && what == ND_DUE_SLICE) {
+        p->lost = !p->applied;
+    }
+    nd_sequencer_answer(e->coordinator->orders, &step, became, dist_txn_now(e));
+    e->coordinator->due = true;
+}
+
+/* ---- answers ---- */
+
+void coordinator_answer(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
+{
+    const uint32_t what = to->seq >> 11 & 31, number = to->seq & PART_MASK;
+    dist_txn *s = dist_txn_find(e, to->conn & ~CONN_CALL);
+    if (what == ASK_EPOCH)
+        on_epoch(e, number, p, n);
+    if (what == ASK_CLOSED) {
+        follower_read_told(e, to, p, n);
+        return;
+    }
+    if (what == ASK_SCRIPTS) {
+        distributed_told(e, s, p, n);
+        return;
+    }
+    if (!s || (to->seq >> 16) != ((s->ordered ? (uint32_t)s->tx.count : s->tries) & 0xFFFF))
+        return; /* nobody waits for it any more */
+    if (what < ASK_GLANCE && s->ordered && number < s->n) {
+        on_step(e, s, what, number, p, n);
+        return;
+    }
+    if (what < ASK_GLANCE || s->ordered || (what != ASK_ORDERS && !s->parts[number].awaited))
+        return;
+    s->left--;
+    if (what != ASK_ORDERS)
+        s->parts[number].awaited = false;
+    if (what == ASK_ORDERS || (n && p[0] == '-')) {
+        deliver(e, &s->to, p, n);
+        dist_txn_answered(e, s);
+        dist_txn_forget(e, s);
+    } else if (what == ASK_MARKS) {
+        on_marks(e, s, &s->parts[number], p, n);
+    } else {
+        on_look(e, s, what, &s->parts[number], p, n);
+    }
+}
+
+void coordinator_peer_died(nd_engine *e, uint32_t worker)
+{
+    uint32_t first = ND_VSHARD_NONE, last = 0;
+    for (uint32_t v = 0; v < ND_VSHARDS; v++)
+        if (nd_page_route(e->page, v).here == worker + 1) {
+            first = first == ND_VSHARD_NONE ? v : first;
+            last = v;
+        }
+    if (e->coordinator->orders && first != ND_VSHARD_NONE)
+        nd_sequencer_lost(e->coordinator->orders, first, last);
+    e->coordinator->due = e->coordinator->orders != NULL;
+    for (uint32_t i = 0; i < e->coordinator->cap; i++) {
+        dist_txn *s = e->coordinator->v[i];
+        bool asked = false;
+        for (uint32_t k = 0; s && !s->ordered && k < s->n; k++)
+            asked |= s->parts[k].awaited && s->parts[k].vshard >= first && s->parts[k].vshard <= last;
+        asked |= s && !s->ordered && s->tries == TRIES && worker == nd_page_route(e->page, ND_ORDERS_VSHARD).here - 1u;
+        if (asked) {
+            dist_txn_tell(e, s, e->texts[s->writes ? ND_TEXT_UNKNOWN : ND_TEXT_TRYAGAIN]);
+            dist_txn_forget(e, s);
+        }
+    }
+}
+
+/* ---- asked by workers ---- */
+
+bool coordinator_goes_on(const nd_engine *e, const nd_cmdrow *row)
+{
+    const locks *k = e->locks;
+    return row == k->claim_row || row == k->slice_row || row == k->glance_row || row == e->spread_row ||
+           row == e->coordinator->fate_row;
+}
+
+/* A claim stays open. If the transaction is known here its slices come by themselves; if not, it never was ordered. */
+static void take_fate(nd_engine *e, const nd_arg *argv)
+{
+    nd_tx tx;
+    if (!e->coordinator->orders || !nd_tx_take(&argv[1], &tx) || argv[2].len != 2)
+        return;
+    const uint32_t vshard = get16(argv[2].ptr);
+    const nd_cmdrow *slice = e->locks->slice_row;
+    lead(e);
+    e->coordinator->due = true;
+    if (nd_sequencer_forsaken(e->coordinator->orders, tx, vshard))
+        participants_ask(e, NULL, ASK_FATE, 0, slice, vshard,
+                         (nd_arg[]){row_name(slice), {(const uint8_t *)&tx, ND_TX_BYTES}, {(const uint8_t *)"", 0}}, 3);
+}
+
+bool coordinator_take(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                      const dest *to)
+{
+    const coordinator *all = e->coordinator;
+    if (row == all->order_row || row == all->settled_row || row == all->epoch_row) {
+        if (!leads_orders(e))
+            deliver_text(e, to, e->texts[ND_TEXT_DEPOSED]);
+        else
+            submit_write(e, row, vshard, argv, argc, to, NULL);
+    } else if (row == all->fate_row) {
+        take_fate(e, argv);
+        deliver(e, to, (const uint8_t *)"+", 1); /* who asked waits for answers before it turns to another leader */
+    } else if (row == e->spread_row) {
+        txn_ask asked = {
+            .commands = argv[3], .watches = argv[2], .n = get32(argv[1].ptr), .single = argv[1].ptr[4] & 1};
+        coordinator_submit(e, &asked, argv[1].ptr[4] & 2, to);
+    } else {
+        return false;
+    }
+    return true;
+}
+
+/* ---- time ---- */
+
+/* A former life of this worker may have ordered what is not done everywhere; asked once. */
+static bool orders_are_left(nd_engine *e)
+{
+    uint64_t epoch;
+    nd_tx *kept = NULL;
+    int n = e->coordinator->looked ? 0 : nd_orders_kept(e->store, &epoch, &kept);
+    e->coordinator->looked = true;
+    free(kept);
+    if (n < 0)
+        e->fatal = n;
+    return n > 0;
+}
+
+void coordinator_look(nd_engine *e)
+{
+    coordinator *all = e->coordinator;
+    if (!e->rings || e->fatal)
+        return;
+    locks_look(e);
+    if (!all->orders || !all->due)
+        return;
+    if (all->stale)
+        resign(e);
+    if (!leads_orders(e)) {
+        distributed_hand_on(e);
+        all->due = false;
+        return;
+    }
+    if (all->jobs || nd_sequencer_count(all->orders) || orders_are_left(e))
+        lead(e);
+    for (uint32_t i = 0; i < ROUNDS_MAX && !e->fatal; i++) {
+        distributed_look(e);
+        all->due = false;
+        if (!nd_sequencer_run(all->orders, dist_txn_now(e), do_step, e) && !all->due)
+            return;
+    }
+    all->due = true;
+}
+
+void coordinator_tick(nd_engine *e)
+{
+    if (!e->rings)
+        return;
+    e->coordinator->due |= e->coordinator->orders && nd_sequencer_count(e->coordinator->orders);
+    locks_tick(e);
+    for (uint32_t i = 0; i < e->coordinator->cap && e->coordinator->n; i++) {
+        dist_txn *s = e->coordinator->v[i];
+        if (s && !s->ordered && dist_txn_now(e) - s->began_ms > 2ull * e->cfg.deadline_ms)
+            dist_txn_forget(e, s); /* its client was told so long ago */
+    }
+}

@@ -1,0 +1,74 @@
+/* coordinator.h: transactions on keys of several workers, strictly serializable, whatever dies.
+ *
+ * A transaction falls apart into commands on one vShard each. One that only reads is done by its client's worker: it looks at all
+ * vShards twice, and what it saw counts if nothing has changed between. After three tries, and when it writes or has watched keys,
+ * it goes to the worker that leads group 0. That one claims the vShards, writes the order into the log of its group, and sends the
+ * slices (sequencer/sequencer.h says when, groups/txn/locks.h what the vShards do then). The client is answered when all slices are applied.
+ * A transaction that is ordered when a worker dies is done when it is back: a client whose results are lost is told UNKNOWN.
+ */
+#ifndef ND_GROUPS_TXN_COORDINATOR_H
+#define ND_GROUPS_TXN_COORDINATOR_H
+#include "groups/scripts/key_cache.h"
+#include "groups/txn/txn.h"
+#include "sequencer/sequencer.h"
+
+#define GLANCE_BYTES 25 /* of an answer to nd.glance, before the results */
+#define CLAIM_BYTES 17  /* the same of nd.claim */
+
+#define HABITS 1024
+
+struct dist_txn;
+struct script_job;
+
+typedef struct coordinator { /* of the engine */
+    struct dist_txn **v;     /* by the low bits of their ids */
+    uint32_t cap, n, last_id;
+    nd_sequencer *orders; /* NULL: this worker does not have group 0 */
+    bool begins;          /* it asks for an epoch */
+    bool due;             /* orders have something to do */
+    bool looked;          /* for orders of a former life, or leader */
+    bool stale;           /* the log says that another leads the orders */
+    uint64_t term;        /* of group 0, in which this worker leads the orders; 0 = it does not, or is alone */
+    uint32_t reigns;      /* how often it has begun, in PART_MASK */
+    /* A command goes to another worker of the node (peer.c). */
+    void (*forward)(nd_engine *e, uint32_t worker, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                    uint32_t argc, const dest *to);
+    bool finds[HABITS];         /* by script (scripts/distributed.c) */
+    key_cache key_cache;        /* on which scripts run */
+    workspace workspace;        /* for single commands and transactions: workspace_acquire */
+    struct script_job *jobs;    /* scripts that wait for others (scripts/distributed.h) */
+    struct dist_txn *joined;    /* whose replies are put together */
+    uint16_t place[ND_VSHARDS]; /* scratch: where a vShard's part is */
+    const nd_cmdrow *fate_row, *order_row, *settled_row, *epoch_row;
+    const nd_cmdrow *restore_row, *delete_row; /* with which a workspace writes back */
+} coordinator;
+
+void coordinator_init(nd_engine *e);
+void coordinator_free(nd_engine *e);
+
+/* The worker that has to do it: this one if it only reads, else that of group 0. */
+uint32_t coordinator_worker(const nd_engine *e, bool writes, const txn_ask *ask);
+/* How that one is asked; as txn_command. */
+const nd_cmdrow *coordinator_command(const nd_engine *e, const txn_ask *ask, bool writes, uint8_t head[TXN_HEAD_BYTES],
+                                     nd_arg argv[4]);
+/* Do it: `to` gets the reply. */
+void coordinator_submit(nd_engine *e, const txn_ask *ask, bool writes, const dest *to);
+/* The same of a script; found: a key that it needs and does not name, or NULL. */
+void coordinator_script(nd_engine *e, const struct script_call *call, const nd_arg *found, const dest *to);
+/* Marks of keys that several workers have, as nd.watch gives them. */
+void coordinator_watch(nd_engine *e, const nd_arg *keys, uint32_t n, const dest *to);
+/* nd.spread, nd.fate and what the orders write, as workers ask; false: it is something else. */
+bool coordinator_take(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                      const dest *to);
+/* The answer to something that was asked from here. */
+void coordinator_answer(nd_engine *e, const dest *to, const uint8_t *p, size_t n);
+/* The reply of a command, in the transaction whose replies are put together; false: it has no key, and runs here. */
+bool coordinator_reply(nd_engine *e, const command *c, nd_reply *reply);
+void coordinator_query_outcome(nd_engine *e, uint32_t vshard, const nd_tx *tx); /* of a claim that stays open */
+/* Whether who leads the vShard's group has to do this, and nobody but it. */
+bool coordinator_goes_on(const nd_engine *e, const nd_cmdrow *row);
+void coordinator_led(nd_engine *e);  /* who leads group 0, or its term, may have changed */
+void coordinator_look(nd_engine *e); /* does what is due; after commands and after commits */
+void coordinator_tick(nd_engine *e); /* the time has come for more, every 100 ms or so */
+void coordinator_peer_died(nd_engine *e, uint32_t worker);
+#endif

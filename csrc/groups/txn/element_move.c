@@ -1,0 +1,108 @@
+/* element_move.c: see element_move.h. */
+#include "groups/txn/element_move.h"
+
+#include <string.h>
+#include <strings.h>
+
+#include "base/slot.h"
+#include "engine/entry.h"
+#include "groups/txn/series_rules.h"
+
+#define WRONG_TYPE "WRONGTYPE Operation against a key holding the wrong kind of value"
+
+static nd_arg text(const char *s) { return (nd_arg){(const uint8_t *)s, (uint32_t)strlen(s)}; }
+
+/* LEFT or RIGHT. */
+static bool side(const nd_arg *word, bool *left)
+{
+    *left = word->len == 4 && strncasecmp((const char *)word->ptr, "left", 4) == 0;
+    return *left || (word->len == 5 && strncasecmp((const char *)word->ptr, "right", 5) == 0);
+}
+
+bool element_move_is(const command *c, element_move *m)
+{
+    const char *name = c->row->name;
+    if (series_rule_is(c, m))
+        return true;
+    if (c->argc < 3)
+        return false;
+    *m = (element_move){.from = c->argv[1], .to = c->argv[2], .of_list = true, .to_left = true};
+    if (strcmp(name, "rpoplpush") == 0 || strcmp(name, "brpoplpush") == 0)
+        return true;
+    if (strcmp(name, "lmove") == 0 || strcmp(name, "blmove") == 0)
+        return side(&c->argv[3], &m->from_left) && side(&c->argv[4], &m->to_left);
+    m->of_list = false;
+    m->member = c->argc == 4 ? c->argv[3] : m->from;
+    return strcmp(name, "smove") == 0;
+}
+
+static void add(const nd_engine *e, bytes *to, const char *name, const nd_arg *key, const nd_arg *value)
+{
+    const nd_arg argv[3] = {text(name), *key, value ? *value : *key};
+    const nd_cmdrow *row = nd_cmdtab_find(e->tab, argv, 1);
+    ND_ASSERT(row);
+    log_encode(to, row->id, (uint16_t)nd_vshard_of_key(key), argv, value ? 3 : 2);
+}
+
+void element_move_ask(const nd_engine *e, const element_move *m, bytes *from, bytes *to)
+{
+    if (m->rule) {
+        series_rule_ask(e, m, from, to);
+        return;
+    }
+    const nd_arg place = text(m->from_left ? "0" : "-1");
+    add(e, from, "type", &m->from, NULL);
+    add(e, to, "type", &m->to, NULL);
+    /* On another type this is an error, which the type tells before. */
+    add(e, from, m->of_list ? "lindex" : "sismember", &m->from, m->of_list ? &place : &m->member);
+}
+
+/* The n-th answer. */
+static nd_arg answer(const bytes *all, uint32_t n)
+{
+    size_t at = 0;
+    while (n--)
+        at += 4 + get32(all->p + at);
+    return (nd_arg){all->p + at + 4, get32(all->p + at)};
+}
+
+static bool is(const nd_arg *reply, const char *what)
+{
+    return reply->len == strlen(what) && memcmp(reply->ptr, what, reply->len) == 0;
+}
+
+bool element_move_decide(nd_engine *e, const element_move *m, const bytes *from, const bytes *to, bytes *take,
+                         bytes *give)
+{
+    if (m->rule)
+        return series_rule_decide(e, m, from, to, take, give);
+    const char *wanted = m->of_list ? "+list\r\n" : "+set\r\n";
+    const nd_arg source = answer(from, 0), target = answer(to, 0), found = answer(from, 1);
+    nd_reply *r = &e->reply;
+    r->len = 0;
+    if (is(&source, "+none\r\n")) {
+        if (m->of_list)
+            nd_reply_nil(r);
+        else
+            nd_reply_int(r, 0);
+        return false;
+    }
+    if (!is(&source, wanted) || !(is(&target, wanted) || is(&target, "+none\r\n"))) {
+        nd_reply_error(r, WRONG_TYPE);
+        return false;
+    }
+    nd_reply_raw(r, found.ptr, found.len); /* the element, or whether it is a member */
+    if (!m->of_list) {
+        if (is(&found, ":0\r\n"))
+            return false;
+        add(e, take, "srem", &m->from, &m->member);
+        add(e, give, "sadd", &m->to, &m->member);
+        return true;
+    }
+    const uint8_t *end = memchr(found.ptr, '\n', found.len);
+    ND_ASSERT(found.ptr[0] == '$' && end);
+    const nd_arg element = {end + 1, (uint32_t)strtoull((const char *)found.ptr + 1, NULL, 10)};
+    add(e, take, m->from_left ? "lpop" : "rpop", &m->from, NULL);
+    add(e, give, m->to_left ? "lpush" : "rpush", &m->to, &element);
+    return true;
+}

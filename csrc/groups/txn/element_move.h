@@ -1,0 +1,25 @@
+/* element_move.h: commands on two keys in different vShards that need no whole values: LMOVE, RPOPLPUSH, SMOVE and those that wait, which move a
+ * single element, and rules between time series (series_rules.h).
+ *
+ * Queues move elements all the time, with lists of any length. So only the element is looked at, and each key gets a command of its own.
+ */
+#ifndef ND_GROUPS_TXN_ELEMENT_MOVE_H
+#define ND_GROUPS_TXN_ELEMENT_MOVE_H
+#include "groups/txn/txn.h"
+
+typedef struct element_move { /* its arguments are the command's */
+    nd_arg from, to, member;
+    bool of_list, from_left, to_left;
+    const nd_cmdrow *rule; /* makes or ends one; NULL: an element moves */
+    nd_arg rest[4];        /* the rule's other arguments */
+    uint32_t n_rest;
+} element_move;
+
+/* The command is such a one, well formed. */
+bool element_move_is(const command *c, element_move *m);
+/* Adds the questions about the two keys, as an entry has commands. */
+void element_move_ask(const nd_engine *e, const element_move *m, bytes *from, bytes *to);
+/* From the answers to that (locks.c) follow the reply, in e->reply, and the commands. False: nothing is to be done. */
+bool element_move_decide(nd_engine *e, const element_move *m, const bytes *from, const bytes *to, bytes *take,
+                         bytes *give);
+#endif

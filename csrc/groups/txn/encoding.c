@@ -1,0 +1,134 @@
+/* encoding.c: transactions in the form in which workers hand them on, as the arguments of a command: made, read and checked (txn.h). */
+#include "groups/follower_read.h"
+#include "groups/scripts/speculate.h"
+#include "groups/txn/coordinator.h"
+#include "groups/txn/locks.h"
+#include "groups/txn/txn.h"
+
+#include <string.h>
+
+#include "base/slot.h"
+#include "commands/cmd_util.h"
+#include "engine/entry.h"
+
+const nd_cmdrow *txn_command(const nd_engine *e, const txn_ask *ask, bool writes, uint8_t head[TXN_HEAD_BYTES],
+                             nd_arg argv[4])
+{
+    const nd_cmdrow *row = writes ? e->txns->exec_row : e->txns->read_row;
+    put32(head, ask->n);
+    head[4] = ask->single;
+    argv[0] = row_name(row);
+    argv[1] = (nd_arg){head, TXN_HEAD_BYTES};
+    argv[2] = ask->watches;
+    argv[3] = ask->commands;
+    return row;
+}
+
+/* ---- reading ---- */
+
+bool next_command(nd_engine *e, const txn_ask *ask, size_t *at, command *c)
+{
+    if (*at == ask->commands.len)
+        return false;
+    const uint8_t *p = ask->commands.ptr + *at;
+    ND_ASSERT(ask->commands.len - *at >= COMMAND_HEADER);
+    *c = (command){.row = nd_cmdtab_by_id(e->tab, get16(p)), .vshard = get16(p + 2)};
+    *at += 4;
+    c->argc = decode_args(e, ask->commands.ptr, ask->commands.len, at);
+    c->argv = e->argv;
+    ND_ASSERT(c->row && c->argc);
+    return true;
+}
+
+bool is_split(const command *c) { return c->vshard == ND_VSHARD_NONE && (c->row->flags & ND_CMD_SPLIT); }
+
+bool needs_workspace(const command *c)
+{
+    return c->vshard == ND_VSHARD_NONE && !is_split(c) && nd_cmdrow_has_keys(c->row);
+}
+
+bool finds_other_keys(const nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t vshard)
+{
+    return (row->flags & ND_CMD_PATTERNS) && key_cache_find_keys(e) && sort_strays(argv, argc, vshard);
+}
+
+uint32_t take_key(const command *c, uint32_t i, nd_arg part[ND_CMD_PART_ARGS], uint32_t *vshard)
+{
+    uint32_t n = (uint32_t)c->row->key_step, shared = nd_cmdrow_shared(c->row);
+    ND_ASSERT(1 + n + shared <= ND_CMD_PART_ARGS && i + n + shared <= c->argc);
+    part[0] = c->argv[0];
+    memcpy(part + 1, c->argv + i, n * sizeof *part);
+    memcpy(part + 1 + n, c->argv + c->argc - shared, shared * sizeof *part);
+    *vshard = nd_vshard_of_key(&part[1]);
+    return 1 + n + shared;
+}
+
+uint32_t keys_end(const command *c) { return c->argc - nd_cmdrow_shared(c->row); }
+
+nd_arg next_watch(const txn_ask *ask, size_t *at, uint64_t *mark, uint32_t *vshard, int *existed)
+{
+    const uint8_t *p = ask->watches.ptr + *at;
+    ND_ASSERT(ask->watches.len - *at >= WATCH_HEADER && ask->watches.len - *at - WATCH_HEADER >= get32(p + 12));
+    *mark = get64(p);
+    *vshard = get16(p + 8);
+    *existed = get16(p + 10);
+    *at += WATCH_HEADER + get32(p + 12);
+    return (nd_arg){p + WATCH_HEADER, get32(p + 12)};
+}
+
+/* ---- what another node sent ---- */
+
+/* apart: commands may need keys of several vShards at once. */
+static bool commands_are_whole(nd_engine *e, const nd_arg *commands, uint32_t n, bool apart)
+{
+    size_t at = 0;
+    uint32_t found = 0;
+    while (commands->len - at >= COMMAND_HEADER) {
+        const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(commands->ptr + at));
+        uint32_t vshard = get16(commands->ptr + at + 2);
+        at += 4;
+        uint32_t argc = decode_args(e, commands->ptr, commands->len, &at);
+        const bool script = row && row == e->script->call_row;
+        const bool own =
+            row && row->flags & (ND_CMD_INTERNAL | ND_CMD_PYTHON) && row != e->empty_row && row != e->locks->place_row;
+        if (!argc || !row || !nd_cmdrow_arity_fits(row, argc) || (script ? !call_is_whole(e->argv, argc) : own))
+            return false;
+        bool splits = row->flags & ND_CMD_SPLIT && nd_cmdrow_parts(row, argc);
+        if (vshard >= ND_VSHARDS &&
+            (vshard != ND_VSHARD_NONE || (!splits && !script && !apart && row->flags & ND_CMD_WRITE)))
+            return false;
+        found++;
+    }
+    return at == commands->len && found == n;
+}
+
+bool watches_are_whole(const nd_arg *watches)
+{
+    size_t at = 0;
+    while (watches->len - at >= WATCH_HEADER) {
+        const uint8_t *p = watches->ptr + at;
+        if (get16(p + 8) >= ND_VSHARDS || get32(p + 12) > watches->len - at - WATCH_HEADER)
+            return false;
+        at += WATCH_HEADER + get32(p + 12);
+    }
+    return at == watches->len;
+}
+
+bool txn_is_whole(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
+{
+    const locks *k = e->locks;
+    if (row == k->claim_row || row == k->slice_row || row == k->glance_row)
+        return locks_are_whole(e, row, vshard, argv, argc);
+    if (row == e->follower_reads->row)
+        return argc == 1;
+    if (row == e->coordinator->fate_row)
+        return argc == 3 && argv[1].len == ND_TX_BYTES && argv[2].len == 2 && get16(argv[2].ptr) < ND_VSHARDS;
+    if (row->fn) /* what the orders write is for their leader's own log */
+        return false;
+    if (row == e->txns->watch_row)
+        return argc > 1;
+    if (row == e->script->call_row)
+        return call_is_whole(argv, argc);
+    return argc == 4 && argv[1].len == TXN_HEAD_BYTES && watches_are_whole(&argv[2]) &&
+           commands_are_whole(e, &argv[3], get32(argv[1].ptr), row == e->spread_row);
+}

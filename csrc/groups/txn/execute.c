@@ -1,0 +1,179 @@
+/* execute.c: what commands of transactions do to the rows, and what the client is told (txn.h). */
+#include <string.h>
+
+#include "channels/notify.h"
+#include "channels/pubsub.h"
+#include "clients/clients.h"
+#include "groups/apply.h"
+#include "groups/changes.h"
+#include "groups/scripts/speculate.h"
+#include "groups/txn/coordinator.h"
+#include "groups/txn/locks.h"
+#include "groups/txn/txn.h"
+
+static void note_change(nd_engine *e, const nd_cmdrow *row, uint32_t vshard)
+{
+    locks *k = e->locks;
+    const group *g = &e->groups[vshard * e->cfg.groups / ND_VSHARDS];
+    const bool all = (row->flags & ND_CMD_GROUP_ALL) != 0;
+    const bool copied = k->copied && strncmp(row->name, "ts.", 3) != 0; /* rules of series fill others */
+    for (uint32_t v = all ? g->first : vshard; v <= (all ? g->last : vshard); v++) {
+        k->changes[v]++;
+        k->foreign[v] += !copied;
+    }
+}
+
+void txn_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+               const entry_time *when, nd_reply *reply)
+{
+    if (__builtin_expect((row->flags & ND_CMD_TXN) != 0, 0)) {
+        locks_apply(e, row, vshard, argv, argc, when, reply);
+        return;
+    }
+    note_change(e, row, vshard);
+    bool tells = e->notify->classes && !reply->discard;
+    bool followed = changes_followed(e);
+    if (__builtin_expect(!followed && !tells, 1)) {
+        run(e, row, vshard, argv, argc, when, reply);
+        return;
+    }
+    uint64_t before = nd_store_hash(e->store, vshard);
+    size_t begun = reply->len;
+    unchanged rows;
+    if (followed)
+        changes_look(e, row, vshard, argv, argc, when->now_ms, &rows);
+    if (tells)
+        notify_before(e, row, vshard, argv, argc, when->now_ms);
+    run(e, row, vshard, argv, argc, when, reply);
+    bool changed = nd_store_hash(e->store, vshard) != before;
+    if (changed && followed)
+        changes_of_write(e, row, vshard, argv, argc, when->now_ms, &rows);
+    if (tells && reply->len > begun) /* nothing is said when the store fails */
+        notify_after(e, row, vshard, argv, argc, when->now_ms, reply->buf + begun, changed);
+}
+
+/* ---- running ---- */
+
+static void run_write(nd_engine *e, const command *c, group *g, nd_reply *reply)
+{
+    batch *b = g->part;
+    e->command = b->done++;
+    const entry_time when = {b->stamp, b->now_ms, command_seed(b->seed, e->command)};
+    if (g->shared && b->index <= nd_store_applied_index(e->store, c->vshard))
+        nd_reply_error(reply, e->texts[ND_TEXT_UNKNOWN]); /* a snapshot has brought it */
+    else
+        txn_write(e, c->row, c->vshard, c->argv, c->argc, &when, reply);
+}
+
+/* A command on one vShard, or without a key. */
+static void run_one(nd_engine *e, const command *c, nd_reply *reply)
+{
+    if (__builtin_expect(e->script->speculation.on, 0)) {
+        speculate_command(e, c->row, c->vshard, c->argv, c->argc, reply);
+        return;
+    }
+    group *g = c->vshard == ND_VSHARD_NONE ? NULL : &e->groups[c->vshard * e->cfg.groups / ND_VSHARDS];
+    if (e->coordinator->joined && coordinator_reply(e, c, reply))
+        return;
+    *(c->row->flags & ND_CMD_WRITE ? &e->m->commands_write : &e->m->commands_read) += 1;
+    if (g)
+        count_command(e, c->vshard);
+    if (c->row->flags & ND_CMD_PUBSUB)
+        pubsub_run(e, c->row, c->argv, c->argc, reply);
+    else if (!c->row->fn) /* UNWATCH: nothing is watched any more */
+        nd_reply_simple(reply, "OK");
+    else if (c->row->flags & ND_CMD_WRITE)
+        run_write(e, c, g, reply);
+    else if (!run_leased(e, g && g->shared && !g->part ? g : NULL, c->row, g ? c->vshard : 0, c->argv, c->argc, reply))
+        nd_reply_error(reply, e->texts[ND_TEXT_DEPOSED]);
+}
+
+/* A command with keys of several vShards, key by key: numbers are added up, arrays joined. */
+static void run_split(nd_engine *e, const command *c, nd_reply *reply)
+{
+    nd_reply *r = &e->txns->part;
+    nd_arg argv[ND_CMD_PART_ARGS];
+    command part = {.row = c->row, .argv = argv};
+    int64_t sum = 0;
+    bool sums = false, failed = false;
+    size_t start = reply->len;
+    for (uint32_t i = 1; i < keys_end(c) && !e->fatal; i += (uint32_t)c->row->key_step) {
+        part.argc = take_key(c, i, argv, &part.vshard);
+        r->len = 0;
+        r->resp = reply->resp;
+        run_one(e, &part, r);
+        if (r->len == 0) /* the store failed */
+            return;
+        if (failed) /* its error is the answer, and the log has all parts */
+            continue;
+        failed = r->buf[0] == '-';
+        if (r->buf[0] == ':') {
+            sums = true;
+            sum += strtoll((const char *)r->buf + 1, NULL, 10);
+        } else if (r->buf[0] == '*') { /* of one element */
+            if (i == 1)
+                nd_reply_array(reply, (keys_end(c) - 1) / (uint32_t)c->row->key_step);
+            nd_reply_raw(reply, r->buf + 4, r->len - 4);
+        } else { /* +OK of each, or an error */
+            reply->len = start;
+            nd_reply_raw(reply, r->buf, r->len);
+        }
+    }
+    if (sums && !failed)
+        nd_reply_int(reply, sum);
+}
+
+void run_each(nd_engine *e, const txn_ask *ask, const dest *to)
+{
+    nd_reply *r = &e->reply;
+    r->len = 0;
+    r->resp = to->resp;
+    e->clients->served = to;
+    if (!ask->single)
+        nd_reply_array(r, ask->n);
+    command c;
+    for (size_t at = 0; !e->fatal && next_command(e, ask, &at, &c);) {
+        size_t before = r->len;
+        txn_run_command(e, c.row, c.vshard, c.argv, c.argc, r);
+        if (r->len > reply_max(e)) { /* its changes may not depend on who can take the reply */
+            r->len = before;
+            nd_reply_error(r, TXN_LEFT_OUT);
+        }
+    }
+    e->clients->served = NULL;
+}
+
+void txn_run(nd_engine *e, const txn_ask *ask, const dest *to)
+{
+    run_each(e, ask, to);
+    deliver(e, to, e->reply.buf, e->reply.len);
+}
+
+void txn_run_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                     nd_reply *reply)
+{
+    const command c = {.row = row, .vshard = vshard, .argc = argc, .argv = argv};
+    if (is_split(&c))
+        run_split(e, &c, reply);
+    else
+        run_one(e, &c, reply);
+}
+
+txn_ask txn_logged(const txn *t)
+{
+    const txn_ask effects = {.commands = bytes_view(&t->effects)};
+    return t->tried ? effects : t->ask;
+}
+
+void txn_run_effects(nd_engine *e, txn *t)
+{
+    command c;
+    const txn_ask done = txn_logged(t);
+    e->clients->served = &t->to;
+    for (size_t at = 0; !e->fatal && next_command(e, &done, &at, &c);) {
+        e->reply.len = 0;
+        run_one(e, &c, &e->reply);
+    }
+    e->clients->served = NULL;
+    deliver(e, &t->to, t->answer.p, t->answer.len);
+}

@@ -1,0 +1,27 @@
+/* groupset.h: a set of groups: those that a transaction needs, and those that one before it waits for. */
+#ifndef ND_GROUPS_TXN_GROUPSET_H
+#define ND_GROUPS_TXN_GROUPSET_H
+#include "base/nd.h"
+
+typedef struct group_set {
+    uint64_t bits[ND_GROUPS_MAX / 64];
+} group_set;
+
+static inline void groups_add(group_set *s, uint32_t group) { s->bits[group / 64] |= 1ull << (group % 64); }
+
+static inline bool groups_have(const group_set *s, uint32_t group) { return s->bits[group / 64] >> (group % 64) & 1; }
+
+static inline void groups_join(group_set *s, const group_set *more)
+{
+    for (uint32_t i = 0; i < ND_GROUPS_MAX / 64; i++)
+        s->bits[i] |= more->bits[i];
+}
+
+static inline bool groups_meet(const group_set *a, const group_set *b)
+{
+    uint64_t common = 0;
+    for (uint32_t i = 0; i < ND_GROUPS_MAX / 64; i++)
+        common |= a->bits[i] & b->bits[i];
+    return common != 0;
+}
+#endif

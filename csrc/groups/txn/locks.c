@@ -1,0 +1,550 @@
+/* locks.c: see locks.h.
+ *
+ * Answers, to whom the first byte says what follows (little-endian):
+ *
+ *   h   the claim is held; i64 time by which it judges expiry, u64 version of the vShard for copies (scripts/key_cache.h); results of the commands that only read, each u32 length and the reply
+ *   w   the claim is held, and a watched key has changed; i64 time, u64 version
+ *   o   the transaction's claim is not open, and cannot be any more
+ *   b   an earlier claim is open still: ask again
+ *   d   the slice is applied; results as above
+ *   g   u64 changes of the vShard, u64 the leader's term, u64 hash of the results; results, unless only these three were asked for
+ */
+#include "groups/txn/locks.h"
+
+#include <string.h>
+
+#include "channels/notify.h"
+#include "groups/apply.h"
+#include "groups/deferred.h"
+#include "groups/forward.h"
+#include "groups/txn/coordinator.h"
+
+#define HOW_BYTES 9
+#define INNER 0x80000000u /* numbers of a slice's commands: its entry has others */
+
+void locks_init(nd_engine *e)
+{
+    locks *k = e->locks;
+    k->v = calloc(ND_VSHARDS, sizeof *k->v);
+    k->changes = calloc(ND_VSHARDS, sizeof *k->changes);
+    k->foreign = calloc(ND_VSHARDS, sizeof *k->foreign);
+    k->barriers = calloc(ND_GROUPS_MAX, sizeof *k->barriers);
+    k->terms = calloc(ND_GROUPS_MAX, sizeof *k->terms);
+    ND_ASSERT(k->v && k->changes && k->foreign && k->barriers && k->terms);
+}
+
+void locks_free(nd_engine *e)
+{
+    locks *k = e->locks;
+    for (uint32_t v = 0; k->v && v < ND_VSHARDS; v++)
+        while (k->v[v].first) {
+            deferred_cmd *next = k->v[v].first->next;
+            free(k->v[v].first);
+            k->v[v].first = next;
+        }
+    free(k->v);
+    free(k->changes);
+    free(k->foreign);
+    free(k->barriers);
+    free(k->terms);
+    free(k->ended.v);
+}
+
+static uint32_t group_of(const nd_engine *e, uint32_t vshard) { return vshard * e->cfg.groups / ND_VSHARDS; }
+
+static bool is_busy(const claimed *v) { return v->state != CLAIM_NONE || v->first; }
+
+static void set_state(nd_engine *e, uint32_t vshard, int state)
+{
+    claimed *v = &e->locks->v[vshard];
+    bool before = is_busy(v);
+    v->state = state;
+    e->locks->n += (uint32_t)is_busy(v) - before;
+    if (state == CLAIM_NONE && v->first)
+        list_push(&e->locks->ended, vshard);
+}
+
+/* The vShard's claims, as the rows have them. */
+static nd_claim claim_of(nd_engine *e, uint32_t vshard)
+{
+    nd_claim held;
+    int found = nd_claim_get(e->store, vshard, &held);
+    if (found < 0)
+        e->fatal = found;
+    return held;
+}
+
+static void learn(nd_engine *e, const group *g)
+{
+    locks *k = e->locks;
+    for (uint32_t v = g->first; v <= g->last && !e->fatal; v++) {
+        const nd_claim held = claim_of(e, v);
+        if (held.open) {
+            k->v[v].tx = held.last;
+            k->v[v].since_us = 0; /* it is asked about at once */
+        }
+        if (held.open || k->v[v].state != CLAIM_NONE)
+            set_state(e, v, held.open ? CLAIM_OPEN : CLAIM_NONE);
+    }
+}
+
+void locks_learn(nd_engine *e)
+{
+    e->locks->known = true;
+    for (uint32_t i = 0; i < e->cfg.groups && !e->fatal; i++) {
+        const group *g = &e->groups[i];
+        if (!g->mine || g->shared || e->locks->terms[i])
+            continue;
+        learn(e, g);
+        e->locks->terms[i] = LOCKS_ALONE;
+    }
+}
+
+/* ---- who waits ---- */
+
+/* Returns true for commands that pass every claim: the state that all nodes agree on is no client's, and changes
+ * whatever is claimed. */
+static bool passes(const nd_engine *e, const nd_cmdrow *row)
+{
+    return row == e->locks->state_row || row == e->free_row || reads_group(row);
+}
+
+static bool stops(const nd_engine *e, uint32_t vshard)
+{
+    const claimed *v = &e->locks->v[vshard];
+    return e->locks->serves ? v->state != CLAIM_NONE : is_busy(v);
+}
+
+uint32_t locks_bar(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard)
+{
+    const group *g = &e->groups[group_of(e, vshard)];
+    if (passes(e, row) || (g->shared && !g->leads))
+        return ND_VSHARD_NONE;
+    if (!(row->flags & ND_CMD_GROUP_ALL))
+        return stops(e, vshard) ? vshard : ND_VSHARD_NONE;
+    for (uint32_t v = g->first; v <= g->last; v++)
+        if (stops(e, v))
+            return v;
+    return ND_VSHARD_NONE;
+}
+
+void locks_keep(nd_engine *e, uint32_t at, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                const dest *to)
+{
+    claimed *v = &e->locks->v[at];
+    deferred_cmd *k = deferred_new(e, row, vshard, argv, argc, to);
+    if (!k)
+        return;
+    e->locks->n += !is_busy(v);
+    if (v->first)
+        v->last->next = k;
+    else
+        v->first = k;
+    v->last = k;
+    if (row->flags & ND_CMD_GROUP_ALL)
+        e->locks->barriers[group_of(e, at)] = (uint16_t)(at + 1);
+}
+
+static deferred_cmd *take_first(nd_engine *e, claimed *v)
+{
+    deferred_cmd *k = v->first;
+    v->first = k->next;
+    e->locks->n -= !is_busy(v);
+    return k;
+}
+
+static void go_on(nd_engine *e, deferred_cmd *k)
+{
+    if (k->row->flags & ND_CMD_GROUP_ALL)
+        e->locks->barriers[group_of(e, k->vshard)] = 0;
+    deferred_go_on(e, k);
+}
+
+void locks_look(nd_engine *e)
+{
+    locks *k = e->locks;
+    for (uint32_t i = 0; i < k->ended.n && !e->fatal; i++) { /* more may come meanwhile */
+        claimed *v = &k->v[k->ended.v[i]];
+        k->serves = true;
+        while (v->first && v->state == CLAIM_NONE && !e->fatal)
+            go_on(e, take_first(e, v));
+        k->serves = false;
+    }
+    k->ended.n = 0;
+}
+
+/* ---- who leads ---- */
+
+/* Lets the waiting commands go on: they are the next leader's. */
+static void let_go(nd_engine *e, const group *g)
+{
+    for (uint32_t v = g->first; v <= g->last && e->locks->n && !e->fatal; v++)
+        while (e->locks->v[v].first && !e->fatal) {
+            e->went_on = true;
+            go_on(e, take_first(e, &e->locks->v[v]));
+        }
+}
+
+/* Forgets the claims known in an earlier term. */
+static void forget(nd_engine *e, uint32_t number)
+{
+    const group *g = &e->groups[number];
+    e->locks->terms[number] = 0;
+    for (uint32_t v = g->first; v <= g->last && e->locks->n; v++)
+        set_state(e, v, CLAIM_NONE);
+}
+
+void locks_led(nd_engine *e, uint32_t number)
+{
+    const group *g = &e->groups[number];
+    uint64_t *term = &e->locks->terms[number];
+    if (!g->shared)
+        return;
+    if (*term ==
+        LOCKS_ALONE) /* it was alone when its claims were counted, and goes on if it is still the one that leads */
+        *term = g->leads ? g->term : 0;
+    if (g->leads && g->lease_us && *term != g->term) { /* nothing of an earlier term is under way any more */
+        learn(e, g);
+        *term = g->term;
+    }
+    if (!g->leads && *term != g->term)
+        forget(e, number);
+    if (!g->leads)
+        let_go(e, g);
+}
+
+void locks_shared(nd_engine *e, uint32_t number)
+{
+    const group *g = &e->groups[number];
+    uint64_t *term = &e->locks->terms[number];
+    if (g->shared)
+        return; /* locks_led follows */
+    *term = g->leads && *term == g->term ? LOCKS_ALONE : 0;
+    e->locks->known &= *term != 0;
+}
+
+/* ---- claims and slices on their way into the log ---- */
+
+static void answer(nd_engine *e, const dest *to, const char *what) { deliver(e, to, (const uint8_t *)what, 1); }
+
+static bool is_of(const nd_engine *e, const deferred_cmd *k, uint32_t vshard, const nd_tx *tx)
+{
+    nd_tx other = {0};
+    return k->row == e->locks->claim_row && k->vshard == vshard &&
+           nd_tx_take(&(nd_arg){k->args + 4 + get32(k->args) + 4, ND_TX_BYTES}, &other) && nd_tx_cmp(&other, tx) == 0;
+}
+
+/* The transaction's claim of the vShard, if it waits among those of `at`. */
+static deferred_cmd *find_waiting(const nd_engine *e, uint32_t at, uint32_t vshard, const nd_tx *tx)
+{
+    deferred_cmd *k = e->locks->v[at].first;
+    while (k && !is_of(e, k, vshard, tx))
+        k = k->next;
+    return k;
+}
+
+/* The vShard whose claim a new one has to wait for, or ND_VSHARD_NONE. One whose slice is on its way is as good as free: the log has
+ * the new claim behind that. What came before it for the vShard goes first. A FLUSHALL keeps back only transactions behind the one that
+ * it waits for itself: that one, or one before it, may need the new claim to come to its end. */
+static uint32_t behind(const nd_engine *e, uint32_t vshard, const nd_tx *tx)
+{
+    const claimed *v = &e->locks->v[vshard];
+    const bool ends = v->state == CLAIM_ENDS && !v->first;
+    const uint16_t barrier = e->locks->barriers[group_of(e, vshard)];
+    if (stops(e, vshard) && !ends)
+        return vshard;
+    const claimed *first = barrier ? &e->locks->v[barrier - 1u] : NULL;
+    return first && (first->state == CLAIM_NONE || nd_tx_cmp(&first->tx, tx) < 0) ? barrier - 1u : ND_VSHARD_NONE;
+}
+
+/* nd.claim transaction needs-space watches reads */
+static void take_claim(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to)
+{
+    claimed *v = &e->locks->v[vshard];
+    const char *halted = halted_text(e, vshard);
+    nd_tx tx;
+    if (!nd_tx_take(&argv[1], &tx))
+        return;
+    if (v->state == CLAIM_NONE || nd_tx_cmp(&v->tx, &tx) < 0) { /* one that comes too late is told so by the log */
+        uint32_t at = behind(e, vshard, &tx);
+        if (at != ND_VSHARD_NONE) {
+            if (find_waiting(e, at, vshard, &tx)) /* it was asked for again */
+                deliver_text(e, to, e->texts[ND_TEXT_TRYAGAIN]);
+            else
+                locks_keep(e, at, e->locks->claim_row, vshard, argv, argc, to);
+            return;
+        }
+        if (halted || (e->refuse >= 0 && argv[2].len)) {
+            deliver_text(e, to, halted ? halted : e->texts[e->refuse]);
+            return;
+        }
+        v->tx = tx;
+        v->since_us = e->now_us;
+        set_state(e, vshard, CLAIM_COMES);
+    }
+    submit_write(e, e->locks->claim_row, vshard, argv, argc, to, NULL);
+}
+
+/* The rows have its claim, but the next one is under way: its slice was refused by the log, or is not applied yet. */
+static bool is_overtaken(nd_engine *e, uint32_t vshard, const nd_tx *tx)
+{
+    if (e->locks->v[vshard].state == CLAIM_NONE)
+        return false;
+    const nd_claim held = claim_of(e, vshard);
+    return held.open && nd_tx_cmp(&held.last, tx) == 0;
+}
+
+/* nd.slice transaction commands */
+static void take_slice(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to)
+{
+    claimed *v = &e->locks->v[vshard];
+    group *g = shared_group(e, vshard);
+    nd_tx tx;
+    if (!nd_tx_take(&argv[1], &tx))
+        return;
+    const bool its = v->state != CLAIM_NONE && nd_tx_cmp(&v->tx, &tx) == 0;
+    if (its || is_overtaken(e, vshard, &tx)) {
+        if (its)
+            set_state(e, vshard, CLAIM_ENDS);
+        submit_write(e, e->locks->slice_row, vshard, argv, argc, to, NULL);
+        return;
+    }
+    uint16_t barrier = e->locks->barriers[group_of(e, vshard)];
+    deferred_cmd *waiting = find_waiting(e, vshard, vshard, &tx);
+    if (!waiting && barrier)
+        waiting = find_waiting(e, barrier - 1u, vshard, &tx);
+    if (waiting && !deferred_is_late(e, waiting)) { /* it goes on no more */
+        waiting->start_ms = (uint32_t)(e->now_us / 1000) - e->cfg.deadline_ms;
+        deliver_text(e, &waiting->to, e->texts[ND_TEXT_TRYAGAIN]);
+    }
+    if (g && !is_leased(g)) /* the next leader may have the claim, and this one not know it */
+        forward_keep(e, g, e->locks->slice_row, vshard, argv, argc, to);
+    else
+        answer(e, to, "o");
+}
+
+/* ---- commands of a transaction on one vShard ---- */
+
+/* Another life of this worker, and another leader, count from somewhere else. */
+static uint64_t version(const nd_engine *e, uint32_t vshard)
+{
+    return nd_mix64((uint64_t)e->life << 32 ^ e->groups[group_of(e, vshard)].term) + e->locks->foreign[vshard];
+}
+
+/* Returns true if the sender of nd.copy has a copy of the key as it is. */
+static bool is_copied(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard)
+{
+    const bool asks = row == e->locks->copy_row || row == e->locks->borrow_row;
+    return asks && e->argv[2].len == 8 && get64(e->argv[2].ptr) == version(e, vshard);
+}
+
+/* Each reply behind its length. `writes`: else only what reads is run. nd.time among them says by which time the
+ * others judge; they are what scripts have done to copies. */
+static void run_commands(nd_engine *e, uint32_t vshard, const nd_arg *commands, const entry_time *at_all, bool writes,
+                         nd_reply *reply)
+{
+    uint32_t number = 0;
+    int64_t now_ms = at_all->now_ms;
+    for (size_t at = 0; at < commands->len && !e->fatal; number++) {
+        const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(commands->ptr + at));
+        at += 4;
+        uint32_t argc = decode_args(e, commands->ptr, commands->len, &at);
+        ND_ASSERT(row && row->fn && argc);
+        if (row == e->time_row) {
+            now_ms = entry_time_told(&e->argv[1]);
+            e->locks->copied = true;
+            continue;
+        }
+        size_t begun = reply->len;
+        const entry_time when = {at_all->stamp, now_ms, nd_mix64(at_all->seed + number)};
+        nd_reply_raw(reply, &(uint32_t){0}, 4);
+        if (row->flags & ND_CMD_WRITE) {
+            ND_ASSERT(writes);
+            e->command = INNER | number;
+            txn_write(e, row, vshard, e->argv, argc, &when, reply);
+        } else if (!reply->discard && !is_copied(e, row, vshard)) {
+            run(e, row, vshard, e->argv, argc, &when, reply);
+        }
+        if (reply->discard)
+            continue;
+        if (reply->len > reply_max(e)) {
+            reply->len = begun + 4;
+            nd_reply_error(reply, TXN_LEFT_OUT);
+        }
+        put32(reply->buf + begun, (uint32_t)(reply->len - begun - 4));
+    }
+    e->locks->copied = false;
+}
+
+/* Listeners hear of keys that these reads did not find. */
+static void tell_misses(nd_engine *e, uint32_t vshard, const nd_arg *commands)
+{
+    for (size_t at = 0; at < commands->len;) {
+        const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(commands->ptr + at));
+        at += 4;
+        uint32_t argc = decode_args(e, commands->ptr, commands->len, &at);
+        if (row->flags & ND_CMD_READ)
+            notify_misses(e, row, vshard, e->argv, argc);
+    }
+}
+
+/* nd.glance how reads: what is asked twice, to see that nothing has changed between. how: u8 1 = the results are not wanted, u64 seed */
+static void take_glance(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to)
+{
+    const char *halted = halted_text(e, vshard);
+    group *g = shared_group(e, vshard);
+    uint32_t at = e->locks->n ? locks_bar(e, e->locks->glance_row, vshard) : ND_VSHARD_NONE;
+    if (halted) {
+        deliver_text(e, to, halted);
+        return;
+    }
+    if (at != ND_VSHARD_NONE) {
+        locks_keep(e, at, e->locks->glance_row, vshard, argv, argc, to);
+        return;
+    }
+    const bool checks = argv[1].ptr[0];
+    const entry_time when = {e->stamp, (int64_t)(e->stamp >> 16), get64(argv[1].ptr + 1)};
+    const nd_arg asked[3] = {argv[0], argv[1], argv[2]}, reads = argv[2]; /* argv may be the engine's own */
+    nd_reply *r = &e->reply;
+    r->len = 0;
+    r->resp = to->resp;
+    nd_reply_raw(r, "g", 1);
+    const uint64_t changes = e->locks->changes[vshard] | (uint64_t)e->life << 32;
+    nd_reply_raw(r, (uint64_t[3]){changes, g ? g->term : 0, 0}, 24);
+    e->place = e->groups[group_of(e, vshard)].applied;
+    run_commands(e, vshard, &reads, &when, false, r);
+    if (g && !is_leased(g)) { /* another leader may have changed it */
+        forward_keep(e, g, e->locks->glance_row, vshard, asked, argc, to);
+        return;
+    }
+    if (__builtin_expect(!checks && e->notify->classes & ND_NOTIFY_MISS, 0))
+        tell_misses(e, vshard, &reads);
+    put64(r->buf + 17, nd_rowhash_key(r->buf + GLANCE_BYTES, (uint32_t)(r->len - GLANCE_BYTES)));
+    deliver(e, to, r->buf, checks ? GLANCE_BYTES : r->len);
+}
+
+/* Commands as an entry has them, all on this vShard. */
+static bool commands_are_whole(nd_engine *e, const nd_arg *commands, uint32_t vshard)
+{
+    size_t at = 0;
+    while (commands->len - at >= COMMAND_HEADER) {
+        uint32_t begin;
+        const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(commands->ptr + at));
+        const uint32_t place = get16(commands->ptr + at + 2);
+        at += 4;
+        const uint32_t argc = decode_args(e, commands->ptr, commands->len, &at);
+        const nd_cmdrow *inner = row && argc ? nd_cmdtab_inner(e->tab, row, e->argv, argc, &begin) : NULL;
+        if (!inner || !row->fn || !inner->fn || !nd_cmdrow_arity_fits(inner, argc - begin) || place != vshard ||
+            row->flags & ND_CMD_TXN)
+            return false;
+    }
+    return at == commands->len;
+}
+
+bool locks_are_whole(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
+{
+    if (row == e->locks->glance_row)
+        return argc == 3 && argv[1].len == HOW_BYTES && commands_are_whole(e, &argv[2], vshard);
+    if (row == e->locks->slice_row)
+        return argc == 3 && argv[1].len == ND_TX_BYTES && commands_are_whole(e, &argv[2], vshard);
+    return argc == 5 && argv[1].len == ND_TX_BYTES && watches_are_whole(&argv[3]) &&
+           commands_are_whole(e, &argv[4], vshard);
+}
+
+bool locks_take(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to)
+{
+    const locks *k = e->locks;
+    if (row != k->claim_row && row != k->slice_row && row != k->glance_row)
+        return false;
+    if (!k->known)
+        locks_learn(e);
+    if (row == k->claim_row)
+        take_claim(e, vshard, argv, argc, to);
+    else if (row == k->slice_row)
+        take_slice(e, vshard, argv, argc, to);
+    else
+        take_glance(e, vshard, argv, argc, to);
+    return true;
+}
+
+/* ---- out of the log ---- */
+
+/* The entry of the newest claim that this worker knows of, or of its end, is applied: what the rows have counts now. An earlier
+ * claim may still be open, if the log has refused its slice. */
+static void follow(nd_engine *e, uint32_t vshard, const nd_tx *tx, const nd_claim *held)
+{
+    claimed *v = &e->locks->v[vshard];
+    if (!e->locks->terms[group_of(e, vshard)] || v->state == CLAIM_NONE || nd_tx_cmp(&v->tx, tx) != 0)
+        return;
+    if (held->open)
+        v->tx = held->last;
+    set_state(e, vshard, held->open ? CLAIM_OPEN : CLAIM_NONE);
+}
+
+static void apply_claim(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32_t argc, const entry_time *when,
+                        nd_reply *reply)
+{
+    const nd_arg watches = argv[3], reads = argv[4];
+    nd_tx tx;
+    run(e, e->locks->claim_row, vshard, argv, argc, when, reply);
+    const nd_claim held = claim_of(e, vshard);
+    if (e->fatal || !nd_tx_take(&argv[1], &tx))
+        return;
+    const bool is_open = held.open && nd_tx_cmp(&held.last, &tx) == 0;
+    if (e->locks->v[vshard].state == CLAIM_COMES)
+        follow(e, vshard, &tx, &held);
+    if (reply->discard)
+        return;
+    const txn_ask watched = {.watches = watches};
+    const bool holds = is_open && watches_hold(e, &watched, held.now_ms), busy = nd_tx_cmp(&held.last, &tx) < 0;
+    reply->len = 0;
+    nd_reply_raw(reply, busy ? "b" : !is_open ? "o" : holds ? "h" : "w", 1);
+    nd_reply_raw(reply, (uint64_t[2]){(uint64_t)held.now_ms, version(e, vshard)}, 16);
+    e->place = e->groups[group_of(e, vshard)].applied + 1; /* that of this entry */
+    if (holds)
+        run_commands(e, vshard, &reads, &(entry_time){when->stamp, held.now_ms, when->seed}, false, reply);
+}
+
+static void apply_slice(nd_engine *e, uint32_t vshard, const nd_arg *argv, const entry_time *when, nd_reply *reply)
+{
+    const nd_arg commands = argv[2];
+    nd_tx tx;
+    entry_time then = *when;
+    int ended = nd_tx_take(&argv[1], &tx) ? nd_claim_end(e->store, vshard, &tx, &then.now_ms) : 0;
+    if (ended < 0)
+        e->fatal = ended;
+    reply->len = 0;
+    nd_reply_raw(reply, ended ? "d" : "o", 1);
+    if (ended > 0)
+        run_commands(e, vshard, &commands, &then, true, reply);
+    nd_claim held = {0};
+    if (!ended)
+        held = claim_of(e, vshard);
+    follow(e, vshard, &tx, &held);
+}
+
+void locks_apply(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                 const entry_time *when, nd_reply *reply)
+{
+    if (row == e->locks->claim_row)
+        apply_claim(e, vshard, argv, argc, when, reply);
+    else if (row == e->locks->slice_row)
+        apply_slice(e, vshard, argv, when, reply);
+    else
+        run(e, row, vshard, argv, argc, when, reply);
+}
+
+/* ---- claims that stay open ---- */
+
+void locks_tick(nd_engine *e)
+{
+    for (uint32_t v = e->vshard_first; v <= e->vshard_last && e->locks->n; v++) {
+        claimed *c = &e->locks->v[v];
+        const group *g = shared_group(e, v);
+        if (c->state == CLAIM_NONE || (g && !(g->leads && g->lease_us)) ||
+            e->now_us - c->since_us < ND_HOLD_MS * 1000ull)
+            continue;
+        c->since_us = e->now_us;
+        coordinator_query_outcome(e, v, &c->tx);
+    }
+}

@@ -1,0 +1,65 @@
+/* locks.h: vShards that transactions over several groups have claimed (coordinator.h), as the worker that has their rows sees them.
+ *
+ * From the claim's way into the log until its slice is applied nobody else reads or writes the vShard: what comes for its keys is
+ * kept here, in order, and goes on afterwards. So does the next claim. FLUSHALL waits until nothing in the group is claimed, and
+ * later claims of the group wait behind it. The rows say which claims are open (commands/claim.h): they are looked at after a start.
+ * The leader of the orders is asked about a claim that stays open.
+ *
+ * In a cluster the group's leader does all this. The claims in the rows count from its first entry on, and for as long as it leads in
+ * that term; what waits when it leads no more goes to the next leader.
+ */
+#ifndef ND_GROUPS_TXN_LOCKS_H
+#define ND_GROUPS_TXN_LOCKS_H
+#include "clients/conn.h"
+#include "commands/claim.h"
+#include "groups/entry_time.h"
+
+struct deferred_cmd;
+
+typedef struct claimed { /* a vShard */
+    nd_tx tx;
+    uint64_t since_us;                                              /* when it was claimed, or asked about last */
+    enum { CLAIM_NONE, CLAIM_COMES, CLAIM_OPEN, CLAIM_ENDS } state; /* COMES, ENDS: that entry is not applied yet */
+    struct deferred_cmd *first, *last;                              /* wait, oldest first */
+} claimed;
+
+#define LOCKS_ALONE UINT64_MAX
+
+typedef struct locks {  /* of the engine */
+    claimed *v;         /* by vShard */
+    uint32_t *changes;  /* by vShard: writes applied */
+    uint32_t *foreign;  /* of these, those that no copies know (scripts/key_cache.h) */
+    bool copied;        /* they know the write at work */
+    uint32_t n;         /* vShards that are claimed or waited for: almost always none */
+    bool known;         /* the rows of all groups that are alone were looked at */
+    uint64_t *terms;    /* by group: in which term the rows were looked at; LOCKS_ALONE, or 0 = they were not */
+    bool serves;        /* waiting commands go on: only claims stop it now, not others that wait */
+    list ended;         /* vShards whose claim has ended */
+    uint16_t *barriers; /* by group: 1 + the vShard whose claim a FLUSHALL waits for, 0 = none does */
+    const nd_cmdrow *claim_row, *slice_row, *glance_row, *copy_row, *borrow_row, *state_row, *place_row;
+} locks;
+
+void locks_init(nd_engine *e);
+void locks_free(nd_engine *e);
+
+/* Looks at the rows of groups that are alone, after a start. Nobody is served before it. */
+void locks_learn(nd_engine *e);
+/* The group's leader, or its term, may have changed. */
+void locks_led(nd_engine *e, uint32_t group);
+/* The group has members elsewhere from now on, or has none any more. */
+void locks_shared(nd_engine *e, uint32_t group);
+/* nd.claim, nd.slice or nd.glance, as another node sends it. */
+bool locks_are_whole(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
+/* The vShard whose claim a command has to wait for, or ND_VSHARD_NONE. Asked only while claims.n is not 0. */
+uint32_t locks_bar(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard);
+/* Keep a command until the vShard's claim has ended, or refuse it. */
+void locks_keep(nd_engine *e, uint32_t claimed_vshard, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                uint32_t argc, const dest *to);
+/* nd.claim, nd.slice and nd.glance, as another worker or this one asks; false: it is something else. */
+bool locks_take(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to);
+/* Those of them that the log has, when their entry is applied. */
+void locks_apply(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                 const entry_time *when, nd_reply *reply);
+void locks_look(nd_engine *e); /* commands that waited for ended claims go on */
+void locks_tick(nd_engine *e); /* asks about claims that stay open */
+#endif

@@ -1,0 +1,360 @@
+/* participants.c: see participants.h. */
+#include "groups/txn/participants.h"
+
+#include "base/slot.h"
+#include "groups/apply.h"
+#include "groups/scripts/distributed.h"
+#include "groups/txn/locks.h"
+
+static const char WITH_ONCE[] =
+    "ERR ONCE and FLUSHALL cannot be in a transaction with a command whose keys lie apart: send them by themselves";
+
+/* ---- life ---- */
+
+void coordinator_init(nd_engine *e)
+{
+    e->coordinator->due = e->groups[0].mine;
+    if (e->groups[0].mine)
+        e->coordinator->orders = nd_sequencer_new();
+}
+
+static void free_parts(nd_engine *e, dist_txn *s)
+{
+    for (uint32_t i = 0; i < s->n; i++) {
+        free(s->parts[i].watches.p);
+        free(s->parts[i].reads.p);
+        free(s->parts[i].commands.p);
+        free(s->parts[i].results.p);
+    }
+    free(s->parts);
+    free(s->keys.v);
+    free(s->reply.p);
+    distributed_free(e, s->scripts);
+}
+
+void coordinator_free(nd_engine *e)
+{
+    coordinator *all = e->coordinator;
+    for (uint32_t i = 0; i < all->cap; i++)
+        if (all->v[i]) {
+            free_parts(e, all->v[i]);
+            free(all->v[i]);
+        }
+    free(all->v);
+    distributed_free_all(e);
+    key_cache_free(&all->key_cache);
+    workspace_free(&all->workspace);
+    if (all->orders)
+        nd_sequencer_free(all->orders);
+}
+
+dist_txn *dist_txn_find(const nd_engine *e, uint32_t id)
+{
+    dist_txn *s = e->coordinator->cap ? e->coordinator->v[id & (e->coordinator->cap - 1)] : NULL;
+    return s && s->id == id ? s : NULL;
+}
+
+static void grow(coordinator *all)
+{
+    uint32_t cap = all->cap ? all->cap * 2 : 64;
+    dist_txn **v = calloc(cap, sizeof(dist_txn *));
+    ND_ASSERT(v);
+    for (uint32_t i = 0; i < all->cap; i++)
+        if (all->v[i])
+            v[all->v[i]->id & (cap - 1)] = all->v[i];
+    free(all->v);
+    all->v = v;
+    all->cap = cap;
+}
+
+dist_txn *dist_txn_begin(nd_engine *e, const txn_ask *ask, bool writes, const dest *to)
+{
+    coordinator *all = e->coordinator;
+    dist_txn *s = calloc(1, sizeof *s + ask->commands.len + ask->watches.len);
+    ND_ASSERT(s);
+    if (2 * all->n >= all->cap)
+        grow(all);
+    do
+        all->last_id = all->last_id % (CONN_CALL - 1) + 1;
+    while (all->v[all->last_id & (all->cap - 1)]);
+    *s = (dist_txn){.id = all->last_id, .to = *to, .ask = *ask, .writes = writes, .began_ms = dist_txn_now(e)};
+    uint8_t *p = (uint8_t *)(s + 1);
+    if (ask->commands.len)
+        memcpy(p, ask->commands.ptr, ask->commands.len);
+    if (ask->watches.len)
+        memcpy(p + ask->commands.len, ask->watches.ptr, ask->watches.len);
+    s->ask.commands.ptr = p;
+    s->ask.watches.ptr = p + ask->commands.len;
+    s->size = ask->commands.len + ask->watches.len;
+    all->v[s->id & (all->cap - 1)] = s;
+    all->n++;
+    e->gathered_bytes += s->size;
+    e->pending++;
+    return s;
+}
+
+/* Its client knows what became of it. */
+void dist_txn_answered(nd_engine *e, dist_txn *s)
+{
+    ND_ASSERT(!s->answered);
+    s->answered = true;
+    e->pending--;
+}
+
+void dist_txn_forget(nd_engine *e, dist_txn *s)
+{
+    if (!s->answered)
+        dist_txn_answered(e, s);
+    e->gathered_bytes -= s->size;
+    e->coordinator->v[s->id & (e->coordinator->cap - 1)] = NULL;
+    e->coordinator->n--;
+    free_parts(e, s);
+    free(s);
+}
+
+/* ---- parts ---- */
+
+participant *participant_new(dist_txn *s, uint32_t vshard)
+{
+    if (s->n == s->cap) {
+        s->cap = s->cap ? 2 * s->cap : 4;
+        s->parts = realloc(s->parts, s->cap * sizeof *s->parts);
+        ND_ASSERT(s->parts);
+    }
+    s->parts[s->n] = (participant){.vshard = (uint16_t)vshard};
+    return &s->parts[s->n++];
+}
+
+participant *participant_of(dist_txn *s, uint16_t *places, uint32_t vshard)
+{
+    if (places[vshard] == 0) {
+        participant_new(s, vshard);
+        places[vshard] = (uint16_t)s->n;
+    }
+    return &s->parts[places[vshard] - 1u];
+}
+
+uint16_t *places_of(nd_engine *e, const dist_txn *s)
+{
+    uint16_t *places = memset(e->coordinator->place, 0, sizeof e->coordinator->place);
+    for (uint32_t i = 0; i < s->n; i++)
+        places[s->parts[i].vshard] = (uint16_t)(i + 1);
+    return places;
+}
+
+static void add_command(const dist_txn *s, participant *p, const command *c, uint32_t vshard, const nd_arg *argv,
+                        uint32_t argc)
+{
+    log_encode(s->writes ? &p->commands : &p->reads, c->row->id, (uint16_t)vshard, argv, argc);
+}
+
+static void take_commands_apart(nd_engine *e, dist_txn *s, uint16_t *places)
+{
+    command c;
+    for (size_t at = 0; next_command(e, &s->ask, &at, &c);) {
+        if (c.vshard != ND_VSHARD_NONE)
+            add_command(s, participant_of(s, places, c.vshard), &c, c.vshard, c.argv, c.argc);
+        for (uint32_t i = 1; is_split(&c) && i < keys_end(&c); i += (uint32_t)c.row->key_step) {
+            nd_arg argv[ND_CMD_PART_ARGS];
+            uint32_t vshard, argc = take_key(&c, i, argv, &vshard);
+            add_command(s, participant_of(s, places, vshard), &c, vshard, argv, argc);
+        }
+    }
+}
+
+void participants_add_watches(dist_txn *s, uint16_t *places, const txn_ask *ask)
+{
+    for (size_t at = 0; at < ask->watches.len;) {
+        uint64_t mark;
+        uint32_t vshard;
+        int existed;
+        size_t begun = at;
+        next_watch(ask, &at, &mark, &vshard, &existed);
+        bytes_add(&participant_of(s, places, vshard)->watches, ask->watches.ptr + begun, at - begun);
+    }
+}
+
+/* Each part gets its commands and watched keys. Returns the bytes that an order has to keep. */
+size_t participants_split(nd_engine *e, dist_txn *s)
+{
+    uint16_t *places = places_of(e, s);
+    bool once = false;
+    command c;
+    for (size_t at = 0; next_command(e, &s->ask, &at, &c);) {
+        s->needs_space |= (c.row->flags & ND_CMD_DENYOOM) != 0;
+        s->apart |= needs_workspace(&c);
+        s->moves = s->ask.single && s->apart && element_move_is(&c, &s->move);
+        once |= (c.row->flags & ND_CMD_ONCE) || c.row == e->empty_row;
+    }
+    if (s->apart && once)
+        snprintf(s->error, sizeof s->error, "%s", WITH_ONCE);
+    if (s->moves) {
+        participant_of(s, places, nd_vshard_of_key(&s->move.from));
+        participant_of(s, places, nd_vshard_of_key(&s->move.to));
+        element_move_ask(e, &s->move, &s->parts[0].reads, &s->parts[1].reads);
+    } else if (s->apart) {
+        for (size_t at = 0; next_command(e, &s->ask, &at, &c);)
+            borrowed_add(e, &s->keys, c.row, c.argv, c.argc);
+        borrowed_drop_duplicates(&s->keys);
+    } else {
+        take_commands_apart(e, s, places);
+    }
+    for (uint32_t i = 0; i < s->keys.n; i++)
+        workspace_request(e, &s->keys.v[i], &participant_of(s, places, s->keys.v[i].vshard)->reads);
+    participants_add_watches(s, places, &s->ask);
+    size_t size = 0;
+    for (uint32_t i = 0; i < s->n; i++)
+        size += PART_HEADER + s->parts[i].commands.len;
+    return size;
+}
+
+/* ---- asking ---- */
+
+void participants_ask(nd_engine *e, const dist_txn *s, uint32_t what, uint32_t number, const nd_cmdrow *row,
+                      uint32_t vshard, const nd_arg *argv, uint32_t argc)
+{
+    const coordinator *all = e->coordinator;
+    const uint32_t tried = (uint32_t)(s && s->ordered ? s->tx.count : s ? s->tries : 0);
+    const bool own = row == all->order_row || row == all->settled_row || row == all->epoch_row;
+    const dest to = {.conn = CONN_CALL | (s ? s->id : 0),
+                     .gen = e->life,
+                     .seq = tried << 16 | what << 11 | number,
+                     .src = SRC_LOCAL,
+                     .resp = s ? s->to.resp : 2,
+                     .patient = !own};
+    uint32_t worker = nd_page_route(e->page, vshard).here - 1u;
+    if (worker == e->cfg.self)
+        submit(e, row, vshard, argv, argc, &to, NULL);
+    else if (worker < e->cfg.workers)
+        e->coordinator->forward(e, worker, row, vshard, argv, argc, &to);
+    else
+        deliver_text(e, &to, e->texts[ND_TEXT_TRYAGAIN]);
+}
+
+void coordinator_query_outcome(nd_engine *e, uint32_t vshard, const nd_tx *tx)
+{
+    const nd_cmdrow *row = e->coordinator->fate_row;
+    const uint16_t about = (uint16_t)vshard;
+    participants_ask(e, NULL, ASK_FATE, 0, row, ND_ORDERS_VSHARD,
+                     (nd_arg[]){row_name(row), {(const uint8_t *)tx, ND_TX_BYTES}, {(const uint8_t *)&about, 2}}, 3);
+}
+
+/* ---- the end, for the client ---- */
+
+void dist_txn_tell(nd_engine *e, dist_txn *s, const char *error)
+{
+    deliver_text(e, &s->to, error);
+    dist_txn_answered(e, s);
+}
+
+void dist_txn_tell_reply(nd_engine *e, dist_txn *s)
+{
+    deliver(e, &s->to, s->reply.p, s->reply.len);
+    dist_txn_answered(e, s);
+}
+
+/* Each command's reply, as the parts have brought them. */
+void participants_join(nd_engine *e, dist_txn *s)
+{
+    bool lost = false;
+    for (uint32_t i = 0; i < s->n; i++)
+        lost |= s->parts[i].lost;
+    if (lost) {
+        dist_txn_tell(e, s, e->texts[ND_TEXT_UNKNOWN]);
+        return;
+    }
+    (void)places_of(e, s); /* for coordinator_reply */
+    e->coordinator->joined = s;
+    run_each(e, &s->ask, &s->to);
+    e->coordinator->joined = NULL;
+    deliver(e, &s->to, e->reply.buf, e->reply.len);
+    dist_txn_answered(e, s);
+}
+
+bool coordinator_reply(nd_engine *e, const command *c, nd_reply *reply)
+{
+    dist_txn *s = e->coordinator->joined;
+    if (!nd_cmdrow_has_keys(c->row) && !(c->row->flags & ND_CMD_ONCE))
+        return false;
+    if (s->apart) {
+        workspace_run(e, &e->coordinator->workspace, c->row, c->argv, c->argc, reply);
+        return true;
+    }
+    participant *p = &s->parts[e->coordinator->place[c->vshard] - 1u];
+    const nd_arg result = next_result(p);
+    nd_reply_raw(reply, result.ptr, result.len);
+    return true;
+}
+
+void participant_results(participant *p, const uint8_t *from, size_t n)
+{
+    p->results.len = p->at = 0;
+    bytes_add(&p->results, from, n);
+}
+
+nd_arg next_result(participant *p)
+{
+    const uint8_t *at = p->results.p + p->at;
+    const size_t left = p->results.len - p->at;
+    ND_ASSERT(left >= 4 && left - 4 >= get32(at));
+    p->at += 4 + get32(at);
+    return (nd_arg){at + 4, get32(at)};
+}
+
+/* ---- commands that need several vShards at once ---- */
+
+static void keep_reply(const nd_engine *e, dist_txn *s)
+{
+    s->reply.len = 0;
+    bytes_add(&s->reply, e->reply.buf, e->reply.len);
+}
+
+/* Runs the commands on the values that the participants have sent. False: the transaction was refused. */
+static bool run_on_values(nd_engine *e, dist_txn *s, const uint16_t *places)
+{
+    workspace *w = workspace_acquire(e, (int64_t)(e->stamp >> 16));
+    const char *error = NULL;
+    for (uint32_t i = 0; i < s->keys.n && !error && !e->fatal; i++) {
+        const nd_arg value = next_result(&s->parts[places[s->keys.v[i].vshard] - 1u]);
+        error = workspace_load(e, w, &s->keys.v[i], &value, s->error);
+    }
+    if (!error) {
+        e->coordinator->joined = s;
+        run_each(e, &s->ask, &s->to);
+        e->coordinator->joined = NULL;
+        keep_reply(e, s);
+    }
+    for (uint32_t i = 0; i < s->keys.n && !error; i++) {
+        const borrowed_key *k = &s->keys.v[i];
+        if (k->written)
+            error = workspace_write_back(e, w, k, &s->parts[places[k->vshard] - 1u].commands, s->error);
+    }
+    workspace_release(e, w);
+    if (error)
+        dist_txn_tell(e, s, error);
+    return !error;
+}
+
+/* Runs the commands. Their changes become the parts' slices; when there are none, or the commands cannot be done, the client is
+ * told. */
+void dist_txn_try(nd_engine *e, dist_txn *s)
+{
+    const uint16_t *places = places_of(e, s);
+    size_t size = 0;
+    for (uint32_t i = 0; i < s->n; i++)
+        s->parts[i].commands.len = 0;
+    e->reply.resp = s->to.resp;
+    if (s->moves) {
+        participant *from = &s->parts[0], *to = &s->parts[1];
+        element_move_decide(e, &s->move, &from->results, &to->results, &from->commands, &to->commands);
+        keep_reply(e, s);
+    } else if (!run_on_values(e, s, places)) {
+        return;
+    }
+    for (uint32_t i = 0; i < s->n; i++)
+        size += s->parts[i].commands.len ? PART_HEADER + s->parts[i].commands.len : 0;
+    if (size > TXN_BYTES_MAX)
+        dist_txn_tell(e, s, DIST_TXN_TOO_LARGE);
+    else if (size == 0)
+        dist_txn_tell_reply(e, s);
+}

@@ -1,0 +1,146 @@
+/* routing.c: see routing.h. */
+#include "groups/txn/routing.h"
+
+#include "base/slot.h"
+#include "groups/apply.h"
+#include "groups/batch.h"
+#include "groups/scripts/speculate.h"
+#include "groups/txn/coordinator.h"
+#include "groups/txn/locks.h"
+
+bool txn_travels(const nd_engine *e, const dest *to)
+{
+    return (to->patient || to->src & SRC_REMOTE) && e->txns->exec_row->level <= e->level;
+}
+
+const char *txn_find_leader(nd_engine *e, txn *t, const command *c)
+{
+    uint32_t number = c->vshard * e->cfg.groups / ND_VSHARDS;
+    const group *g = &e->groups[number];
+    bool waits = txn_travels(e, &t->to);
+    if (!g->mine) /* a node whose workers have other groups sent it */
+        return e->texts[ND_TEXT_GROUPS];
+    if (!g->shared || (g->leads && g->lease_us))
+        return NULL;
+    if (!waits && !g->leads)
+        return leader_text(e, g, c->row, c->argv, c->argc, t->to.tls, e->txns->text);
+    if (t->to.src & SRC_REMOTE && number != t->to.seq * e->cfg.groups / ND_VSHARDS)
+        return e->texts[ND_TEXT_GROUPS]; /* it came here for the one group, and others are led elsewhere */
+    if (t->away == ND_VSHARD_NONE)
+        t->away = c->vshard;
+    return NULL;
+}
+
+/* It may not see a transaction over several workers half done. */
+static void note_claim(const nd_engine *e, txn *t, uint32_t vshard)
+{
+    if (e->locks->n && t->claimed == ND_VSHARD_NONE)
+        t->claimed = locks_bar(e, e->txns->exec_row, vshard);
+}
+
+const char TXN_DISTRIBUTED[] = "distributed";
+
+/* One of its keys is in the group. */
+static bool note_group(const nd_engine *e, txn *t, uint32_t number)
+{
+    const bool several = t->keyed && !groups_have(&t->groups, number);
+    t->keyed = true;
+    groups_add(&t->groups, number);
+    return several && e->shared_n && spread_may(e);
+}
+
+void txn_refuse_or_distribute(nd_engine *e, const txn *t, const char *error)
+{
+    bool writes = false;
+    command c;
+    for (size_t at = 0; next_command(e, &t->ask, &at, &c);)
+        writes |= (c.row->flags & ND_CMD_WRITE) != 0;
+    if (error != TXN_DISTRIBUTED)
+        deliver_text(e, &t->to, error);
+    else
+        coordinator_submit(e, &t->ask, writes, &t->to);
+}
+
+/* One of its commands, on this vShard. NULL, or why its group cannot do it. */
+static const char *measure_one(nd_engine *e, txn *t, const command *c)
+{
+    uint32_t number = c->vshard * e->cfg.groups / ND_VSHARDS;
+    const group *g = &e->groups[number];
+    note_claim(e, t, c->vshard);
+    if (note_group(e, t, number))
+        return TXN_DISTRIBUTED;
+    if (c->row->flags & ND_CMD_WRITE) {
+        t->wide |= t->writes && number != t->group;
+        t->group = number;
+        t->writes = true;
+        t->size += log_bytes(c->argv, c->argc);
+    }
+    if (g->halted && !(g->shared && txn_travels(e, &t->to))) {
+        e->m->halted_refusals++;
+        return g->halted;
+    }
+    return txn_find_leader(e, t, c);
+}
+
+/* The groups of its watched keys have to be led where the others are. */
+static const char *measure_watches(nd_engine *e, txn *t)
+{
+    uint64_t mark;
+    int existed;
+    const char *error = NULL;
+    nd_arg argv[2] = {{(const uint8_t *)"watch", 5}};
+    command c = {.row = e->txns->watch_row, .argc = 2, .argv = argv};
+    for (size_t at = 0; !error && at < t->ask.watches.len;) {
+        argv[1] = next_watch(&t->ask, &at, &mark, &c.vshard, &existed);
+        note_claim(e, t, c.vshard);
+        if (note_group(e, t, c.vshard * e->cfg.groups / ND_VSHARDS))
+            return TXN_DISTRIBUTED;
+        if (e->shared_n)
+            error = txn_find_leader(e, t, &c);
+    }
+    return error;
+}
+
+const char *txn_measure(nd_engine *e, txn *t)
+{
+    command c;
+    const char *error = NULL;
+    t->size = 0;
+    t->keyed = false;
+    t->groups = (group_set){0};
+    t->away = t->claimed = ND_VSHARD_NONE;
+    for (size_t at = 0; !error && next_command(e, &t->ask, &at, &c);) {
+        t->needs_space |= (c.row->flags & ND_CMD_DENYOOM) != 0;
+        t->tried |= c.row == e->script->call_row;
+        if (c.vshard != ND_VSHARD_NONE)
+            error = measure_one(e, t, &c);
+        for (uint32_t i = 1; is_split(&c) && !error && i < keys_end(&c); i += (uint32_t)c.row->key_step) {
+            nd_arg argv[ND_CMD_PART_ARGS];
+            command part = {.row = c.row, .argv = argv};
+            part.argc = take_key(&c, i, argv, &part.vshard);
+            error = measure_one(e, t, &part);
+        }
+    }
+    t->writes |= t->tried; /* perhaps: that is seen when it runs */
+    if (!error)
+        error = measure_watches(e, t);
+    if (error || t->away != ND_VSHARD_NONE || t->claimed != ND_VSHARD_NONE)
+        return error;
+    if (t->size > TXN_BYTES_MAX)
+        return "ERR this is more than 17 MiB of writes at once: send it in several parts";
+    if (!t->writes || !t->needs_space || e->refuse < 0)
+        return NULL;
+    e->m->overload_refusals++;
+    return e->texts[e->refuse];
+}
+
+const char *txn_measure_call(nd_engine *e, txn *t, const script_call *call)
+{
+    t->away = t->claimed = ND_VSHARD_NONE;
+    if (call->keys_n == 0)
+        return NULL;
+    nd_arg argv[2] = {{(const uint8_t *)"watch", 5}, call->argv[0]};
+    const command c = {.row = e->txns->watch_row, .vshard = nd_vshard_of_key(&argv[1]), .argc = 2, .argv = argv};
+    const group *g = &e->groups[c.vshard * e->cfg.groups / ND_VSHARDS];
+    return g->halted && !(g->shared && txn_travels(e, &t->to)) ? g->halted : txn_find_leader(e, t, &c);
+}

@@ -1,0 +1,121 @@
+/* series_rules.c: see series_rules.h. */
+#include "groups/txn/series_rules.h"
+
+#include <string.h>
+
+#include "base/slot.h"
+#include "commands/series/outbox.h"
+#include "groups/apply.h"
+#include "groups/batch.h"
+#include "groups/cold_fetch.h"
+
+/* ---- making and ending ---- */
+
+bool series_rule_is(const command *c, element_move *m)
+{
+    const bool makes = strcmp(c->row->name, "ts.createrule") == 0;
+    if ((!makes && strcmp(c->row->name, "ts.deleterule") != 0) || (makes && !series_rule_parses(c->argv, c->argc)))
+        return false;
+    *m = (element_move){.from = c->argv[1], .to = c->argv[2], .rule = c->row, .n_rest = c->argc - 3};
+    memcpy(m->rest, c->argv + 3, m->n_rest * sizeof *m->rest);
+    return true;
+}
+
+static void add(const nd_engine *e, bytes *to, const char *name, const nd_arg *key, const nd_arg *other)
+{
+    const nd_arg argv[3] = {{(const uint8_t *)name, (uint32_t)strlen(name)}, *key, *other};
+    const nd_cmdrow *row = nd_cmdtab_find(e->tab, argv, 1);
+    ND_ASSERT(row);
+    log_encode(to, row->id, (uint16_t)nd_vshard_of_key(key), argv, 3);
+}
+
+void series_rule_ask(const nd_engine *e, const element_move *m, bytes *from, bytes *to)
+{
+    add(e, from, "nd.ts.ends", &m->from, &m->to);
+    add(e, to, "nd.ts.ends", &m->to, &m->from);
+}
+
+/* The error that a new rule gets, in the order in which TS.CREATERULE looks; NULL: there is none. */
+static const char *refusal(int64_t source, int64_t target)
+{
+    if (!(source & SERIES_THERE) || !(target & SERIES_THERE))
+        return ERR_NO_SERIES;
+    if (source & SERIES_FILLED)
+        return "ERR TSDB: the source key already has a source rule";
+    if ((target & SERIES_FILLED) || ((source & SERIES_FILLS) && (target & SERIES_TAKES)))
+        return "ERR TSDB: the destination key already has a src rule";
+    if (target & SERIES_RULES)
+        return "ERR TSDB: the destination key already has a dst rule";
+    return source & SERIES_FULL ? "ERR TSDB: a series has at most 255 rules here" : NULL;
+}
+
+bool series_rule_decide(nd_engine *e, const element_move *m, const bytes *from, const bytes *to, bytes *source,
+                        bytes *target)
+{
+    const nd_arg answers[2] = {{from->p + 4, get32(from->p)}, {to->p + 4, get32(to->p)}};
+    int64_t ends[2];
+    e->reply.len = 0;
+    for (uint32_t i = 0; i < 2; i++) {
+        if (answers[i].ptr[0] == '-') {
+            nd_reply_raw(&e->reply, answers[i].ptr, answers[i].len);
+            return false;
+        }
+        ends[i] = strtoll((const char *)answers[i].ptr + 1, NULL, 10);
+    }
+    const bool makes = m->n_rest != 0, known = (ends[0] & SERIES_FILLS) || (ends[1] & SERIES_TAKES);
+    const char *error = makes ? refusal(ends[0], ends[1]) : NULL;
+    if (!makes && !known) /* one that only the target knows of was left by a source that was deleted */
+        error = ends[0] & SERIES_THERE ? "ERR TSDB: compaction rule does not exist" : ERR_NO_SERIES;
+    if (error) {
+        nd_reply_error(&e->reply, error);
+        return false;
+    }
+    nd_arg argv[7] = {row_name(m->rule), m->from, m->to};
+    memcpy(argv + 3, m->rest, m->n_rest * sizeof *argv);
+    if (makes || (ends[0] & SERIES_FILLS))
+        log_encode(source, m->rule->id, (uint16_t)nd_vshard_of_key(&m->from), argv, 3 + m->n_rest);
+    if (makes || (ends[1] & SERIES_TAKES))
+        add(e, target, "nd.ts.fed", &m->to, makes ? &m->from : &(nd_arg){(const uint8_t *)"", 0});
+    nd_reply_simple(&e->reply, "OK");
+    return true;
+}
+
+/* ---- what is owed ---- */
+
+int nd_engine_owes(nd_engine *e)
+{
+    const bool owes = e->owes;
+    e->owes = false;
+    return owes;
+}
+
+uint32_t nd_engine_owed(nd_engine *e, const uint8_t **p, uint64_t *n)
+{
+    const entry_time when = read_moment(e);
+    uint32_t notes = 0;
+    e->reply.len = 0;
+    for (uint32_t v = e->vshard_first; v <= e->vshard_last && notes < SERIES_OUTBOX_MAX && !e->fatal; v++) {
+        if (nd_store_count(e->store, v) == 0 || !proposes_for(e, v))
+            continue;
+        nd_cmd c = {.store = e->store,
+                    .tab = e->tab,
+                    .vshard = v,
+                    .stamp = when.stamp,
+                    .now_ms = when.now_ms,
+                    .reply = &e->reply,
+                    .reply_max = SIZE_MAX,
+                    .reads = true,
+                    .cold = &e->colds->cold};
+        const size_t before = e->reply.len;
+        const uint32_t found = series_outbox(&c);
+        if (c.lacks) /* the next look finds it */
+            e->reply.len = before;
+        else
+            notes += found;
+        if (c.fatal)
+            e->fatal = c.fatal;
+    }
+    *p = e->reply.buf;
+    *n = e->reply.len;
+    return notes;
+}

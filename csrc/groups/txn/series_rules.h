@@ -1,0 +1,21 @@
+/* series_rules.h: rules between time series in different vShards: how they are made and ended, and what they owe.
+ *
+ * TS.CREATERULE and TS.DELETERULE look at both series and give each a command of its own, like a move (element_move.h).
+ */
+#ifndef ND_GROUPS_TXN_SERIES_RULES_H
+#define ND_GROUPS_TXN_SERIES_RULES_H
+#include "groups/txn/element_move.h"
+
+/* cffi:begin */
+/* Whether something new may be owed since the last call. */
+int nd_engine_owes(nd_engine *e);
+/* Gives what the vShards led here owe, as series_outbox has it; *p is valid until the next turn. Returns how many notes there are. */
+uint32_t nd_engine_owed(nd_engine *e, const uint8_t **p, uint64_t *n);
+/* cffi:end */
+
+/* As the functions of element_move.h. */
+bool series_rule_is(const command *c, element_move *m);
+void series_rule_ask(const nd_engine *e, const element_move *m, bytes *from, bytes *to);
+bool series_rule_decide(nd_engine *e, const element_move *m, const bytes *from, const bytes *to, bytes *source,
+                        bytes *target);
+#endif

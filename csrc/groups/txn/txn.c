@@ -1,0 +1,577 @@
+/* txn.c: see txn.h. */
+#include "groups/txn/txn.h"
+
+#include <string.h>
+#include <sys/random.h>
+
+#include "base/clock.h"
+#include "base/slot.h"
+#include "clients/clients.h"
+#include "groups/apply.h"
+#include "groups/forward.h"
+#include "groups/scripts/speculate.h"
+#include "groups/txn/coordinator.h"
+#include "groups/txn/locks.h"
+#include "groups/txn/routing.h"
+
+#define APPEND_BYTES (2 * ND_BATCH_BYTES_MAX) /* more than one transaction in an append only below this */
+#define SCRIPTS_NS 5000000                    /* more than one script only below this */
+
+void txn_init(nd_engine *e)
+{
+    nd_reply_init(&e->txns->part);
+    uint64_t first; /* nobody's marks, here or on another node, may hold for ours */
+    ND_ASSERT(getrandom(&first, sizeof first, 0) == sizeof first);
+    watch_init(&e->txns->watched, first);
+}
+
+static void drop(txn *t)
+{
+    if (t->call)
+        call_free(t->call);
+    free(t->effects.p);
+    free(t->answer.p);
+    free(t);
+}
+
+void txns_drop(txn *t)
+{
+    while (t) {
+        txn *next = t->next;
+        drop(t);
+        t = next;
+    }
+}
+
+void txn_free(nd_engine *e)
+{
+    txns_drop(e->txns->first);
+    nd_reply_free(&e->txns->part);
+    watch_free(&e->txns->watched);
+}
+
+/* ---- watched keys ---- */
+
+/* Marks of keys, in the form of txn_ask.watches, as one string. */
+static void mark_keys(nd_engine *e, const nd_arg *keys, uint32_t n, bytes *out)
+{
+    for (uint32_t i = 0; i < n; i++) {
+        nd_row row;
+        uint32_t vshard = nd_vshard_of_key(&keys[i]);
+        int found = nd_store_get(e->store, vshard, &keys[i], (int64_t)(e->stamp >> 16), false, &row);
+        if (found < 0)
+            e->fatal = found;
+        uint8_t *p = bytes_room(out, WATCH_HEADER + keys[i].len);
+        put64(p, watch_mark(&e->txns->watched, &keys[i]));
+        put16(p + 8, (uint16_t)vshard);
+        put16(p + 10, found == 1);
+        put32(p + 12, keys[i].len);
+        memcpy(p + WATCH_HEADER, keys[i].ptr, keys[i].len);
+        out->len += WATCH_HEADER + keys[i].len;
+    }
+}
+
+bool watches_hold(nd_engine *e, const txn_ask *ask, int64_t now_ms)
+{
+    uint64_t mark;
+    uint32_t vshard;
+    int existed;
+    for (size_t at = 0; at < ask->watches.len;) {
+        nd_row row;
+        nd_arg key = next_watch(ask, &at, &mark, &vshard, &existed);
+        int found = nd_store_get(e->store, vshard, &key, now_ms, false, &row);
+        if (found < 0)
+            e->fatal = found;
+        if (found != existed || !watch_holds(&e->txns->watched, &key, mark))
+            return false;
+    }
+    return true;
+}
+
+/* ---- the queue ---- */
+
+static void answer_changed(nd_engine *e, const dest *to)
+{
+    e->reply.len = 0;
+    e->reply.resp = to->resp;
+    nd_reply_nil_array(&e->reply);
+    deliver(e, to, e->reply.buf, e->reply.len);
+}
+
+static txn *copy(const txn_ask *ask, const dest *to)
+{
+    txn *t = malloc(sizeof *t + ask->commands.len + ask->watches.len);
+    ND_ASSERT(t);
+    *t = (txn){.to = *to, .ask = *ask};
+    uint8_t *p = (uint8_t *)(t + 1);
+    if (ask->commands.len)
+        memcpy(p, ask->commands.ptr, ask->commands.len);
+    if (ask->watches.len)
+        memcpy(p + ask->commands.len, ask->watches.ptr, ask->watches.len);
+    t->ask.commands.ptr = p;
+    t->ask.watches.ptr = p + ask->commands.len;
+    return t;
+}
+
+/* To who leads the vShard's group; claimed: it waits for that instead. */
+static void send_call(nd_engine *e, const script_call *call, const dest *to, uint32_t vshard, bool claimed)
+{
+    uint8_t head[CALL_HEAD_BYTES];
+    const nd_arg *argv;
+    uint32_t argc = call_encode(e, call, head, &argv);
+    if (claimed)
+        locks_keep(e, vshard, e->script->call_row, vshard, argv, argc, to);
+    else
+        forward_keep(e, &e->groups[vshard * e->cfg.groups / ND_VSHARDS], e->script->call_row, vshard, argv, argc, to);
+}
+
+/* It waits for who leads the vShard's group, here or elsewhere, or for a claim. A script is done anew as a whole. */
+static void send_away(nd_engine *e, const txn *t, uint32_t vshard)
+{
+    if (t->call) {
+        send_call(e, t->call, &t->to, vshard, t->claimed != ND_VSHARD_NONE);
+        return;
+    }
+    uint8_t head[TXN_HEAD_BYTES];
+    nd_arg argv[4];
+    const nd_cmdrow *row = txn_command(e, &t->ask, t->writes, head, argv);
+    if (t->claimed != ND_VSHARD_NONE)
+        locks_keep(e, t->claimed, row, t->claimed, argv, 4, &t->to);
+    else
+        forward_keep(e, &e->groups[vshard * e->cfg.groups / ND_VSHARDS], row, vshard, argv, 4, &t->to);
+}
+
+static void enqueue(nd_engine *e, txn *t)
+{
+    if (e->txns->first)
+        e->txns->last->next = t;
+    else
+        e->txns->first = t;
+    e->txns->last = t;
+    e->gathered_bytes += t->size;
+    e->pending++;
+}
+
+/* The first vShard of a group of its keys that is led here no more, as far as this worker can know; or ND_VSHARD_NONE. */
+static uint32_t find_unleased(const nd_engine *e, const txn *t)
+{
+    for (uint32_t i = 0; i < e->cfg.groups && e->shared_n; i++)
+        if (groups_have(&t->groups, i) && e->groups[i].shared && !is_leased(&e->groups[i]))
+            return e->groups[i].first;
+    return ND_VSHARD_NONE;
+}
+
+/* It only reads. What it has found counts if there are leases afterwards; else the next leader does it, as a whole. */
+static void read_all(nd_engine *e, const txn *t)
+{
+    run_each(e, &t->ask, &t->to);
+    const uint32_t vshard = find_unleased(e, t);
+    if (vshard == ND_VSHARD_NONE) {
+        deliver(e, &t->to, e->reply.buf, e->reply.len);
+    } else if (txn_travels(e, &t->to)) {
+        uint8_t head[TXN_HEAD_BYTES];
+        nd_arg argv[4];
+        const nd_cmdrow *row = txn_command(e, &t->ask, false, head, argv);
+        forward_depose(e, &e->groups[vshard * e->cfg.groups / ND_VSHARDS], row, vshard, argv, 4, &t->to);
+    } else {
+        deliver_text(e, &t->to, e->texts[ND_TEXT_DEPOSED]);
+    }
+}
+
+void txn_submit(nd_engine *e, const txn_ask *ask, const dest *to)
+{
+    txn *t = copy(ask, to);
+    const char *error = txn_measure(e, t);
+    if (error || !t->writes || t->away != ND_VSHARD_NONE || t->claimed != ND_VSHARD_NONE) {
+        if (error)
+            txn_refuse_or_distribute(e, t, error);
+        else if (t->away != ND_VSHARD_NONE || t->claimed != ND_VSHARD_NONE)
+            send_away(e, t, t->away);
+        else if (watches_hold(e, ask, (int64_t)(e->stamp >> 16)))
+            read_all(e, t);
+        else
+            answer_changed(e, to);
+        drop(t);
+        return;
+    }
+    enqueue(e, t);
+}
+
+void txn_submit_script(nd_engine *e, const script_call *call, const dest *to)
+{
+    txn *t = copy(&(txn_ask){{(const uint8_t *)"", 0}, {(const uint8_t *)"", 0}, 0, false}, to);
+    const char *error = txn_measure_call(e, t, call);
+    if (!error && t->away == ND_VSHARD_NONE && speculate_read(e, call, to) != SPECULATE_RAN) {
+        t->call = call_copy(call);
+        t->tried = true;
+        t->size = log_bytes(call->argv, call->argc) + call->lists.len;
+        enqueue(e, t);
+        return;
+    }
+    if (error)
+        deliver_text(e, to, error);
+    else if (t->away != ND_VSHARD_NONE)
+        send_call(e, call, to, t->away, false);
+    else
+        deliver(e, to, e->script->speculation.answer.buf, e->script->speculation.answer.len);
+    drop(t);
+}
+
+/* It leaves the queue, where `before` stands before it; NULL: it is the first. */
+static void take_out(nd_engine *e, txn *before, txn *t)
+{
+    *(before ? &before->next : &e->txns->first) = t->next;
+    if (e->txns->last == t)
+        e->txns->last = before;
+    t->next = NULL;
+}
+
+/* It is answered. */
+static void end(nd_engine *e, txn *t)
+{
+    e->pending--;
+    drop(t);
+}
+
+/* ---- into the log ---- */
+
+/* The entry of the vShard's group that carries transactions. */
+static batch *participant_of(nd_engine *e, txn_append *a, uint32_t vshard)
+{
+    group *g = &e->groups[vshard * e->cfg.groups / ND_VSHARDS];
+    a->written[vshard / 64] |= 1ull << (vshard % 64);
+    if (!g->part) {
+        g->part = batch_new(e, vshard * e->cfg.groups / ND_VSHARDS);
+        g->part->is_part = true;
+        g->part->place = a->n;
+        e->rec_batches[a->n++] = g->part;
+    }
+    return g->part;
+}
+
+static void log_command(nd_engine *e, txn_append *a, const command *c)
+{
+    if (c->vshard != ND_VSHARD_NONE) {
+        batch_add(e, participant_of(e, a, c->vshard), c->row, c->vshard, c->argv, c->argc);
+        return;
+    }
+    for (uint32_t i = 1; i < keys_end(c); i += (uint32_t)c->row->key_step) {
+        nd_arg part[ND_CMD_PART_ARGS];
+        uint32_t vshard, argc = take_key(c, i, part, &vshard);
+        batch_add(e, participant_of(e, a, vshard), c->row, vshard, part, argc);
+    }
+}
+
+/* A watched key may be changed by what stands before the transaction and is not applied. */
+static bool watches_wait(const nd_engine *e, const txn_append *a, const txn_ask *ask)
+{
+    uint64_t mark;
+    uint32_t vshard;
+    int existed;
+    for (size_t at = 0; at < ask->watches.len;) {
+        next_watch(ask, &at, &mark, &vshard, &existed);
+        if (a->written[vshard / 64] >> (vshard % 64) & 1 || e->groups[vshard * e->cfg.groups / ND_VSHARDS].flying)
+            return true;
+    }
+    return false;
+}
+
+/* It stands in the append: hang it on the batch whose commit runs it. */
+static void log_txn(nd_engine *e, txn_append *a, txn *t, bool alone)
+{
+    command c;
+    const txn_ask what = txn_logged(t);
+    for (size_t at = 0; next_command(e, &what, &at, &c);)
+        if (c.row->flags & ND_CMD_WRITE)
+            log_command(e, a, &c);
+    batch *b = alone ? e->rec_batches[0] : e->groups[t->group].part;
+    txn **last = alone && a->last ? &a->last->next : &b->txns;
+    while (*last)
+        last = &(*last)->next;
+    *last = a->last = t;
+    b->needs_space |= t->needs_space;
+}
+
+/* ---- scripts ---- */
+
+/* Something that the script needs is in flight, or another transaction waits for it. */
+static bool call_waits(const nd_engine *e, const txn *t)
+{
+    if (groups_meet(&t->groups, &e->txns->held))
+        return true;
+    for (uint32_t i = 0; i < e->cfg.groups; i++)
+        if (e->groups[i].flying && groups_have(&t->groups, i))
+            return true;
+    return false;
+}
+
+static void take_effects(nd_engine *e, txn *t)
+{
+    const speculation *x = &e->script->speculation;
+    t->answer.len = t->effects.len = 0;
+    bytes_add(&t->answer, x->answer.buf, x->answer.len);
+    bytes_add(&t->effects, x->effects.p, x->effects.len);
+    t->group = x->rests_on;
+    t->needs_space = x->needs_space;
+}
+
+/* The client whose script it is, if that is one of this worker's; else NULL. */
+static conn *client_of(const nd_engine *e, const txn *t)
+{
+    conn *c = t->call && t->to.src == SRC_LOCAL && !(t->to.conn & CONN_CALL) ? e->conns[t->to.conn] : NULL;
+    return c && c->origin.gen == t->to.gen ? c : NULL;
+}
+
+/* Sends a script to the coordinator, or has it wait for the lock on a vShard. `found` is a key that it needs and does not name. */
+static void divert(nd_engine *e, txn *t, uint32_t locked, const nd_arg *found)
+{
+    t->claimed = locked;
+    if (locked != ND_VSHARD_NONE)
+        send_away(e, t, locked);
+    else if (t->call)
+        coordinator_script(e, t->call, found, &t->to);
+    else
+        coordinator_submit(e, &t->ask, true, &t->to);
+    end(e, t);
+}
+
+/* The same for a script that has left the queue behind `before`, and for all later scripts of its pipeline, which would overtake it
+ * otherwise. */
+static void divert_pipeline(nd_engine *e, txn *before, txn *t, uint32_t locked, const nd_arg *found)
+{
+    conn *c = client_of(e, t);
+    const dest client = t->to;
+    const bool pipelined = t->call && client.src == SRC_LOCAL && !(client.conn & CONN_CALL);
+    if (c && c->scripts)
+        c->scripts = locked == ND_VSHARD_NONE ? SCRIPTS_APART : SCRIPTS_LOCKED;
+    divert(e, t, locked, found);
+    while (pipelined && (t = before ? before->next : e->txns->first)) {
+        if (!t->call || t->to.src != SRC_LOCAL || t->to.conn != client.conn || t->to.gen != client.gen) {
+            before = t;
+            continue;
+        }
+        e->gathered_bytes -= t->size;
+        take_out(e, before, t);
+        divert(e, t, locked, NULL);
+    }
+}
+
+/* Run it for the append; false: it waits. Else it has left the queue. */
+static bool seal_call(nd_engine *e, txn_append *a, txn *before, txn *t, const sealing *m, size_t *total)
+{
+    if (call_waits(e, t) || watches_wait(e, a, &t->ask))
+        return false;
+    speculate_end how = SPECULATE_RAN;
+    if (watches_hold(e, &t->ask, entry_time_next(e, m->stamp)))
+        how = speculate_run(e, a, t, m);
+    else
+        speculate_skip(e);
+    if (how == SPECULATE_WAITS || how == SPECULATE_FAILS) {
+        groups_join(&t->groups, &e->script->speculation.touched);
+        if (e->script->speculation.vshard != ND_VSHARD_NONE)
+            groups_add(&t->groups, e->script->speculation.vshard * e->cfg.groups / ND_VSHARDS);
+        return false;
+    }
+    e->gathered_bytes -= t->size;
+    take_out(e, before, t);
+    if (how == SPECULATE_APART) {
+        const bytes *missing = &e->script->speculation.missing;
+        divert_pipeline(e, before, t, ND_VSHARD_NONE, &(nd_arg){missing->p, (uint32_t)missing->len});
+        return true;
+    }
+    if (how == SPECULATE_CLAIMED) {
+        divert_pipeline(e, before, t, e->script->speculation.vshard, NULL);
+        return true;
+    }
+    if (how == SPECULATE_LEAVES) {
+        if (txn_travels(e, &t->to))
+            send_away(e, t, e->script->speculation.vshard);
+        else
+            deliver_text(e, &t->to, e->texts[ND_TEXT_DEPOSED]);
+        end(e, t);
+        return true;
+    }
+    take_effects(e, t);
+    if (e->script->speculation.rests_on != ND_GROUPS_MAX) {
+        log_txn(e, a, t, m->alone);
+        *total += t->effects.len;
+    } else {
+        txn_run_effects(e, t);
+        end(e, t);
+    }
+    return true;
+}
+
+/* For another script in this append, whose first one began then; else other clients have their turn. */
+static bool has_time(nd_engine *e, uint64_t began_ns)
+{
+    bool has = began_ns == 0 || nd_clock_ns(CLOCK_MONOTONIC) - began_ns <= SCRIPTS_NS;
+    e->txns->left |= !has;
+    return has;
+}
+
+uint32_t txns_seal(nd_engine *e, uint64_t stamp, uint64_t seed, bool alone, size_t *total)
+{
+    txn_append a = {0};
+    txn *before = NULL, *next;
+    const sealing m = {stamp, seed, alone};
+    uint64_t tried_ns = 0; /* when the first script began */
+    e->txns->held = (group_set){0};
+    for (txn *t = e->txns->first; t && !(a.n && *total + t->size > APPEND_BYTES) && !e->fatal; t = next) {
+        next = t->next;
+        if (t->tried && !has_time(e, tried_ns))
+            break;
+        const char *error = !t->wide || alone ? NULL : spread_may(e) ? TXN_DISTRIBUTED : e->texts[ND_TEXT_GROUPS];
+        if (t->tried && !error) {
+            tried_ns = tried_ns ? tried_ns : nd_clock_ns(CLOCK_MONOTONIC);
+            if (seal_call(e, &a, before, t, &m, total)) {
+                next = before ? before->next : e->txns->first; /* later scripts may have left with it */
+                continue;
+            }
+            if (alone)
+                break; /* its turn is next, and its client's later scripts stay behind it */
+            groups_join(&e->txns->held, &t->groups);
+            before = t;
+            continue;
+        }
+        size_t size = t->size;
+        if (!error && (e->halted_n || !alone || e->locks->n)) /* the groups may serve no more since it was asked */
+            error = txn_measure(e, t);
+        t->size = size;
+        bool away = !error && (t->away != ND_VSHARD_NONE || t->claimed != ND_VSHARD_NONE);
+        if (!error && !away && (groups_meet(&t->groups, &e->txns->held) || watches_wait(e, &a, &t->ask))) {
+            groups_join(&e->txns->held, &t->groups);
+            before = t;
+            continue;
+        }
+        e->gathered_bytes -= t->size; /* the batches count from here on */
+        take_out(e, before, t);
+        if (error) {
+            txn_refuse_or_distribute(e, t, error);
+            end(e, t);
+        } else if (away) {
+            send_away(e, t, t->away);
+            end(e, t);
+        } else if (!watches_hold(e, &t->ask, entry_time_next(e, stamp))) {
+            answer_changed(e, &t->to);
+            end(e, t);
+        } else {
+            log_txn(e, &a, t, alone);
+            groups_join(&a.plain, &t->groups);
+            *total += t->size;
+        }
+    }
+    if (tried_ns) {
+        int rc = nd_store_take_back(e->store, 0);
+        e->fatal = rc < 0 ? rc : e->fatal;
+    }
+    for (uint32_t i = 0; i < a.n; i++) {
+        batch *b = e->rec_batches[i];
+        e->groups[b->group].part = NULL;
+        e->gathered_bytes += b->entry.len - ENTRY_HEADER;
+        b->joined = alone && a.n > 1;
+        b->beside = b->joined && i + 1 < a.n ? e->rec_batches[i + 1] : NULL;
+        batch_record(e, i, stamp, seed + i);
+    }
+    return a.n;
+}
+
+/* ---- out of the log ---- */
+
+void txns_apply(nd_engine *e, batch *b)
+{
+    if (!b->txns)
+        return; /* they were done with the first of the batches that carry them */
+    for (batch *x = b; x; x = x->beside) {
+        reads_follow(e, x);
+        e->groups[x->group].part = x;
+        x->done = x->before;
+    }
+    while (b->txns && !e->fatal) {
+        txn *t = b->txns;
+        b->txns = t->next;
+        if (t->tried)
+            txn_run_effects(e, t);
+        else
+            txn_run(e, &t->ask, &t->to);
+        end(e, t);
+    }
+    for (batch *x = b; x; x = x->beside)
+        e->groups[x->group].part = NULL;
+}
+
+void txns_refuse(nd_engine *e, batch *b, const char *text)
+{
+    while (b->txns) {
+        txn *t = b->txns;
+        b->txns = t->next;
+        deliver_text(e, &t->to, text);
+        end(e, t);
+    }
+}
+
+void txns_return(nd_engine *e, batch *b)
+{
+    while (b->txns) {
+        txn *t = b->txns;
+        b->txns = t->next;
+        if (txn_travels(e, &t->to))
+            send_away(e, t, e->groups[b->group].first);
+        else
+            deliver_text(e, &t->to, e->texts[ND_TEXT_DEPOSED]);
+        end(e, t);
+    }
+}
+
+/* ---- asked by another worker, here or elsewhere ---- */
+
+/* False: it is done elsewhere, or not at all. */
+static bool watches_here(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, const dest *to)
+{
+    txn t = {.to = *to, .away = ND_VSHARD_NONE};
+    const char *error = NULL;
+    for (uint32_t i = 1; !error && e->shared_n && i < argc; i++) {
+        nd_arg key[2] = {argv[0], argv[i]};
+        error = txn_find_leader(e, &t,
+                                &(command){.row = row, .vshard = nd_vshard_of_key(&argv[i]), .argc = 2, .argv = key});
+    }
+    if (error)
+        deliver_text(e, to, error);
+    else if (t.away != ND_VSHARD_NONE)
+        forward_keep(e, &e->groups[t.away * e->cfg.groups / ND_VSHARDS], row, t.away, argv, argc, to);
+    return !error && t.away == ND_VSHARD_NONE;
+}
+
+static void take_call(nd_engine *e, const nd_arg *argv, uint32_t argc, const dest *to)
+{
+    script_call call;
+    const char *error = call_decode(e, argv, argc, &call);
+    if (error) {
+        deliver_text(e, to, error);
+        return;
+    }
+    txn_submit_script(e, &call, to);
+    call_release(&call);
+}
+
+void txn_take(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, const dest *to)
+{
+    if (row == e->script->call_row) {
+        take_call(e, argv, argc, to);
+        return;
+    }
+    if (row == e->txns->watch_row) {
+        if (!watches_here(e, row, argv, argc, to))
+            return;
+        bytes marks = {0};
+        mark_keys(e, argv + 1, argc - 1, &marks);
+        e->reply.len = 0;
+        nd_reply_bulk(&e->reply, marks.p, marks.len);
+        free(marks.p);
+        deliver(e, to, e->reply.buf, e->reply.len);
+        return;
+    }
+    ND_ASSERT(argc == 4 && argv[1].len == TXN_HEAD_BYTES);
+    txn_ask ask = {.commands = argv[3], .watches = argv[2], .n = get32(argv[1].ptr), .single = argv[1].ptr[4] != 0};
+    txn_submit(e, &ask, to);
+}

@@ -1,0 +1,569 @@
+/* regex.c: see regex.h. A pattern becomes a tree, the tree a program; counted repetitions are written out in it. */
+#include "json/regex.h"
+
+#include <string.h>
+
+#define PROGRAM_MAX 10000
+#define TEXT_MAX 4096
+#define WRITTEN_MAX (20 * PROGRAM_MAX) /* also what leaves nothing in the program */
+#define DEPTH_MAX 64
+#define REPEAT_MAX 1000
+#define CHAR_MAX_ 0x10ffff
+
+enum { EMPTY, RANGES, JOIN, EITHER, REPEAT, BEGIN, END, LINE_BEGIN, LINE_END, WORD_EDGE, NO_WORD_EDGE };
+
+typedef struct node {
+    uint8_t what;
+    uint32_t a, b;     /* JOIN, EITHER: nodes; REPEAT: a; RANGES: first range and their number */
+    uint32_t min, max; /* REPEAT; UINT32_MAX = any number */
+} node;
+
+typedef struct range {
+    uint32_t from, to;
+} range;
+
+enum { OP_RANGES, OP_SPLIT, OP_JUMP, OP_LOOK, OP_MATCH };
+
+typedef struct op {
+    uint8_t what, look;
+    uint32_t a, b; /* SPLIT, JUMP: where to; RANGES: first and number */
+} op;
+
+struct json_regex {
+    op *ops;
+    uint32_t n, cap;
+    range *ranges;
+    uint32_t ranges_n, ranges_cap;
+};
+
+typedef struct parser {
+    const uint8_t *p, *end;
+    json_regex *out;
+    node *nodes;
+    uint32_t n, cap, depth, written;
+    bool bad, any_case, dot_all, multi_line;
+} parser;
+
+static void *grown(void *p, uint32_t n, uint32_t *cap, size_t size)
+{
+    if (n < *cap)
+        return p;
+    *cap = *cap ? 2 * *cap : 16;
+    p = realloc(p, *cap * size);
+    ND_ASSERT(p);
+    return p;
+}
+
+static uint32_t add_node(parser *s, node n)
+{
+    s->nodes = grown(s->nodes, s->n, &s->cap, sizeof n);
+    s->nodes[s->n] = n;
+    s->bad |= s->n > 4 * PROGRAM_MAX;
+    return s->n++;
+}
+
+/* The character at *p, which moves behind it; the text is valid UTF-8. */
+static uint32_t next_char(const uint8_t **p)
+{
+    uint32_t c = *(*p)++, more = c < 0xc0 ? 0 : c < 0xe0 ? 1 : c < 0xf0 ? 2 : 3;
+    for (c = more ? c & (0x3fu >> more) : c; more > 0; more--)
+        c = c << 6 | (*(*p)++ & 63);
+    return c;
+}
+
+static bool is_word(uint32_t c)
+{
+    return (c >= '0' && c <= '9') || ((c | 0x20) >= 'a' && (c | 0x20) <= 'z') || c == '_' || c >= 0xc0;
+}
+
+/* ---- ranges of characters ---- */
+
+static void add_range(parser *s, uint32_t from, uint32_t to)
+{
+    json_regex *o = s->out;
+    o->ranges = grown(o->ranges, o->ranges_n, &o->ranges_cap, sizeof *o->ranges);
+    o->ranges[o->ranges_n++] = (range){from, to};
+    s->bad |= from > to || o->ranges_n > 4 * PROGRAM_MAX;
+}
+
+static void add_chars(parser *s, uint32_t from, uint32_t to)
+{
+    add_range(s, from, to);
+    for (uint32_t shift = 0; s->any_case && shift < 2; shift++) { /* 'A' and 'a': what of the range has another case */
+        uint32_t low = shift ? 'a' : 'A', high = low + 25;
+        uint32_t a = from > low ? from : low, b = to < high ? to : high;
+        if (a <= b)
+            add_range(s, a ^ 0x20, b ^ 0x20);
+    }
+}
+
+static int by_start(const void *a, const void *b)
+{
+    const range *x = a, *y = b;
+    return (x->from > y->from) - (x->from < y->from);
+}
+
+/* All characters but those of the ranges from `first` on take their place. */
+static void invert(parser *s, uint32_t first)
+{
+    json_regex *o = s->out;
+    uint32_t n = o->ranges_n - first, from = 0;
+    range *old = malloc((n + 1) * sizeof *old);
+    ND_ASSERT(old);
+    if (n)
+        memcpy(old, o->ranges + first, n * sizeof *old);
+    qsort(old, n, sizeof *old, by_start);
+    o->ranges_n = first;
+    for (uint32_t i = 0; i < n; i++) {
+        if (old[i].from > from)
+            add_range(s, from, old[i].from - 1);
+        from = old[i].to >= from ? old[i].to + 1 : from;
+    }
+    if (from <= CHAR_MAX_)
+        add_range(s, from, CHAR_MAX_);
+    free(old);
+}
+
+/* \d, \w, \s and their opposites; false: it is another letter. */
+static bool add_shorthand(parser *s, uint8_t letter)
+{
+    uint32_t first = s->out->ranges_n;
+    switch (letter | 0x20) {
+    case 'd':
+        add_range(s, '0', '9');
+        break;
+    case 'w':
+        add_range(s, '0', '9');
+        add_range(s, 'A', 'Z');
+        add_range(s, '_', '_');
+        add_range(s, 'a', 'z');
+        add_range(s, 0xc0, CHAR_MAX_);
+        break;
+    case 's':
+        add_range(s, '\t', '\r');
+        add_range(s, ' ', ' ');
+        add_range(s, 0xa0, 0xa0);
+        break;
+    default:
+        return false;
+    }
+    if (letter < 'a')
+        invert(s, first);
+    return true;
+}
+
+/* \x41, \x{1F600}, \u0041 and the like, s->p behind the letter. */
+static uint32_t hex_char(parser *s, uint32_t digits)
+{
+    uint32_t c = 0, n = 0;
+    bool braces = s->p < s->end && *s->p == '{';
+    s->p += braces;
+    for (digits = braces ? 8 : digits; n < digits && s->p < s->end; n++, s->p++) {
+        uint8_t low = *s->p | 0x20;
+        if (*s->p >= '0' && *s->p <= '9')
+            c = c * 16 + (*s->p - '0');
+        else if (low >= 'a' && low <= 'f')
+            c = c * 16 + (low - 'a' + 10u);
+        else
+            break;
+    }
+    s->bad |= n == 0 || (!braces && n < digits) || (braces && (s->p == s->end || *s->p != '}')) || c > CHAR_MAX_;
+    s->p += braces && !s->bad;
+    return c;
+}
+
+/* The character that an escape stands for, s->p behind the backslash. */
+static uint32_t escaped(parser *s)
+{
+    static const char letters[] = "nrtfva", stand_for[] = "\n\r\t\f\v\a";
+    if (s->p == s->end) {
+        s->bad = true;
+        return 0;
+    }
+    uint8_t c = *s->p;
+    if (c == 'x' || c == 'u' || c == 'U') {
+        s->p++;
+        return hex_char(s, c == 'x' ? 2 : c == 'u' ? 4 : 8);
+    }
+    const char *which = c ? strchr(letters, c) : NULL;
+    if (which) {
+        s->p++;
+        return (uint8_t)stand_for[which - letters];
+    }
+    s->bad |= is_word(c) && c < 0x80;
+    return next_char(&s->p);
+}
+
+/* [:alpha:] and the like, s->p behind "[:". */
+static void named_class(parser *s)
+{
+    static const struct {
+        const char *name;
+        uint8_t ranges[8];
+    } all[] = {{"alpha", {'A', 'Z', 'a', 'z'}},
+               {"digit", {'0', '9'}},
+               {"alnum", {'0', '9', 'A', 'Z', 'a', 'z'}},
+               {"upper", {'A', 'Z'}},
+               {"lower", {'a', 'z'}},
+               {"space", {'\t', '\r', ' ', ' '}},
+               {"punct", {'!', '/', ':', '@', '[', '`', '{', '~'}},
+               {"xdigit", {'0', '9', 'A', 'F', 'a', 'f'}},
+               {"word", {'0', '9', 'A', 'Z', '_', '_', 'a', 'z'}}};
+    bool inverted = s->p < s->end && *s->p == '^';
+    s->p += inverted;
+    uint32_t first = s->out->ranges_n;
+    for (uint32_t i = 0; i < sizeof all / sizeof *all; i++) {
+        size_t len = strlen(all[i].name);
+        if ((size_t)(s->end - s->p) < len + 2 || memcmp(s->p, all[i].name, len) != 0 ||
+            memcmp(s->p + len, ":]", 2) != 0)
+            continue;
+        s->p += len + 2;
+        for (uint32_t k = 0; k < 8 && all[i].ranges[k]; k += 2)
+            add_chars(s, all[i].ranges[k], all[i].ranges[k + 1]);
+        if (inverted)
+            invert(s, first);
+        return;
+    }
+    s->bad = true;
+}
+
+/* s->p behind the opening bracket. */
+static uint32_t class(parser *s)
+{
+    uint32_t first = s->out->ranges_n;
+    bool inverted = s->p < s->end && *s->p == '^', begins = true;
+    s->p += inverted;
+    for (; !s->bad && s->p < s->end && (*s->p != ']' || begins); begins = false) {
+        if (s->end - s->p > 2 && s->p[0] == '[' && s->p[1] == ':') {
+            s->p += 2;
+            named_class(s);
+            continue;
+        }
+        bool quoted = *s->p == '\\';
+        s->p += quoted;
+        if (quoted && s->p < s->end && add_shorthand(s, *s->p)) {
+            s->p++;
+            continue;
+        }
+        uint32_t from = quoted ? escaped(s) : next_char(&s->p), to = from;
+        if (s->end - s->p > 1 && s->p[0] == '-' && s->p[1] != ']') {
+            s->p++;
+            quoted = *s->p == '\\';
+            s->p += quoted;
+            to = quoted ? escaped(s) : next_char(&s->p);
+        }
+        add_chars(s, from, to);
+    }
+    s->bad |= s->p >= s->end;
+    s->p += !s->bad;
+    if (inverted)
+        invert(s, first);
+    return add_node(s, (node){.what = RANGES, .a = first, .b = s->out->ranges_n - first});
+}
+
+/* ---- the tree ---- */
+
+static uint32_t either(parser *s);
+
+/* (?i), (?i:…), (?:…), (?P<name>…) or (…), s->p behind the parenthesis. */
+static uint32_t group(parser *s)
+{
+    bool any_case = s->any_case, dot_all = s->dot_all, multi_line = s->multi_line, on = true;
+    if (s->p < s->end && *s->p == '?') {
+        s->p++;
+        if (s->p < s->end && (*s->p == 'P' || *s->p == '<')) {
+            while (s->p < s->end && *s->p != '>')
+                s->p++;
+            s->bad |= s->p == s->end;
+            s->p += !s->bad;
+        } else {
+            for (; s->p < s->end && *s->p != ')' && *s->p != ':'; s->p++) {
+                s->any_case = *s->p == 'i' ? on : s->any_case;
+                s->dot_all = *s->p == 's' ? on : s->dot_all;
+                s->multi_line = *s->p == 'm' ? on : s->multi_line;
+                on &= *s->p != '-';
+                s->bad |= !memchr("ism-", *s->p, 4);
+            }
+            s->bad |= s->p == s->end;
+            if (!s->bad && *s->p++ == ')') /* for the rest of what is around it */
+                return add_node(s, (node){.what = EMPTY});
+        }
+    }
+    uint32_t inner = either(s);
+    s->bad |= s->p == s->end || *s->p != ')';
+    s->p += !s->bad;
+    s->any_case = any_case;
+    s->dot_all = dot_all;
+    s->multi_line = multi_line;
+    return inner;
+}
+
+static uint32_t atom(parser *s)
+{
+    uint32_t first = s->out->ranges_n;
+    uint8_t what = RANGES;
+    switch (*s->p) {
+    case '(':
+        s->p++;
+        return group(s);
+    case '[':
+        s->p++;
+        return class(s);
+    case '.':
+        s->p++;
+        add_range(s, 0, s->dot_all ? CHAR_MAX_ : '\n' - 1);
+        if (!s->dot_all)
+            add_range(s, '\n' + 1, CHAR_MAX_);
+        break;
+    case '^':
+    case '$':
+        what = *s->p++ == '^' ? (s->multi_line ? LINE_BEGIN : BEGIN) : (s->multi_line ? LINE_END : END);
+        break;
+    case '\\':
+        s->p++;
+        if (s->p < s->end && memchr("bBAz", *s->p, 4)) {
+            what = *s->p == 'b' ? WORD_EDGE : *s->p == 'B' ? NO_WORD_EDGE : *s->p == 'A' ? BEGIN : END;
+            s->p++;
+        } else if (s->p < s->end && add_shorthand(s, *s->p)) {
+            s->p++;
+        } else {
+            uint32_t c = escaped(s);
+            add_chars(s, c, c);
+        }
+        break;
+    default: {
+        s->bad |= memchr("*+?", *s->p, 3) != NULL;
+        uint32_t c = next_char(&s->p);
+        add_chars(s, c, c);
+    }
+    }
+    return add_node(s, (node){.what = what, .a = first, .b = s->out->ranges_n - first});
+}
+
+static uint32_t count(parser *s)
+{
+    uint32_t n = 0;
+    s->bad |= s->p == s->end || *s->p < '0' || *s->p > '9';
+    for (; s->p < s->end && *s->p >= '0' && *s->p <= '9' && !s->bad; s->p++) {
+        n = n * 10 + (*s->p - '0');
+        s->bad |= n > REPEAT_MAX;
+    }
+    return n;
+}
+
+static uint32_t repeated(parser *s)
+{
+    uint32_t inner = atom(s);
+    while (!s->bad && s->p < s->end && memchr("*+?{", *s->p, 4)) {
+        node n = {.what = REPEAT, .a = inner, .max = UINT32_MAX};
+        uint8_t how = *s->p++;
+        if (how == '{') {
+            n.min = n.max = count(s);
+            if (s->p < s->end && *s->p == ',') {
+                s->p++;
+                n.max = s->p < s->end && *s->p != '}' ? count(s) : UINT32_MAX;
+            }
+            s->bad |= s->p == s->end || *s->p != '}' || n.max < n.min;
+            s->p += !s->bad;
+        } else {
+            n.min = how == '+';
+            n.max = how == '?' ? 1 : UINT32_MAX;
+        }
+        if (s->p < s->end && *s->p == '?') /* as few as possible: the same answer */
+            s->p++;
+        inner = add_node(s, n);
+    }
+    return inner;
+}
+
+static uint32_t either(parser *s)
+{
+    uint32_t all = UINT32_MAX;
+    s->bad |= ++s->depth > DEPTH_MAX;
+    do {
+        uint32_t branch = add_node(s, (node){.what = EMPTY});
+        while (!s->bad && s->p < s->end && *s->p != '|' && *s->p != ')') {
+            uint32_t next = repeated(s);
+            branch = add_node(s, (node){.what = JOIN, .a = branch, .b = next});
+        }
+        all = all == UINT32_MAX ? branch : add_node(s, (node){.what = EITHER, .a = all, .b = branch});
+    } while (!s->bad && s->p < s->end && *s->p == '|' && s->p++);
+    s->depth--;
+    return all;
+}
+
+/* ---- the program ---- */
+
+static uint32_t emit(parser *s, op o)
+{
+    json_regex *out = s->out;
+    out->ops = grown(out->ops, out->n, &out->cap, sizeof o);
+    out->ops[out->n] = o;
+    s->bad |= out->n >= PROGRAM_MAX;
+    return out->n++;
+}
+
+static void write_node(parser *s, uint32_t i);
+
+static void write_repeat(parser *s, const node *n)
+{
+    for (uint32_t k = 0; k < n->min && !s->bad; k++)
+        write_node(s, n->a);
+    if (n->max == UINT32_MAX) {
+        uint32_t split = emit(s, (op){.what = OP_SPLIT});
+        write_node(s, n->a);
+        emit(s, (op){.what = OP_JUMP, .a = split});
+        s->out->ops[split].a = split + 1;
+        s->out->ops[split].b = s->out->n;
+        return;
+    }
+    for (uint32_t k = n->min; k < n->max && !s->bad; k++) {
+        uint32_t split = emit(s, (op){.what = OP_SPLIT});
+        write_node(s, n->a);
+        s->out->ops[split].a = split + 1;
+        s->out->ops[split].b = s->out->n;
+    }
+}
+
+static void write_node(parser *s, uint32_t i)
+{
+    const node n = s->nodes[i];
+    s->bad |= ++s->written > WRITTEN_MAX;
+    if (s->bad)
+        return;
+    if (n.what == RANGES) {
+        emit(s, (op){.what = OP_RANGES, .a = n.a, .b = n.b});
+    } else if (n.what == JOIN) {
+        write_node(s, n.a);
+        write_node(s, n.b);
+    } else if (n.what == EITHER) {
+        uint32_t split = emit(s, (op){.what = OP_SPLIT});
+        write_node(s, n.a);
+        uint32_t jump = emit(s, (op){.what = OP_JUMP});
+        s->out->ops[split].a = split + 1;
+        s->out->ops[split].b = s->out->n;
+        write_node(s, n.b);
+        s->out->ops[jump].a = s->out->n;
+    } else if (n.what == REPEAT) {
+        write_repeat(s, &n);
+    } else if (n.what != EMPTY) {
+        emit(s, (op){.what = OP_LOOK, .look = n.what});
+    }
+}
+
+json_regex *json_regex_new(const nd_arg *text)
+{
+    json_regex *out = calloc(1, sizeof *out);
+    ND_ASSERT(out);
+    parser s = {.p = text->ptr, .end = text->ptr + text->len, .out = out, .bad = text->len > TEXT_MAX};
+    uint32_t all = s.bad ? 0 : either(&s);
+    s.bad |= s.p != s.end;
+    if (!s.bad)
+        write_node(&s, all);
+    if (!s.bad)
+        emit(&s, (op){.what = OP_MATCH});
+    free(s.nodes);
+    if (!s.bad)
+        return out;
+    json_regex_free(out);
+    return NULL;
+}
+
+void json_regex_free(json_regex *p)
+{
+    if (p) {
+        free(p->ops);
+        free(p->ranges);
+    }
+    free(p);
+}
+
+/* ---- matching ---- */
+
+#define NO_CHAR UINT32_MAX
+
+typedef struct states { /* places in the program, each once */
+    uint32_t n;
+    uint32_t *list, *at; /* at[place]: where in the list it would be */
+} states;
+
+static bool looks(uint8_t what, uint32_t before, uint32_t next)
+{
+    bool edge = (before != NO_CHAR && is_word(before)) != (next != NO_CHAR && is_word(next));
+    switch (what) {
+    case BEGIN:
+        return before == NO_CHAR;
+    case END:
+        return next == NO_CHAR;
+    case LINE_BEGIN:
+        return before == NO_CHAR || before == '\n';
+    case LINE_END:
+        return next == NO_CHAR || next == '\n';
+    default:
+        return edge == (what == WORD_EDGE);
+    }
+}
+
+/* Add a place and all that can be reached from it without a character; true: the end is. */
+static bool reach(const json_regex *p, states *s, uint32_t place, uint32_t before, uint32_t next, uint32_t *stack)
+{
+    uint32_t depth = 0;
+    stack[depth++] = place;
+    while (depth > 0) {
+        place = stack[--depth];
+        if (s->at[place] < s->n && s->list[s->at[place]] == place)
+            continue;
+        s->at[place] = s->n;
+        s->list[s->n++] = place;
+        const op *o = &p->ops[place];
+        if (o->what == OP_MATCH)
+            return true;
+        if (o->what == OP_JUMP || o->what == OP_SPLIT)
+            stack[depth++] = o->a;
+        if (o->what == OP_SPLIT)
+            stack[depth++] = o->b;
+        if (o->what == OP_LOOK && looks(o->look, before, next))
+            stack[depth++] = place + 1;
+    }
+    return false;
+}
+
+static bool takes(const json_regex *p, const op *o, uint32_t c)
+{
+    for (uint32_t i = 0; i < o->b; i++)
+        if (c >= p->ranges[o->a + i].from && c <= p->ranges[o->a + i].to)
+            return true;
+    return false;
+}
+
+bool json_regex_matches(const json_regex *p, const nd_arg *text, int64_t *work)
+{
+    uint32_t *all = calloc(4 * (size_t)p->n + 2 * (size_t)p->n + 2, sizeof *all);
+    ND_ASSERT(all);
+    states now = {.list = all, .at = all + p->n}, then = {.list = all + 2 * p->n, .at = all + 3 * p->n};
+    uint32_t *stack = all + 4 * p->n, before = NO_CHAR;
+    const uint8_t *at = text->ptr, *end = at + text->len;
+    uint32_t next = at < end ? next_char(&at) : NO_CHAR;
+    bool found = reach(p, &now, 0, before, next, stack);
+    *work -= p->n / 4;
+    while (!found && next != NO_CHAR && *work > 0) {
+        uint32_t c = next;
+        next = at < end ? next_char(&at) : NO_CHAR;
+        then.n = 0;
+        *work -= 1 + now.n;
+        for (uint32_t i = 0; i < now.n && !found; i++) {
+            const op *o = &p->ops[now.list[i]];
+            if (o->what == OP_RANGES) {
+                *work -= o->b / 4;
+                found = takes(p, o, c) && reach(p, &then, now.list[i] + 1, c, next, stack);
+            }
+        }
+        found = found || reach(p, &then, 0, c, next, stack); /* it may begin anywhere */
+        states other = now;
+        now = then;
+        then = other;
+        before = c;
+    }
+    free(all);
+    return found;
+}

@@ -1,0 +1,289 @@
+/* scripts.c: the scripts that an interpreter keeps (vm.h): found by hash and by text, compiled again when their images went.
+ *
+ * Texts that came by SCRIPT LOAD stay until SCRIPT FLUSH, as clients count on them; those that only EVAL brought may go when others
+ * need the room, as some clients write a new text for each call. The one that was not used for the longest time goes first.
+ */
+#include <ctype.h>
+#include <string.h>
+#include <strings.h>
+
+#include "base/nd.h"
+#include "lua/functions.h"
+#include "lua/vm_int.h"
+#include "store/rowhash.h"
+
+#define KEPT_BYTES_MAX (64u << 20)
+
+nd_script *nd_script_ref(nd_script *s)
+{
+    s->refs++;
+    return s;
+}
+
+void nd_script_unref(nd_script *s)
+{
+    ND_ASSERT(s->refs > 0);
+    if (--s->refs)
+        return;
+    free((void *)s->text.ptr);
+    free(s->image);
+    free(s);
+}
+
+uint32_t nd_vm_count(const nd_vm *vm) { return vm->scripts_n; }
+
+size_t nd_vm_bytes(const nd_vm *vm) { return vm->scripts_bytes; }
+
+/* ---- the order of use ---- */
+
+static void take_out(nd_vm *vm, nd_script *s)
+{
+    *(s->newer ? &s->newer->older : &vm->newest) = s->older;
+    *(s->older ? &s->older->newer : &vm->oldest) = s->newer;
+    s->newer = s->older = NULL;
+}
+
+static void put_first(nd_vm *vm, nd_script *s)
+{
+    s->older = vm->newest;
+    *(vm->newest ? &vm->newest->newer : &vm->oldest) = s;
+    vm->newest = s;
+}
+
+static void use(nd_vm *vm, nd_script *s)
+{
+    if (!s->kept || vm->newest == s)
+        return;
+    take_out(vm, s);
+    put_first(vm, s);
+}
+
+/* ---- the tables ---- */
+
+static nd_script **place_of(nd_vm *vm, const uint8_t sha[ND_SHA_BYTES])
+{
+    nd_script **at = &vm->by_sha[(sha[0] | sha[1] << 8) % VM_TABLE];
+    while (*at && memcmp((*at)->sha, sha, ND_SHA_BYTES) != 0)
+        at = &(*at)->next;
+    return at;
+}
+
+static nd_script **text_place(nd_vm *vm, const nd_arg *text)
+{
+    uint64_t tail = 0;
+    const uint32_t n = text->len < 8 ? text->len : 8;
+    if (n)
+        memcpy(&tail, text->ptr + text->len - n, n);
+    return &vm->by_text[(nd_mix64(tail) + text->len) % VM_TABLE];
+}
+
+nd_script *nd_vm_find(nd_vm *vm, const uint8_t sha[ND_SHA_BYTES]) { return *place_of(vm, sha); }
+
+nd_script *nd_vm_find_text(nd_vm *vm, const nd_arg *text)
+{
+    uint8_t sha[ND_SHA_BYTES];
+    nd_script **last = text_place(vm, text), *s = *last;
+    if (s && nd_same(&s->text, text))
+        return s; /* most are asked for again and again: their hash is not computed */
+    nd_sha1(text->ptr, text->len, sha);
+    s = nd_vm_find(vm, sha);
+    if (s)
+        *last = s;
+    return s;
+}
+
+static void forget(nd_vm *vm, nd_script *s)
+{
+    nd_script **last = text_place(vm, &s->text);
+    if (*last == s)
+        *last = NULL;
+    *place_of(vm, s->sha) = s->next;
+    take_out(vm, s);
+    s->next = NULL;
+    s->kept = false;
+    vm->scripts_n--;
+    vm->scripts_bytes -= sizeof *s + s->text.len + s->image_len;
+    nd_script_unref(s);
+}
+
+void nd_vm_forget_all(nd_vm *vm)
+{
+    while (vm->newest)
+        forget(vm, vm->newest);
+}
+
+/* Until what is kept fits; the newest stays. */
+static void make_room(nd_vm *vm)
+{
+    for (nd_script *s = vm->oldest, *newer; s && s != vm->newest && vm->scripts_bytes > KEPT_BYTES_MAX; s = newer) {
+        newer = s->newer;
+        if (!s->loaded) {
+            forget(vm, s);
+            continue;
+        }
+        vm->scripts_bytes -= s->image_len;
+        s->image_len = 0;
+        free(s->image);
+        s->image = NULL;
+    }
+}
+
+/* ---- compiling ---- */
+
+bool vm_flag(const char *name, uint32_t *flag)
+{
+    static const struct {
+        const char *name;
+        uint32_t flag;
+    } known[] = {{"no-writes", ND_SCRIPT_NO_WRITES},
+                 {"allow-oom", ND_SCRIPT_ALLOW_OOM},
+                 {"no-cluster", ND_SCRIPT_NO_CLUSTER},
+                 {"allow-stale", ND_SCRIPT_ALLOW_STALE},
+                 {"allow-cross-slot-keys", ND_SCRIPT_ALLOW_CROSS_SLOT}};
+    for (size_t i = 0; i < sizeof known / sizeof *known; i++)
+        if (strcmp(known[i].name, name) == 0) {
+            *flag = known[i].flag;
+            return true;
+        }
+    return false;
+}
+
+/* Reads the first line, if it begins with #!; *body is what is behind it, with its line break: lines keep their numbers. */
+static const char *read_head(nd_vm *vm, const nd_arg *text, nd_arg *body, uint32_t *flags)
+{
+    uint32_t one;
+    *body = *text;
+    *flags = 0;
+    if (text->len < 2 || memcmp(text->ptr, "#!", 2) != 0)
+        return NULL;
+    const uint8_t *eol = memchr(text->ptr, '\n', text->len);
+    if (!eol)
+        return "ERR Invalid script shebang";
+    char line[256];
+    size_t n = (size_t)(eol - text->ptr) - 2;
+    n = n < sizeof line - 1 ? n : sizeof line - 1;
+    memcpy(line, text->ptr + 2, n);
+    line[n] = 0;
+    *body = (nd_arg){eol, text->len - (uint32_t)(eol - text->ptr)};
+    *flags = ND_SCRIPT_DECLARED;
+    char *rest = NULL, *word = strtok_r(line, " \t\r", &rest);
+    if (!word || strcmp(word, "lua") != 0) {
+        snprintf(vm->error, sizeof vm->error, "ERR Unexpected engine in script shebang: #!%s", word ? word : "");
+        return vm->error;
+    }
+    while ((word = strtok_r(NULL, " \t\r", &rest))) {
+        if (strncmp(word, "flags=", 6) != 0) {
+            snprintf(vm->error, sizeof vm->error, "ERR Unknown lua shebang option: %s", word);
+            return vm->error;
+        }
+        char *more = NULL;
+        for (char *flag = strtok_r(word + 6, ",", &more); flag; flag = strtok_r(NULL, ",", &more)) {
+            if (!vm_flag(flag, &one)) {
+                snprintf(vm->error, sizeof vm->error, "ERR Unexpected flag in script shebang: %s", flag);
+                return vm->error;
+            }
+            *flags |= one;
+        }
+    }
+    return NULL;
+}
+
+static void load_body(nd_vm *vm)
+{
+    vm->status = luaL_loadbuffer(vm->L, (const char *)vm->body.ptr, vm->body.len, "@user_script");
+}
+
+/* The interpreter has the compiled text on its stack; or why it cannot be. */
+static const char *compile(nd_vm *vm, const nd_arg *text, uint32_t *flags)
+{
+    if (nd_text_is_function(text))
+        return vm_compile_function(vm, text, flags);
+    const char *error = read_head(vm, text, &vm->body, flags);
+    if (error)
+        return error;
+    memcpy(vm->arena, vm->base, vm->base_len);
+    lua_gc(vm->L, LUA_GCSTOP, 0);
+    vm->over = NULL;
+    if (vm->body.len && vm->body.ptr[0] == LUA_SIGNATURE[0])
+        return "ERR Error compiling script (new function): bytecode is not taken, only text";
+    if (!vm_limited(vm, load_body))
+        return "ERR Error compiling script (new function): it takes too much time";
+    if (vm->status == 0)
+        return NULL;
+    snprintf(vm->error, sizeof vm->error, "ERR Error compiling script (new function): %s", lua_tostring(vm->L, -1));
+    return vm->error;
+}
+
+/* Its text in the interpreter, which takes the place of what was there. */
+static const char *compile_anew(nd_vm *vm, nd_script *s)
+{
+    locale_t before = uselocale(vm->c_locale);
+    vm_now = vm;
+    const char *error = compile(vm, &s->text, &s->flags);
+    if (!error)
+        s->image = vm_image(vm, &s->image_len);
+    uselocale(before);
+    return error;
+}
+
+/* Whether a call begins with the name of a command about all keys: ('keys' */
+static bool calls_for_keys(const nd_arg *text)
+{
+    static const char *const names[] = {"keys", "scan", "dbsize"};
+    const uint8_t *p = text->ptr, *end = text->ptr + text->len;
+    while (p < end && (p = memchr(p, '(', (size_t)(end - p)))) {
+        for (p++; p < end && isspace(*p); p++)
+            continue;
+        for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+            const size_t n = strlen(names[i]);
+            if ((size_t)(end - p) > n + 1 && (*p == '"' || *p == '\'') && p[n + 1] == *p &&
+                strncasecmp((const char *)p + 1, names[i], n) == 0)
+                return true;
+        }
+    }
+    return false;
+}
+
+nd_script *nd_vm_compile(nd_vm *vm, const nd_arg *text, const char **error)
+{
+    nd_script *s = nd_vm_find_text(vm, text);
+    if (s)
+        return s;
+    s = calloc(1, sizeof *s);
+    uint8_t *copy = malloc(text->len + 1);
+    ND_ASSERT(s && copy);
+    if (text->len)
+        memcpy(copy, text->ptr, text->len);
+    s->refs = 1;
+    s->text = (nd_arg){copy, text->len};
+    nd_sha1(copy, text->len, s->sha);
+    s->lists = calls_for_keys(&s->text);
+    *error = compile_anew(vm, s);
+    if (*error) {
+        nd_script_unref(s);
+        return NULL;
+    }
+    *place_of(vm, s->sha) = s;
+    *text_place(vm, text) = s;
+    put_first(vm, s);
+    s->kept = true;
+    vm->scripts_n++;
+    vm->scripts_bytes += sizeof *s + s->text.len + s->image_len;
+    make_room(vm);
+    return s;
+}
+
+const char *vm_wake(nd_vm *vm, nd_script *s)
+{
+    use(vm, s);
+    if (s->image) {
+        memcpy(vm->arena, s->image, s->image_len);
+        return NULL;
+    }
+    const char *error = compile_anew(vm, s);
+    if (!error && s->kept) {
+        vm->scripts_bytes += s->image_len;
+        make_room(vm);
+    }
+    return error;
+}

@@ -1,0 +1,234 @@
+/* vm.c: see vm.h: the interpreter, its images, and how a script runs. Which scripts are kept is in scripts.c. */
+#include <string.h>
+
+#include "lua/functions.h"
+#include "lua/vm_int.h"
+
+#define MEMORY_MAX (64u << 20)
+#define SCRATCH_MAX (64u << 20)
+#define SCRATCH_KEEP (1u << 20)
+#define ERROR_TEXT_MAX 4096
+
+nd_vm *vm_now;
+
+/* ---- memory outside of the interpreter's ---- */
+
+vm_buf *vm_scratch(void)
+{
+    vm_now->scratch.len = 0;
+    return &vm_now->scratch;
+}
+
+void vm_add(lua_State *L, vm_buf *b, const void *p, size_t n)
+{
+    if (b->cap - b->len < n) {
+        if (b->len + n > SCRATCH_MAX)
+            luaL_error(L, "not enough memory");
+        enum vm_place before = vm_enter(VM_HOST);
+        b->cap = 2 * b->cap > b->len + n ? 2 * b->cap : b->len + n + 1024;
+        b->p = realloc(b->p, b->cap);
+        ND_ASSERT(b->p);
+        vm_enter(before);
+    }
+    if (n)
+        memcpy(b->p + b->len, p, n);
+    b->len += n;
+}
+
+static void scratch_trim(vm_buf *b)
+{
+    if (b->cap <= SCRATCH_KEEP)
+        return;
+    free(b->p);
+    *b = (vm_buf){0};
+}
+
+/* ---- making it ---- */
+
+static int open_all(lua_State *L)
+{
+    vm_open_base(L);
+    vm_open_redis(L);
+    vm_open_json(L);
+    vm_open_msgpack(L);
+    vm_open_struct(L);
+    vm_open_bit(L);
+    vm_close_globals(L);
+    return 0;
+}
+
+uint8_t *vm_image(nd_vm *vm, size_t *len)
+{
+    /* Garbage goes, and the next collection is far: most scripts end before it. */
+    lua_gc(vm->L, LUA_GCRESTART, 0);
+    lua_gc(vm->L, LUA_GCSETPAUSE, 1000);
+    lua_gc(vm->L, LUA_GCCOLLECT, 0);
+    *len = nd_arena_used(vm->arena);
+    uint8_t *p = malloc(*len);
+    ND_ASSERT(p);
+    memcpy(p, vm->arena, *len);
+    return p;
+}
+
+nd_vm *nd_vm_new(uint32_t cpu_ms)
+{
+    nd_arena *arena = nd_arena_map(MEMORY_MAX);
+    if (!arena)
+        return NULL;
+    nd_vm *vm = calloc(1, sizeof *vm);
+    ND_ASSERT(vm);
+    vm->arena = arena;
+    vm->cpu_ms = cpu_ms;
+    vm->c_locale = newlocale(LC_ALL_MASK, "C", (locale_t)0);
+    nd_reply_init(&vm->reply);
+    vm_now = vm;
+    vm->L = lua_newstate(nd_arena_alloc, arena);
+    ND_ASSERT(vm->L && vm->c_locale);
+    lua_pushcfunction(vm->L, open_all);
+    ND_ASSERT(lua_pcall(vm->L, 0, 0, 0) == 0);
+    vm->base = vm_image(vm, &vm->base_len);
+    return vm;
+}
+
+void nd_vm_limit(nd_vm *vm, uint32_t cpu_ms) { vm->cpu_ms = cpu_ms; }
+
+void nd_vm_free(nd_vm *vm)
+{
+    if (!vm)
+        return;
+    nd_vm_forget_all(vm);
+    nd_arena_unmap(vm->arena);
+    freelocale(vm->c_locale);
+    nd_reply_free(&vm->reply);
+    free(vm->scratch.p);
+    free(vm->argv);
+    free(vm->numbers);
+    free(vm->base);
+    free(vm);
+    vm_now = NULL;
+}
+
+/* ---- running ---- */
+
+/* An error becomes a table with the line where it happened, as Redis tells it. */
+static int on_error(lua_State *L)
+{
+    lua_Debug d = {0};
+    if (!lua_istable(L, 1)) {
+        lua_createtable(L, 0, 2);
+        if (lua_type(L, 1) == LUA_TSTRING || lua_type(L, 1) == LUA_TNUMBER)
+            lua_pushfstring(L, "ERR %s", lua_tostring(L, 1));
+        else
+            lua_pushstring(L, "ERR unknown error");
+        lua_setfield(L, -2, "err");
+    }
+    for (int level = 1; lua_getstack(L, level, &d) && lua_getinfo(L, "Sl", &d) && d.currentline < 0; level++)
+        continue;
+    lua_pushnumber(L, d.currentline);
+    lua_setfield(L, -2, "line");
+    return 1;
+}
+
+static void push_texts(lua_State *L, const nd_arg *v, uint32_t n)
+{
+    lua_createtable(L, (int)n, 0);
+    for (uint32_t i = 0; i < n; i++) {
+        lua_pushlstring(L, (const char *)v[i].ptr, v[i].len);
+        lua_rawseti(L, -2, (int)i + 1);
+    }
+}
+
+/* The script is its argument, and gets globals; a function gets arguments. The reply is made in here, where a lack of memory is an
+ * error like others. */
+static int run_script(lua_State *L)
+{
+    const nd_vm_run *run = vm_now->run;
+    if (vm_now->is_function) {
+        push_texts(L, run->keys, run->keys_n);
+        push_texts(L, run->args, run->args_n);
+        lua_call(L, 2, 1);
+    } else {
+        lua_pushliteral(L, "KEYS");
+        push_texts(L, run->keys, run->keys_n);
+        lua_rawset(L, LUA_GLOBALSINDEX);
+        lua_pushliteral(L, "ARGV");
+        push_texts(L, run->args, run->args_n);
+        lua_rawset(L, LUA_GLOBALSINDEX);
+        lua_call(L, 0, 1);
+    }
+    vm_enter(VM_HOST);
+    vm_write_value(L, vm_now->out);
+    vm_enter(VM_LUA);
+    return 0;
+}
+
+/* Stack: on_error, run_script, the script. */
+static void run_protected(nd_vm *vm) { vm->status = lua_pcall(vm->L, 1, 0, 1); }
+
+static void write_error(nd_vm *vm, const nd_script *s, nd_reply *out)
+{
+    char sha[ND_SHA_HEX];
+    lua_State *L = vm->L;
+    if (vm->over || !lua_istable(L, -1)) { /* the second: memory */
+        nd_reply_error(out, vm->over ? vm->over
+                                     : "ERR the script needs more than 64 MB of memory, and nothing of it is done");
+        return;
+    }
+    nd_sha_text(s->sha, sha);
+    lua_getfield(L, -1, "err");
+    lua_getfield(L, -2, "line");
+    size_t n = 17;
+    const char *what = lua_type(L, -2) == LUA_TSTRING ? lua_tolstring(L, -2, &n) : "ERR unknown error";
+    vm_buf *text = vm_scratch();
+    char where[160];
+    const nd_arg name = vm->is_function ? nd_function_name(&s->text) : (nd_arg){(const uint8_t *)sha, ND_SHA_HEX - 1};
+    int where_n =
+        snprintf(where, sizeof where, " script: %.*s, on @user_%s:%d.", (int)(name.len < 100 ? name.len : 100),
+                 (const char *)name.ptr, vm->is_function ? "function" : "script", (int)lua_tonumber(L, -1));
+    vm_add(L, text, what, n < ERROR_TEXT_MAX ? n : ERROR_TEXT_MAX);
+    vm_add(L, text, where, (size_t)where_n);
+    vm_write_line(out, '-', (const char *)text->p, text->len);
+}
+
+nd_ran nd_vm_run_script(nd_vm *vm, nd_script *s, const nd_vm_run *run, nd_reply *out)
+{
+    const size_t begun = out->len;
+    locale_t before = uselocale(vm->c_locale);
+    vm_now = vm;
+    const char *error = vm_wake(vm, s);
+    if (error) {
+        nd_reply_error(out, error);
+        uselocale(before);
+        return ND_RAN;
+    }
+    vm->run = run;
+    vm->is_function = nd_text_is_function(&s->text);
+    vm->out = out;
+    vm->over = NULL;
+    vm->ended = false;
+    vm->resp = 2;
+    vm->random = run->seed;
+    vm->json = vm_json_defaults;
+    lua_pushcfunction(vm->L, on_error);
+    lua_insert(vm->L, 1);
+    lua_pushcfunction(vm->L, run_script);
+    lua_insert(vm->L, 2);
+    if (!vm_limited(vm, run_protected)) {
+        vm->over =
+            "ERR the script took too much time and was stopped, and nothing of it is done: do less in one script, or "
+            "raise clients.script_ms_max";
+        vm->status = LUA_ERRRUN;
+    }
+    nd_ran ran = ND_RAN;
+    if (vm->status != 0) {
+        out->len = begun;
+        ran = vm->ended ? ND_RAN_ENDED : vm->over || vm->status == LUA_ERRMEM ? ND_RAN_TOO_FAR : ND_RAN;
+        if (!vm->ended)
+            write_error(vm, s, out);
+    }
+    vm->run = NULL;
+    nd_arena_trim(vm->arena, s->image_len);
+    scratch_trim(&vm->scratch);
+    uselocale(before);
+    return ran;
+}

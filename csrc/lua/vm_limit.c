@@ -1,0 +1,89 @@
+/* vm_limit.c: a script ends when it has taken its CPU time, wherever it is.
+ *
+ * The thread has a timer that counts its CPU time, so a busy machine stops no innocent script. The timer's signal comes every
+ * TICK_MS while scripts run, and stops a tick after the last one; between them nothing is asked of the kernel.
+ */
+#include <setjmp.h>
+#include <signal.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "lua/vm_int.h"
+
+#define TICK_MS 10
+#define SIGNAL (SIGRTMIN + 5)
+
+#ifndef sigev_notify_thread_id
+#define sigev_notify_thread_id _sigev_un._tid
+#endif
+
+static volatile sig_atomic_t place = VM_IDLE;
+static volatile uint32_t number;      /* of the script that runs */
+static volatile uint32_t ticks_max;   /* that it may take */
+static volatile uint32_t ticks, seen; /* that number `seen` took */
+static volatile sig_atomic_t armed;
+static timer_t timer;
+static pid_t timer_of; /* thread; 0 = there is none yet */
+static sigjmp_buf way_out;
+
+enum vm_place vm_enter(enum vm_place to)
+{
+    enum vm_place before = (enum vm_place)place;
+    place = to;
+    return before;
+}
+
+static void arm(void)
+{
+    const struct itimerspec once = {.it_value = {.tv_nsec = TICK_MS * 1000000}};
+    armed = 1;
+    timer_settime(timer, 0, &once, NULL);
+}
+
+static void on_tick(int sig)
+{
+    (void)sig;
+    if (seen == number && place == VM_IDLE) { /* nothing ran since the last tick */
+        armed = 0;
+        return;
+    }
+    ticks = seen == number ? ticks + 1 : 0;
+    seen = number;
+    arm();
+    if (ticks > ticks_max && place == VM_LUA) {
+        place = VM_IDLE;
+        siglongjmp(way_out, 1);
+    }
+}
+
+static void make_timer(void)
+{
+    pid_t self = (pid_t)syscall(SYS_gettid);
+    if (timer_of == self)
+        return;
+    struct sigaction act = {.sa_handler = on_tick, .sa_flags = SA_NODEFER | SA_RESTART};
+    struct sigevent event = {.sigev_notify = SIGEV_THREAD_ID, .sigev_signo = SIGNAL, .sigev_notify_thread_id = self};
+    ND_ASSERT(sigaction(SIGNAL, &act, NULL) == 0 && timer_create(CLOCK_THREAD_CPUTIME_ID, &event, &timer) == 0);
+    timer_of = self;
+    armed = 0;
+}
+
+bool vm_limited(nd_vm *vm, void (*f)(nd_vm *vm))
+{
+    if (!armed) {
+        make_timer();
+        arm();
+    }
+    ticks_max = vm->cpu_ms / TICK_MS;
+    number++;
+    if (sigsetjmp(way_out, 0) != 0) {
+        number++;
+        return false;
+    }
+    place = VM_LUA;
+    f(vm);
+    place = VM_IDLE;
+    number++;
+    return true;
+}

@@ -1,0 +1,72 @@
+/* test_locks.c: transactions claim vShards of a group one after the other, and a FLUSHALL comes between, which waits for what is claimed.
+ * Those that it waits for do not wait for it, or nobody would ever go on; later ones do.
+ */
+#include "worker_kit.h"
+#include "commands/claim.h"
+#include "groups/batch.h"
+
+#define FIRST 130u /* all are in group 1 */
+#define SECOND 140u
+#define THIRD 150u
+#define LAST 160u
+
+static const nd_arg none = {(const uint8_t *)"", 0};
+
+static void ask(worker *w, uint32_t vshard, const nd_arg *argv, uint32_t argc)
+{
+    const dest to = {.conn = CONN_CALL, .gen = w->engine->life, .src = SRC_LOCAL, .resp = 2, .patient = true};
+    submit(w->engine, nd_cmdtab_find(w->tab, argv, argc), vshard, argv, argc, &to, NULL);
+    turn(w, 1);
+}
+
+static void claim(worker *w, uint32_t vshard, const nd_tx *tx)
+{
+    const nd_arg argv[5] = {{(const uint8_t *)"nd.claim", 8}, {(const uint8_t *)tx, ND_TX_BYTES}, none, none, none};
+    ask(w, vshard, argv, 5);
+}
+
+static void end_claim(worker *w, uint32_t vshard, const nd_tx *tx)
+{
+    const nd_arg argv[3] = {{(const uint8_t *)"nd.slice", 8}, {(const uint8_t *)tx, ND_TX_BYTES}, none};
+    ask(w, vshard, argv, 3);
+}
+
+static bool holds(worker *w, uint32_t vshard, const nd_tx *tx)
+{
+    nd_claim held;
+    ND_ASSERT(nd_claim_get(w->store, vshard, &held) >= 0);
+    return held.open && nd_tx_cmp(&held.last, tx) == 0;
+}
+
+int main(void)
+{
+    worker ws[WORKERS];
+    const nd_tx before = {1, 1}, one = {1, 2}, later = {1, 3};
+    char name[16];
+    nd_arg set[3] = {{(const uint8_t *)"set", 3}, {(const uint8_t *)name, 0}, {(const uint8_t *)"v", 1}};
+    const nd_arg flush_all = {(const uint8_t *)"nd.flush", 8};
+    start_both(ws);
+    worker *w = &ws[0];
+    for (uint32_t i = 0; set[1].len == 0 || nd_vshard_of_key(&set[1]) != LAST; i++)
+        set[1].len = (uint32_t)sprintf(name, "k%u", i);
+    ask(w, LAST, set, 3);
+    ND_ASSERT(nd_store_count(w->store, LAST) == 1);
+
+    claim(w, FIRST, &one);
+    ask(w, FIRST, &flush_all, 1);
+    claim(w, LAST, &later);
+    claim(w, SECOND, &one);
+    claim(w, THIRD, &before);
+    ND_ASSERT(holds(w, SECOND, &one) && holds(w, THIRD, &before) && !holds(w, LAST, &later));
+
+    end_claim(w, FIRST, &one);
+    end_claim(w, SECOND, &one);
+    ND_ASSERT(nd_store_count(w->store, LAST) == 1); /* something is claimed still */
+    end_claim(w, THIRD, &before);
+    for (uint32_t i = 0; i < 4; i++)
+        turn(w, 1);
+    ND_ASSERT(nd_store_count(w->store, LAST) == 0 && holds(w, LAST, &later));
+    end_claim(w, LAST, &later);
+    end_both(ws);
+    return 0;
+}

@@ -1,0 +1,244 @@
+/* test_log_tail.c: entries of a replicated group in memory: what its members are sent, what is applied, and who is answered when another
+ * leader's entry takes the place of a batch.
+ */
+#include "worker_kit.h"
+#include "groups/forward.h"
+#include "groups/log_tail.h"
+
+#define LARGE 4194304ul
+
+static uint32_t group_of(const char *key)
+{
+    nd_arg arg = {(uint8_t *)key, (uint32_t)strlen(key)};
+    return nd_vshard_of_key(&arg) * GROUPS / ND_VSHARDS;
+}
+
+static void lead(worker *w, uint32_t group, uint64_t term)
+{
+    nd_engine_share(w->engine, group, 1);
+    nd_engine_serve(w->engine, group, 1, UINT64_MAX, term, 1);
+    w->stopped = w->has_members = true; /* the test says what is committed */
+}
+
+/* What has gathered becomes the group's entry at index. */
+static void log_next(worker *w, uint32_t group, uint64_t index, uint64_t term)
+{
+    ND_ASSERT(nd_engine_seal(w->engine, now_us / 1000 << 16, now_us, now_us, 0) == 1);
+    nd_wal_rec *rec = nd_engine_recs(w->engine);
+    ND_ASSERT(rec->group == group);
+    rec->index = index;
+    rec->term = term;
+    nd_engine_proposed(w->engine, 1);
+}
+
+static void propose(worker *w, client *c, const char *key, const char *value, uint64_t index, uint64_t term)
+{
+    say(c, "set", key, value, strlen(value));
+    listen_only(w, c);
+    log_next(w, group_of(key), index, term);
+}
+
+static void apply(worker *w, uint32_t group, uint64_t first, uint64_t last)
+{
+    nd_commit commit = {group, first, last};
+    ND_ASSERT(nd_engine_commit(w->engine, &commit, 1, now_us) >= 0);
+    flush(w);
+}
+
+/* Entries as members are sent them; the caller frees them. */
+static uint8_t *sent(worker *w, uint32_t group, uint64_t first, uint64_t last, size_t *n)
+{
+    *n = nd_engine_entries_bytes(w->engine, group, first, last);
+    uint8_t *p = malloc(*n + 1);
+    ND_ASSERT(p && *n);
+    nd_engine_entries(w->engine, group, first, last, p);
+    return p;
+}
+
+static void heard(worker *w, client *c, const char *text)
+{
+    c->in_len = 0;
+    serve_one(w, c, 1);
+    ND_ASSERT(c->in_len == strlen(text) && memcmp(c->in, text, c->in_len) == 0);
+}
+
+/* A member gets the same bytes before and after the commands are answered, and makes the same rows of them. */
+static void members_are_sent_what_is_applied_here(void)
+{
+    worker ws[WORKERS];
+    start_both(ws);
+    const char *key = key_of(0, 1);
+    uint32_t group = group_of(key);
+    size_t n, again;
+    lead(&ws[0], group, 1);
+    client c = connect_to(&ws[0]);
+    ND_ASSERT(nd_engine_kept_from(ws[0].engine, group) == 0);
+    propose(&ws[0], &c, key, "one", 1, 1);
+    propose(&ws[0], &c, key, "two", 2, 1);
+    uint8_t *before = sent(&ws[0], group, 1, 2, &n);
+    c.in_len = 0;
+    apply(&ws[0], group, 1, 2);
+    serve_one(&ws[0], &c, 2);
+    uint8_t *after = sent(&ws[0], group, 1, 2, &again);
+    ND_ASSERT(n == again && memcmp(before, after, n) == 0);
+    ND_ASSERT(nd_engine_kept_from(ws[0].engine, group) == 1);
+    ND_ASSERT(nd_engine_entries_bytes(ws[0].engine, group, 2, 3) == 0); /* the third is not there */
+
+    nd_engine_share(ws[0].engine, group, 0); /* what was kept goes; then the same worker is given it as a member */
+    nd_engine_share(ws[0].engine, group, 1);
+    ND_ASSERT(nd_engine_kept_from(ws[0].engine, group) == 0);
+    uint32_t first = *(uint32_t *)before, kind = *(uint32_t *)(before + 4);
+    ND_ASSERT(kind == ND_WAL_DATA && first < n);
+    nd_engine_keep(ws[0].engine, group, 3, 2, kind, before + 8, first);
+    nd_engine_serve(ws[0].engine, group, 1, UINT64_MAX, 2, 1);
+    apply(&ws[0], group, 3, 3);
+    say(&c, "get", key, NULL, 0);
+    heard(&ws[0], &c, "$3\r\none\r\n");
+    free(before);
+    free(after);
+    client_end(&c);
+    end_both(ws);
+}
+
+/* Its commands are decided when the other entry is applied, not before: a later leader might still have committed the batch. The
+ * newest of a client is done again, by whoever leads now; it is told of those before, as they would come too late. */
+static void a_batch_that_was_overwritten_is_decided_at_its_index(void)
+{
+    worker ws[WORKERS];
+    start_both(ws);
+    const char *key = key_of(0, 1);
+    uint32_t group = group_of(key);
+    lead(&ws[0], group, 1);
+    client c = connect_to(&ws[0]);
+    propose(&ws[0], &c, key, "lost", 1, 1);
+    propose(&ws[0], &c, key, "last", 2, 1);
+    nd_engine_keep(ws[0].engine, group, 1, 2, ND_WAL_NOOP, (const uint8_t *)"",
+                   0); /* a leader's first entry has no commands */
+    ND_ASSERT(nd_engine_entries_bytes(ws[0].engine, group, 2, 2) == 0);
+    listen_only(&ws[0], &c);
+    ND_ASSERT(c.in_len == 0);
+    apply(&ws[0], group, 1, 1);
+    heard(&ws[0], &c, "-DEPOSED\r\n");
+    log_next(&ws[0], group, 2, 2);
+    apply(&ws[0], group, 2, 2);
+    heard(&ws[0], &c, "+OK\r\n");
+    say(&c, "get", key, NULL, 0);
+    heard(&ws[0], &c, "$4\r\nlast\r\n");
+    client_end(&c);
+    end_both(ws);
+}
+
+/* What was committed behind the read's arrival was the newest then, whoever leads by now. */
+static void a_read_behind_its_client_s_write_needs_no_lease(void)
+{
+    worker ws[WORKERS];
+    start_both(ws);
+    const char *key = key_of(0, 1);
+    uint32_t group = group_of(key);
+    lead(&ws[0], group, 1);
+    client c = connect_to(&ws[0]);
+    say(&c, "set", key, "one", 3);
+    say(&c, "get", key, NULL, 0);
+    listen_only(&ws[0], &c);
+    log_next(&ws[0], group, 1, 1);
+    nd_engine_serve(ws[0].engine, group, 0, 0, 1, 0);
+    c.in_len = 0;
+    apply(&ws[0], group, 1, 1);
+    serve_one(&ws[0], &c, 2);
+    ND_ASSERT(c.in_len == 14 && memcmp(c.in, "+OK\r\n$3\r\none\r\n", 14) == 0);
+    client_end(&c);
+    end_both(ws);
+}
+
+/* A log that hands its group over takes nothing more. What it was offered waits for the next leader, in its order. */
+static void commands_that_the_log_returns_keep_their_order(void)
+{
+    static uint8_t large[LARGE / 6]; /* each needs a batch */
+    worker ws[WORKERS];
+    start_both(ws);
+    const char *key = key_of(0, 1);
+    uint32_t group = group_of(key);
+    lead(&ws[0], group, 1);
+    client c = connect_to(&ws[0]);
+    for (uint8_t i = 0; i < 3; i++) {
+        large[0] = i;
+        say(&c, "set", key, large, sizeof large);
+    }
+    listen_only(&ws[0], &c);
+    nd_engine_serve(ws[0].engine, group, 0, 0, 1, 0);
+    uint32_t n, all = 0;
+    while ((n = (uint32_t)nd_engine_seal(ws[0].engine, now_us / 1000 << 16, now_us, now_us, 0)) > 0) {
+        for (uint32_t i = 0; i < n; i++) {
+            nd_engine_recs(ws[0].engine)[i].index = 0;
+            nd_engine_recs(ws[0].engine)[i].term = ND_TEXT_DEPOSED;
+        }
+        ND_ASSERT(nd_engine_proposed(ws[0].engine, n) == n);
+        all += n;
+    }
+    ND_ASSERT(all == 3 && !nd_engine_went_on(ws[0].engine));
+    ND_ASSERT(c.in_len == 0);
+    nd_engine_serve(ws[0].engine, group, 1, UINT64_MAX, 2, 1);
+    ND_ASSERT(nd_engine_went_on(ws[0].engine));
+    ws[0].stopped = false;
+    ws[0].more = true;
+    serve_one(&ws[0], &c, 3);
+    ND_ASSERT(c.in_len == 15 && memcmp(c.in, "+OK\r\n+OK\r\n+OK\r\n", 15) == 0);
+    say(&c, "get", key, NULL, 0);
+    c.in_len = 0;
+    serve_one(&ws[0], &c, 1);
+    ND_ASSERT(((uint8_t *)memchr(c.in, '\n', c.in_len))[1] == 2);
+    client_end(&c);
+    end_both(ws);
+}
+
+/* Of more than it may hold the tail drops the oldest, and only what is applied here. */
+static void the_tail_is_bounded(void)
+{
+    static uint8_t payload[LARGE];
+    worker ws[WORKERS];
+    start_both(ws);
+    lead(&ws[0], 0, 1);
+    uint64_t n = ND_TAIL_BYTES_MAX / LARGE;
+    for (uint64_t i = 1; i <= 2 * n; i++)
+        nd_engine_keep(ws[0].engine, 0, i, 1, ND_WAL_NOOP, payload, LARGE);
+    ND_ASSERT(nd_engine_kept_from(ws[0].engine, 0) == 1);
+    apply(&ws[0], 0, 1, 2 * n);
+    nd_engine_keep(ws[0].engine, 0, 2 * n + 1, 1, ND_WAL_NOOP, payload, LARGE);
+    ND_ASSERT(nd_engine_kept_from(ws[0].engine, 0) == n + 2);
+    ND_ASSERT(nd_engine_entries_bytes(ws[0].engine, 0, n + 1, n + 2) == 0);
+    ND_ASSERT(nd_engine_entries_bytes(ws[0].engine, 0, n + 2, n + 3) == 2 * (LARGE + 8));
+    end_both(ws);
+}
+
+static void behind_a_snapshot_the_outcome_is_not_known(void)
+{
+    worker ws[WORKERS];
+    start_both(ws);
+    const char *key = key_of(0, 1);
+    uint32_t group = group_of(key);
+    lead(&ws[0], group, 1);
+    client c = connect_to(&ws[0]);
+    propose(&ws[0], &c, key, "one", 1, 1);
+    nd_engine_installed(ws[0].engine, group, 5, 3);
+    ND_ASSERT(nd_engine_kept_from(ws[0].engine, group) == 0);
+    ND_ASSERT(nd_engine_applied(ws[0].engine, group) == 5 && nd_engine_applied_term(ws[0].engine, group) == 3);
+    flush(&ws[0]);
+    heard(&ws[0], &c, "-UNKNOWN\r\n");
+    propose(&ws[0], &c, key, "two", 6, 4);
+    apply(&ws[0], group, 6, 6);
+    heard(&ws[0], &c, "+OK\r\n");
+    client_end(&c);
+    end_both(ws);
+}
+
+int main(void)
+{
+    members_are_sent_what_is_applied_here();
+    a_batch_that_was_overwritten_is_decided_at_its_index();
+    a_read_behind_its_client_s_write_needs_no_lease();
+    commands_that_the_log_returns_keep_their_order();
+    the_tail_is_bounded();
+    behind_a_snapshot_the_outcome_is_not_known();
+    puts("tail: ok");
+    return 0;
+}

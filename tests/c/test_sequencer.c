@@ -1,0 +1,257 @@
+/* test_sequencer.c: the order of transactions over several groups, without the rest of a node: groups that answer late, twice or not at
+ * all, and leaders that die at any moment. Transactions add themselves to a list in each of their vShards. Afterwards each one that
+ * was told to be done is in all of its lists, once; no other is in some and not in others; and any two lists have what they share in
+ * the same order.
+ */
+#include "../../csrc/sequencer/sequencer.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define VSHARDS 6u
+#define TXNS 60u
+#define MAIL_MAX 4096u
+
+typedef struct txn {
+    uint16_t vshards[VSHARDS];
+    uint32_t n, hidden; /* hidden: behind those n, found when all is held */
+    bool begun, done, refused, at_once;
+} txn;
+
+typedef struct vshard { /* as its log has it */
+    nd_tx last;
+    bool open;
+    uint32_t list[TXNS], n;
+} vshard;
+
+typedef struct mail {
+    nd_due_step step;
+    uint32_t life;  /* of the leader */
+    uint32_t about; /* transaction */
+    uint16_t vshard;
+} mail;
+
+typedef struct order { /* what group 0's log keeps */
+    nd_tx tx;
+    uint32_t about;
+} order;
+
+typedef struct world {
+    uint64_t now, seed, epoch;
+    nd_sequencer *orders;
+    uint32_t life;
+    uint32_t about[4 * TXNS + 1]; /* by id */
+    uint32_t ids;
+    txn txns[TXNS];
+    vshard vshards[VSHARDS];
+    order kept[TXNS];
+    uint32_t kept_n;
+    mail mails[MAIL_MAX];
+    uint32_t mails_n;
+    bool kind; /* nothing is lost any more */
+} world;
+
+static uint32_t draw(world *w, uint32_t below)
+{
+    w->seed = w->seed * 6364136223846793005u + 1442695040888963407u;
+    return (uint32_t)(w->seed >> 33) % below;
+}
+
+/* Into the log of group 0, which takes entries in order, or not at all. */
+static void write_entry(world *w, const nd_due_step *step, uint32_t about)
+{
+    uint32_t i = 0;
+    while (i < w->kept_n && nd_tx_cmp(&w->kept[i].tx, &step->tx) != 0)
+        i++;
+    if (step->what == ND_DUE_ORDER && i == w->kept_n)
+        w->kept[w->kept_n++] = (order){step->tx, about};
+    else if (step->what == ND_DUE_SETTLE && i < w->kept_n)
+        w->kept[i] = w->kept[--w->kept_n];
+}
+
+static void on_due(void *ctx, const nd_due_step *step)
+{
+    world *w = ctx;
+    txn *t = &w->txns[w->about[step->id]];
+    if (step->what == ND_DUE_JUDGE && t->hidden && draw(w, 8) != 0) {
+        const uint16_t again = (uint16_t)draw(w, t->n);
+        const uint32_t more = 1 + draw(w, t->hidden), had = t->n;
+        t->n += more;
+        t->hidden -= more;
+        nd_sequencer_widen(w->orders, step->id, &again, draw(w, 2), t->vshards + had, more);
+    } else if (step->what == ND_DUE_JUDGE) {
+        nd_sequencer_judge(w->orders, step->id, draw(w, 8) != 0 || w->kind);
+    } else if (step->what == ND_DUE_RESULT) {
+        t->done = true;
+    } else if (step->what == ND_DUE_REFUSE) {
+        t->refused = true;
+    } else if (step->what != ND_DUE_FORGET) {
+        const bool whole = step->what == ND_DUE_ORDER || step->what == ND_DUE_SETTLE;
+        ND_ASSERT(w->mails_n < MAIL_MAX);
+        if (whole && draw(w, 20) == 0)
+            return;
+        if (whole)
+            write_entry(w, step, w->about[step->id]);
+        w->mails[w->mails_n++] = (mail){*step, w->life, w->about[step->id], t->vshards[step->part]};
+    }
+}
+
+static void take_over(world *w)
+{
+    if (w->orders)
+        nd_sequencer_free(w->orders);
+    w->orders = nd_sequencer_new();
+    w->life++;
+    nd_sequencer_lead(w->orders, ++w->epoch);
+    w->ids = 0;
+    for (uint32_t i = 0; i < w->kept_n; i++) {
+        const txn *t = &w->txns[w->kept[i].about];
+        w->about[++w->ids] = w->kept[i].about;
+        nd_sequencer_found(w->orders, w->ids, w->kept[i].tx, t->vshards, t->n, t->at_once);
+    }
+}
+
+static enum nd_answer at_vshard(world *w, const mail *m)
+{
+    vshard *v = &w->vshards[m->vshard];
+    const nd_tx *tx = &m->step.tx;
+    const bool is_its = v->open && nd_tx_cmp(&v->last, tx) == 0;
+    if (m->step.what == ND_DUE_CLAIM) {
+        if (is_its)
+            return ND_DONE;
+        if (nd_tx_cmp(&v->last, tx) >= 0)
+            return ND_REFUSED;
+        if (v->open)
+            return ND_LATER;
+        v->last = *tx;
+        v->open = true;
+        return ND_DONE;
+    }
+    if (is_its && m->step.what == ND_DUE_SLICE)
+        v->list[v->n++] = m->about;
+    v->open = v->open && !is_its;
+    return ND_DONE;
+}
+
+static void deliver(world *w)
+{
+    if (w->mails_n == 0)
+        return;
+    const uint32_t i = draw(w, w->mails_n);
+    const mail m = w->mails[i];
+    const uint32_t luck = w->kind ? 50 : draw(w, 100);
+    if (luck > 5) /* else it comes again */
+        w->mails[i] = w->mails[--w->mails_n];
+    if (luck > 95)
+        return;
+    const bool whole = m.step.what == ND_DUE_ORDER || m.step.what == ND_DUE_SETTLE;
+    enum nd_answer answer = whole ? ND_DONE : at_vshard(w, &m);
+    if (m.life == w->life && luck < 90)
+        nd_sequencer_answer(w->orders, &m.step, answer, w->now);
+}
+
+/* As groups ask about claims that stay open. */
+static void ask_fate(world *w)
+{
+    vshard *v = &w->vshards[draw(w, VSHARDS)];
+    if (v->open && nd_sequencer_forsaken(w->orders, v->last, (uint32_t)(v - w->vshards)))
+        v->open = false;
+}
+
+static void begin(world *w, uint32_t number)
+{
+    txn *t = &w->txns[number];
+    uint32_t first = draw(w, VSHARDS);
+    t->n = 1 + draw(w, 3);
+    t->hidden = draw(w, 2) ? VSHARDS - t->n - draw(w, VSHARDS - t->n) : 0;
+    for (uint32_t i = 0; i < t->n + t->hidden; i++)
+        t->vshards[i] = (uint16_t)((first + i * (number % 2 ? 1 : VSHARDS - 1)) % VSHARDS);
+    t->begun = true;
+    w->about[++w->ids] = number;
+    t->at_once = !t->hidden && draw(w, 3);
+    nd_sequencer_add(w->orders, w->ids, t->vshards, t->n, w->now + 2000, t->at_once);
+}
+
+/* A claim was answered by an error. */
+static void cannot_be_done(world *w, uint32_t number)
+{
+    for (uint32_t id = 1; id <= w->ids; id++)
+        if (w->about[id] == number)
+            w->txns[number].refused |= nd_sequencer_drop(w->orders, id);
+}
+
+static bool has(const vshard *v, uint32_t number, uint32_t *at)
+{
+    uint32_t times = 0;
+    for (uint32_t i = 0; i < v->n; i++)
+        if (v->list[i] == number) {
+            *at = i;
+            times++;
+        }
+    ND_ASSERT(times <= 1);
+    return times == 1;
+}
+
+static void judge(const world *w)
+{
+    for (uint32_t i = 0; i < TXNS; i++) {
+        const txn *t = &w->txns[i];
+        uint32_t at, found = 0;
+        for (uint32_t k = 0; k < t->n; k++)
+            found += has(&w->vshards[t->vshards[k]], i, &at);
+        ND_ASSERT(found == 0 || found == t->n);
+        ND_ASSERT(!t->done || found == t->n);
+        ND_ASSERT(!t->refused || found == 0);
+    }
+    for (uint32_t a = 0; a < VSHARDS; a++)
+        for (uint32_t b = 0; b < a; b++)
+            for (uint32_t i = 0, last = 0, at; i < w->vshards[a].n; i++)
+                if (has(&w->vshards[b], w->vshards[a].list[i], &at)) {
+                    ND_ASSERT(at >= last);
+                    last = at;
+                }
+}
+
+static uint32_t history(uint64_t seed)
+{
+    static world w;
+    w = (world){.now = 1000, .seed = seed * 0x9e3779b97f4a7c15u + 1, .orders = NULL};
+    const uint32_t deaths = (uint32_t)(seed % 4);
+    take_over(&w);
+    for (uint32_t step = 0, next = 0; step < 20000 || w.kept_n || nd_sequencer_count(w.orders); step++) {
+        ND_ASSERT(step < 200000); /* else something is stuck */
+        w.kind = step > 15000;
+        w.now += draw(&w, 4);
+        if (next < TXNS && draw(&w, 40) == 0)
+            begin(&w, next++);
+        if (!w.kind && draw(&w, 4000) < deaths)
+            take_over(&w);
+        if (draw(&w, 50) == 0)
+            ask_fate(&w);
+        if (next && draw(&w, 500) == 0)
+            cannot_be_done(&w, draw(&w, next));
+        nd_sequencer_run(w.orders, w.now, on_due, &w);
+        deliver(&w);
+    }
+    for (uint32_t v = 0; v < 100 * VSHARDS; v++)
+        ask_fate(&w);
+    for (uint32_t v = 0; v < VSHARDS; v++)
+        ND_ASSERT(!w.vshards[v].open);
+    judge(&w);
+    uint32_t done = 0;
+    for (uint32_t i = 0; i < TXNS; i++)
+        done += w.txns[i].done;
+    nd_sequencer_free(w.orders);
+    return done;
+}
+
+int main(int argc, char **argv)
+{
+    uint32_t done = 0, seeds = argc > 1 ? (uint32_t)atoi(argv[1]) : 300;
+    for (uint32_t seed = 0; seed < seeds; seed++)
+        done += history(seed);
+    fprintf(stderr, "%u of %u transactions were done\n", done, seeds * TXNS);
+    ND_ASSERT(done > seeds * TXNS / 4);
+    return 0;
+}
