@@ -94,8 +94,8 @@ def test_import_arrows() -> None:
 
 
 def package_of(module: str) -> str:
-    """The package below workers/ that a name belongs to; the PostgreSQL protocol is a part of SQL."""
-    return "".join(module.split(".")[1:2]).replace("pg", "sql") if module.startswith("workers.") else ""
+    """The package below workers/ that a name belongs to."""
+    return "".join(module.split(".")[1:2]) if module.startswith("workers.") else ""
 
 
 def test_engines_are_independent() -> None:

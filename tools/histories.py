@@ -18,7 +18,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
-from nodedb_node.routing.places import group_of_vshard
+from nodedb_node.routing.partition import group_of_vshard
 from nodedb_node.routing.table import vshard_of_slot
 from tests.process.wire import Connection, ErrorReply, Reply, slot
 from tests.sim import models

@@ -25,7 +25,7 @@ from nodedb_node.native.move import copy_vshard, put_group
 from nodedb_node.native.store import GroupHeader, Store
 from nodedb_node.raft import configuration as configurations
 from nodedb_node.raft.configuration import founding
-from nodedb_node.routing.places import groups_of_worker, vshards_of_group, worker_of_group
+from nodedb_node.routing.partition import groups_of_worker, vshards_of_group, worker_of_group
 from workers.commands.table import build_cmdtab
 from workers.shard.checkpoint import Checkpointer
 from workers.shard.recovery import checkpointer, open_log, open_store

@@ -96,14 +96,14 @@ def status_set(words: list[str], resp: int) -> bytes:
     return head % len(words) + b"".join(f"+{word}\r\n".encode() for word in words)
 
 
-class PartFailed(Exception):
+class ReplyError(Exception):
     """A worker answered with an error; its text is the reply."""
 
 
 def whole(reply: bytes) -> bytes:
-    """The bulk string that the reply is; raises PartFailed."""
+    """The bulk string that the reply is; raises ReplyError."""
     if reply.startswith(b"-"):
-        raise PartFailed(reply[1:-2].decode())
+        raise ReplyError(reply[1:-2].decode())
     return reply[reply.index(b"\n") + 1 : -2]
 
 

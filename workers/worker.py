@@ -38,24 +38,24 @@ from nodedb_node.native.page import Page
 from nodedb_node.native.ringset import NativeRingSet
 from nodedb_node.native.shm import SharedMemory, ring_all
 from nodedb_node.native.timer import LatenessTimer
-from nodedb_node.routing.places import groups_of_worker
+from nodedb_node.routing.partition import groups_of_worker
 from nodedb_node.rpc import hashes
 from nodedb_node.transport.nodelane import NodeLane
 from workers.acl.access import Access
 from workers.commands.table import build_cmdtab
-from workers.frontend import live
-from workers.frontend.doors import Doors
-from workers.frontend.facts import Calls, Figures
+from workers.frontend import live_settings
+from workers.frontend.http_clients import HttpClients
+from workers.frontend.listeners import Listeners
+from workers.frontend.server_info import Calls, Figures
 from workers.frontend.sessions import Sessions
-from workers.frontend.visitors import Visitors
 from workers.shard import recovery
-from workers.shard.documents import Documents
+from workers.shard.cluster_documents import Documents
 from workers.shard.eviction import Eviction
 from workers.shard.turn import Turns
 
 if TYPE_CHECKING:
     from nodedb_node.transport.quic import Endpoint
-    from workers.shard.members import MemberLanes
+    from workers.shard.member_lanes import MemberLanes
     from workers.shard.reconciler import Reconciler
 
 TICK_S = 0.1
@@ -123,7 +123,7 @@ class Worker:
         self.lane: NodeLane | None = None
         self.members: MemberLanes | None = None
         self.reconciler: Reconciler | None = None
-        self.visitors: Visitors | None = None
+        self.http_clients: HttpClients | None = None
         self._again = False
         self._draining = False
         self._leads_until_us = self._passed_us = self._lane_until_us = 0
@@ -161,7 +161,7 @@ class Worker:
         if boot.cluster is not None:
             self._use(boot.cluster)
         self.turns.refuse_halted()
-        self.doors = Doors(boot, self.engine, self.metrics, self.loop)
+        self.listeners = Listeners(boot, self.engine, self.metrics, self.loop)
         self.access = Access(
             AccessEngine(self.engine, self.table),
             self.metrics,
@@ -176,9 +176,9 @@ class Worker:
         )
         self.sessions = Sessions(self)
         self.eviction = Eviction(self.engine, self.store, self.shm, boot.workers, self.metrics)
-        self.sessions.operators.bound_memory(self.eviction.limit)
+        self.sessions.local_admin.bound_memory(self.eviction.limit)
         self.engines = self.sessions.router
-        self.sessions.operators.scripts.limit(boot.config.clients.script_ms_max)
+        self.sessions.local_admin.scripts.limit(boot.config.clients.script_ms_max)
         self.documents = Documents(self.store, self.access.send, self._call_state) if boot.worker == 0 else None
         self.checkpointer = recovery.checkpointer(boot, self.groups, self.store, self.log, self.engine)
         self._watched = {wake.CLIENTS: self.engine.epoll_fd(), wake.BELL: self.rings.bell, wake.DISK: self.log.fd}
@@ -222,8 +222,8 @@ class Worker:
         if self.members is not None and (self.log.leaderless or self.log.behind) and now_us() < end_us:
             self.loop.call_later(LANE_LOOK_S, self._serve_when_led, end_us)
         else:
-            self.doors.listen()
-            self.visitors = Visitors(self.boot, self.engine, self.access, self.sessions.sql.enter, self.loop)
+            self.listeners.listen()
+            self.http_clients = HttpClients(self.boot, self.engine, self.access, self.sessions.sql.enter, self.loop)
             self.sessions.sql.serve()
             self._serve()
 
@@ -246,7 +246,7 @@ class Worker:
         if boot.generation > 1:
             self._task(self.sessions.follow_settings())
         self.sessions.cold.begin()
-        for shared in self.sessions.operators.shared.values():
+        for shared in self.sessions.local_admin.shared.values():
             self._task(shared.begin())
 
     # ---- what the cluster shares ----
@@ -300,7 +300,7 @@ class Worker:
     def _join_members(self, cluster: Cluster) -> None:
         """The groups of this worker have members on other nodes."""
         from nodedb_node.rpc.messages import Type
-        from workers.shard.members import MemberLanes  # with them comes what a node that is alone never needs
+        from workers.shard.member_lanes import MemberLanes  # with them comes what a node that is alone never needs
         from workers.shard.reconciler import Reconciler
 
         assert self.lane is not None
@@ -314,7 +314,7 @@ class Worker:
             now_us,
             self._explain_no_leader,
             self.engine,
-            self.sessions.operators,
+            self.sessions.local_admin,
         )
         self.reconciler = Reconciler(
             cluster, numbers[2], self.log, self.groups, self.turns.when_idle, self._lost_nodes, self.loop, now_us
@@ -415,8 +415,8 @@ class Worker:
             return
         self._draining = self.sessions.rules.leaves = True
         self.engine.unlisten()
-        if self.visitors is not None:
-            self.visitors.close()
+        if self.http_clients is not None:
+            self.http_clients.close()
         self.engine.leave()
         self._leads_until_us = now_us() + LANE_DRAIN_US
         if self.reconciler is not None:
@@ -474,7 +474,7 @@ class Worker:
         self.sessions.run()
 
     def log_events(self) -> None:
-        self.sessions.operators.take_slow()
+        self.sessions.local_admin.take_slow()
         while event := self.engine.next_event():
             suppressed = self._lines.take(event.kind, now_us())
             if suppressed is not None:
@@ -526,7 +526,7 @@ class Worker:
         m, stats, spent = self.metrics, self.store.read_stats(), resource.getrusage(resource.RUSAGE_SELF)
         with open("/proc/self/statm") as file:
             resident_pages = int(file.read().split()[1])
-        followed, settings = self.sessions.operators.tracking.figures(), self.sessions.operators.live
+        followed, settings = self.sessions.local_admin.tracking.figures(), self.sessions.local_admin.live
         return Figures(
             pid=os.getpid(),
             uptime_s=(now_us() - self.boot.started_us) // 1_000_000,
@@ -548,9 +548,9 @@ class Worker:
             misses=m.keyspace_misses,
             cpu_system_us=int(spent.ru_stime * 1e6),
             cpu_user_us=int(spent.ru_utime * 1e6),
-            maxmemory_policy=live.shown(live.POLICY, settings[live.POLICY]),
+            maxmemory_policy=live_settings.shown(live_settings.POLICY, settings[live_settings.POLICY]),
             data_bytes=self.store.data_bytes(),
-            maxmemory=settings[live.MAXMEMORY],
+            maxmemory=settings[live_settings.MAXMEMORY],
             evicted=m.keys_evicted,
             tracking_clients=followed.clients,
             tracked_keys=followed.keys,
@@ -577,10 +577,10 @@ class Worker:
                 self.engine.refuse_writes(-1)
         self.turns.on_deadlines(late_us > TICK_S * 1e6)
         self.eviction.look()
-        self.sessions.operators.look_at_syncs(self.metrics.wal_sync_us)
+        self.sessions.local_admin.look_at_syncs(self.metrics.wal_sync_us)
         if self.documents is not None and self.boot.cluster is not None:
             self.documents.look()
-        for shared in self.sessions.operators.shared.values():
+        for shared in self.sessions.local_admin.shared.values():
             shared.look()
         turns, self._turns_seen = self._turns_seen, self.metrics.turns
         calm = turns == self._turns_seen and not (self._unfinished or self._draining or self._refused_ticks)

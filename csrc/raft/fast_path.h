@@ -2,7 +2,7 @@
  *
  * Python's Raft (nodedb_node/raft) decides. While a group's members follow and nothing unusual is under way it lets this run the
  * group (`held`): give entries their places, send them, answer, count, commit. Whatever does not fit is left to the caller, who
- * takes the group back first (nodedb_node/multiraft/steady.py) and goes on from exactly this state. So no rule stands here that
+ * takes the group back first (nodedb_node/multiraft/fast_path.py) and goes on from exactly this state. So no rule stands here that
  * does not stand there too, and none for elections, configurations, conflicts or lost messages stands here at all.
  *
  * Pure: numbers in, numbers out. Entries have sizes, never bytes. A turn is what becomes durable at once; the caller numbers them.

@@ -1,6 +1,6 @@
 /* asked.h: commands of a transaction that Python answers, and FLUSHALL and FLUSHDB in one.
  *
- * They stand beside the commands that C does. EXEC then goes to Python (workers/frontend/transactions.py), which has the others done as
+ * They stand beside the commands that C does. EXEC then goes to Python (workers/frontend/handlers/transactions.py), which has the others done as
  * one transaction, answers these before or after it, and puts the replies in order.
  */
 #ifndef ND_ASKED_H

@@ -5,7 +5,7 @@
  * command behind one, waits until everything before it is answered.
  *
  * Each worker keeps the scripts that it was given. A hash that it does not know is handed to Python, which asks the node's other
- * workers for the text, keeps it here, and has the command done again (workers/frontend/scripts.py).
+ * workers for the text, keeps it here, and has the command done again (workers/frontend/handlers/scripts.py).
  */
 #ifndef ND_EVAL_H
 #define ND_EVAL_H

@@ -188,7 +188,7 @@ bool front_hold(nd_engine *e, conn *c)
     return false;
 }
 
-/* SORT whose patterns name keys of other vShards is Python's (workers/frontend/sorting.py). Behind ONCE it is refused. */
+/* SORT whose patterns name keys of other vShards is Python's (workers/frontend/handlers/sort.py). Behind ONCE it is refused. */
 static bool sorts_afar(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t vshard)
 {
     if ((row->flags & ND_CMD_ONCE) || !conn_finds(e, c) || !sort_strays(argv, argc, vshard))

@@ -520,7 +520,7 @@ bool multi_split(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv
     char text[ND_CMD_ERROR_BYTES];
     bool scattered = !spread_may(e) && (error == several_workers(e) || (!error && e->shared_n));
     if (scattered && (row->flags & ND_CMD_SPLIT) && row->key_step == 1 && conn_finds(e, c)) {
-        conn_python(e, c, row, argv, argc); /* workers/frontend/scattered.py */
+        conn_python(e, c, row, argv, argc); /* workers/frontend/handlers/multikey.py */
         return true;
     }
     if (!error && (row->flags & ND_CMD_SPLIT) && !nd_cmdrow_parts(row, argc)) {

@@ -15,7 +15,7 @@ from nodedb_node import __version__
 from nodedb_node.admin.facts import Disk, Limits, Lives, NodeFacts, PeerFacts, ProcessFacts, State, Usage
 from nodedb_node.host.boot import Boot
 from nodedb_node.ids import CONTROL, Process, process_name
-from nodedb_node.routing.places import VSHARDS, groups_of_worker
+from nodedb_node.routing.partition import VSHARDS, groups_of_worker
 from nodedb_node.rpc.reports import Report
 from nodedb_node.transport import board
 from nodedb_node.transport.board import LaneBoard

@@ -24,7 +24,7 @@ from nodedb_node.backup.members import (
     participant_of,
 )
 from nodedb_node.backup.members import PART as PART_NAME
-from nodedb_node.backup.places import Member, publish, refuse_taken, write_file
+from nodedb_node.backup.targets import Member, publish, refuse_taken, write_file
 from nodedb_node.host.datadir import make_dirs, sync_dir
 
 Writer = Callable[[str, bytes], None]

@@ -32,7 +32,7 @@ from nodedb_node.backup.members import (
     part_name,
     participant_of,
 )
-from nodedb_node.backup.places import Target
+from nodedb_node.backup.targets import Target
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.host.datadir import LayoutFile, cluster_of, identity_of, layout_of
 from nodedb_node.membership.cluster import Cluster

@@ -8,8 +8,8 @@ import time
 
 import click
 
-from nodedb_node.backup.places import DirectoryTarget, Target, TarTarget
 from nodedb_node.backup.take import take
+from nodedb_node.backup.targets import DirectoryTarget, Target, TarTarget
 from nodedb_node.cli.load import load_config
 from nodedb_node.cli.moment import Moment
 from nodedb_node.cli.start import flags

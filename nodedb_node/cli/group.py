@@ -14,7 +14,7 @@ from nodedb_node.admin.status import Document
 from nodedb_node.cli.ask import Asked, asks_a_node
 from nodedb_node.cli.status import printable, table
 from nodedb_node.errors import Exit, StartError
-from nodedb_node.routing.places import vshards_of_group, worker_of_group
+from nodedb_node.routing.partition import vshards_of_group, worker_of_group
 from nodedb_node.routing.table import SLOTS_PER_VSHARD
 from nodedb_node.rpc.reports import Replica
 

@@ -23,7 +23,7 @@ from nodedb_node.host.datadir import holder
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.multiraft.snapshot.files import INCOMING
-from nodedb_node.routing.places import vshards_of_group
+from nodedb_node.routing.partition import vshards_of_group
 
 ASK_SECONDS = 60.0  # to have all transactions whole
 BEHIND_SECONDS = 30.0

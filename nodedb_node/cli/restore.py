@@ -8,8 +8,8 @@ from collections.abc import Iterator
 import click
 
 from nodedb_node.backup.members import Head
-from nodedb_node.backup.places import Member, members_of_directory, members_of_stream
 from nodedb_node.backup.restore import restore
+from nodedb_node.backup.targets import Member, members_of_directory, members_of_stream
 from nodedb_node.cli.load import load_config
 from nodedb_node.cli.start import flags
 from nodedb_node.errors import Exit, StartError

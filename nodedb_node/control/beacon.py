@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import Struct
 
 from nodedb_node import log
-from nodedb_node.rpc.places import Place
+from nodedb_node.rpc.addresses import Place
 from nodedb_node.transport.credentials.verify import ANYONE, PeerIdentity
 from nodedb_node.transport.quic import Credentials
 

@@ -11,7 +11,7 @@ from nodedb_node.control.memory import Memory
 from nodedb_node.host.boot import Boot
 from nodedb_node.ids import Process
 from nodedb_node.native import page, shm
-from nodedb_node.routing.places import groups_of_worker
+from nodedb_node.routing.partition import groups_of_worker
 from nodedb_node.routing.table import Leader, led
 
 NOBODY = Leader(0, 0)

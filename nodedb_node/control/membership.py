@@ -24,10 +24,10 @@ from nodedb_node.control.usersync import UserSync
 from nodedb_node.host.boot import Boot
 from nodedb_node.host.datadir import write_cluster
 from nodedb_node.membership import documents, levels, rules
+from nodedb_node.membership.addresses import Addresses, place_of
 from nodedb_node.membership.cluster import Cluster, Node
 from nodedb_node.membership.documents import Members, Replaced, Token
 from nodedb_node.membership.placement import holders
-from nodedb_node.membership.places import Places, place_of
 from nodedb_node.membership.rules import Refused
 
 T = TypeVar("T")
@@ -49,7 +49,7 @@ class Membership:
     """The list of members, as one control process knows it; `changed` is called with the nodes whenever they are
     others."""
 
-    def __init__(self, boot: Boot, users: UserSync, places: Places, changed: Callable[[Cluster], None]) -> None:
+    def __init__(self, boot: Boot, users: UserSync, places: Addresses, changed: Callable[[Cluster], None]) -> None:
         self._listed = boot.cluster  # by the list of members; None: the node is alone
         self.host: Callable[[str], str] = lambda known: known  # of this node, if it listens on all addresses
         self.cluster = None if boot.cluster is None else places.applied(boot.cluster)  # every node where it is now
@@ -282,9 +282,9 @@ def _end(ended: asyncio.Future[T], how: T) -> None:
         ended.set_result(how)
 
 
-def places_of(boot: Boot) -> Places:
+def places_of(boot: Boot) -> Addresses:
     """The places that a starting process knows: this node's own."""
-    return Places(place_of(here(boot, 0, was_alone=False), boot.node_generation))
+    return Addresses(place_of(here(boot, 0, was_alone=False), boot.node_generation))
 
 
 def here(boot: Boot, number: int, was_alone: bool) -> Node:

@@ -55,7 +55,7 @@ from nodedb_node.rpc.reports import Report
 from nodedb_node.transport.nodelane import NodeLane
 
 if TYPE_CHECKING:
-    from nodedb_node.control.finder import Finder
+    from nodedb_node.control.discovery import Discovery
     from nodedb_node.control.reports import Reports
 
 TICK_SECONDS = 1.0
@@ -87,7 +87,7 @@ class Control:
         self._lines = LineRate()
         self._ticks = 0
         self._reports: Reports | None = None  # with other nodes
-        self._finder: Finder | None = None  # of them
+        self._finder: Discovery | None = None  # of them
         self._stop = asyncio.Event()
         self._tasks = set[asyncio.Task[None]]()
 
@@ -164,11 +164,11 @@ class Control:
 
     def _exchange_reports(self) -> Reports:
         """The nodes tell each other how they are, from now on."""
-        from nodedb_node.control.finder import Finder
+        from nodedb_node.control.discovery import Discovery
         from nodedb_node.control.reports import Reports  # with it comes what a node that is alone never needs
         from nodedb_node.rpc.messages import Type
 
-        self._finder = Finder(self._boot, self._places, self._lane, lambda: self._membership.look_at_places())
+        self._finder = Discovery(self._boot, self._places, self._lane, lambda: self._membership.look_at_places())
         found = Reports(self._boot.node_id, self._finder.ask)
         self._sources.reports = found.fresh
         self._lane.answers[Type.NODE_REPORT] = self._report

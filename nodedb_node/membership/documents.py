@@ -17,7 +17,7 @@ from nodedb_node.membership.cluster import Cluster
 MEMBERS: Final = 0
 USERS: Final = 1
 SECURITY: Final = 2
-# Worker 0 keeps these from control: workers/frontend/sharing.py.
+# Worker 0 keeps these from control: workers/frontend/shared_documents.py.
 FUNCTIONS: Final = 3
 SCHEMAS: Final = 4  # of search
 

@@ -38,19 +38,19 @@ class Bundles:
 
     def send(self, now_us: Micros, send: Send) -> None:
         """Everything that C has to say to anybody."""
-        steady, messages = self._multi.steady.handle, self._messages
-        if not lib.nd_fast_path_busy(steady):
+        fast_path, messages = self._multi.fast_path.handle, self._messages
+        if not lib.nd_fast_path_busy(fast_path):
             return
         for member in self._multi.connected:
             count = MESSAGES
             while count == MESSAGES:
-                count = lib.nd_fast_path_next(steady, member, now_us, messages, MESSAGES, self._count)
+                count = lib.nd_fast_path_next(fast_path, member, now_us, messages, MESSAGES, self._count)
                 answers = self._count[0]
                 if answers:
                     self._send(member, Kind.CONTROL, messages, answers, send)
                 if answers < count:
                     self._send(member, Kind.LOG, messages + answers, count - answers, send)
-        lib.nd_fast_path_told(steady, now_us)
+        lib.nd_fast_path_told(fast_path, now_us)
 
     def _send(self, member: NodeNumber, kind: Kind, messages: Any, count: int, send: Send) -> None:
         while count:
@@ -81,18 +81,18 @@ class Bundles:
     ) -> tuple[Any, int, int, Sequence[AppendEntries | AppendResponse]]:
         """(records, how many, turn, messages): records to be written with the turn, which point into the body; turn 0:
         there are none. The messages are for Raft."""
-        steady, numbers = self._multi.steady.handle, self._numbers
+        fast_path, numbers = self._multi.fast_path.handle, self._numbers
         count = lib.nd_raft_bundle_check(body, len(body), self._count)
         if count < 0:
             raise BadBytes("not appends and answers")
         entries = self._count[0]
-        for i in range(lib.nd_raft_bundle_unheld(steady, body, numbers)):
+        for i in range(lib.nd_raft_bundle_unheld(fast_path, body, numbers)):
             self._multi.hold(GroupId(numbers[i]))
         turn = self._multi.open_turn() if entries else 0
         records = ffi.new("nd_wal_rec[]", entries + 1)
         view = ffi.from_buffer(body)
         left = ffi.new("uint32_t[]", count)
-        count = lib.nd_raft_bundle_take(self._engine, steady, member, view, turn, now_us, records, self._count, left)
+        count = lib.nd_raft_bundle_take(self._engine, fast_path, member, view, turn, now_us, records, self._count, left)
         found = self.left(member, body, frozenset(ffi.unpack(left, count))) if count else ()
         return records, self._count[0], turn, found
 

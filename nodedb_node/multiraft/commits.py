@@ -49,7 +49,7 @@ class Commits:
         self._room(given + max(n, GROUPS_MAX))
         if n:
             return self._rows, given + lib.nd_wal_commits(records, n, self._rows + given)
-        return self._rows, given + lib.nd_fast_path_commits(self._multi.steady.handle, self._rows + given)
+        return self._rows, given + lib.nd_fast_path_commits(self._multi.fast_path.handle, self._rows + given)
 
     def applied(self) -> None:
         """The engine has applied what it was given."""

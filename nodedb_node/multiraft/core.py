@@ -18,6 +18,7 @@ from nodedb_node._native import ffi, lib
 from nodedb_node.clocks.cluster import ClusterClock
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.marks import mark
+from nodedb_node.multiraft.fast_path import FastPath, Rafts, Turns
 from nodedb_node.multiraft.lanes import Inbound, Outbound
 from nodedb_node.multiraft.messages import (
     Doubt,
@@ -33,7 +34,6 @@ from nodedb_node.multiraft.snapshot import messages as snapshot
 from nodedb_node.multiraft.snapshot.limits import SnapshotLimits
 from nodedb_node.multiraft.snapshot.transfers import Transfers
 from nodedb_node.multiraft.snapshot.work import Work
-from nodedb_node.multiraft.steady import Rafts, Steady, Turns
 from nodedb_node.raft.core import Raft
 from nodedb_node.raft.messages import (
     NOBODY,
@@ -122,8 +122,8 @@ class MultiRaft:
         self.bundles = True  # every peer understands what C says
         self.declining: set[NodeNumber] = set()  # peers that said so
         self._rng = rng
-        self.steady = Steady(config.group)  # runs groups in which nothing unusual happens
-        self._rafts = Rafts(self.steady, self._given_back)
+        self.fast_path = FastPath(config.group)  # runs groups in which nothing unusual happens
+        self._rafts = Rafts(self.fast_path, self._given_back)
         self._terms: dict[GroupId, Term] = {}  # as last seen, to notice changes
         self._out: dict[NodeNumber, Outbound] = {}
         self._in: dict[NodeNumber, Inbound] = {}
@@ -227,21 +227,21 @@ class MultiRaft:
         """Let C run the group, if there is nothing to it but its usual work; it comes back by itself."""
         if not self.bundles or group not in self._rafts or group in self._busy or self._stalled:
             return False
-        if self.steady.holds(group) or group in self.transfers.installing:
+        if self.fast_path.holds(group) or group in self.transfers.installing:
             return False
         raft = self._rafts.glance(group)
         found = {ready: number for number, readies in self._flying for one, ready in readies if one is raft}
-        if not self.steady.hold(raft, [(found[ready], last) for ready, last in raft.pending]):
+        if not self.fast_path.hold(raft, [(found[ready], last) for ready, last in raft.pending]):
             return False
         raft.pending.clear()
         self._arm(group, raft)
         return True
 
-    def propose_steady(self, records: Any, n: int) -> tuple[list[int], int]:
+    def propose_fast(self, records: Any, n: int) -> tuple[list[int], int]:
         """Give the records their places whose groups C runs, or can. (numbers of the others, turn of the places)."""
         if self._stalled:
             return list(range(n)), self._number
-        turn, handle, left = self.open_turn(), self.steady.handle, ffi.new("uint32_t[]", n)
+        turn, handle, left = self.open_turn(), self.fast_path.handle, ffi.new("uint32_t[]", n)
         count = lib.nd_fast_path_propose(handle, records, n, turn, left)
         others = []
         for i in ffi.unpack(left, count) if count else ():
@@ -321,7 +321,7 @@ class MultiRaft:
         """Turn `number` and all before it are durable."""
         assert self._durable <= number <= self._number
         self._durable = number
-        lib.nd_fast_path_durable(self.steady.handle, number)
+        lib.nd_fast_path_durable(self.fast_path.handle, number)
         flying, rafts = self._flying, self._rafts
         while flying and flying[0][0] <= number:
             for raft, ready in flying.popleft()[1]:
@@ -331,7 +331,7 @@ class MultiRaft:
 
     def applied(self, group: GroupId, index: LogIndex) -> None:
         """The state machine has applied the group's entries up to index."""
-        if not self.steady.holds(group):
+        if not self.fast_path.holds(group):
             self._rafts.glance(group).applied_to(index)
 
     def _installed(self, group: GroupId, index: LogIndex) -> None:
@@ -432,7 +432,7 @@ class MultiRaft:
         transfer_us = self.transfers.next_deadline_us()
         if transfer_us is not None and transfer_us < due_us:
             due_us = transfer_us
-        due_us = min(due_us, self.steady.due_us())
+        due_us = min(due_us, self.fast_path.due_us())
         return None if due_us == NEVER else due_us
 
     def _has_to_beat(self) -> bool:
@@ -457,7 +457,7 @@ class MultiRaft:
                 out.silent = True
                 self._out_of_contact(now_us, peer)
         self.transfers.tick(now_us)
-        for group in self.steady.tick(now_us):
+        for group in self.fast_path.tick(now_us):
             self._rafts[group].tick(now_us)
         self._drop_stale_deadlines()
         while self._deadlines and self._deadlines[0][0] <= now_us:

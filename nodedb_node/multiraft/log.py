@@ -141,7 +141,7 @@ class RaftLog:
     def _wake_of(self, parts: Parts) -> Wake | None:
         if parts.machine is None or not isinstance(parts.io, Walio):
             return None
-        return Wake(parts.machine.handle, parts.multi.steady.handle, parts.io.handle, parts.book.handle, self._last)
+        return Wake(parts.machine.handle, parts.multi.fast_path.handle, parts.io.handle, parts.book.handle, self._last)
 
     def lead(self) -> None:
         """A sole voter waits for no one: the first term's records are written before this returns."""
@@ -234,7 +234,7 @@ class RaftLog:
         self._exchange.keep()  # entries that stand before the new ones
         left: Sequence[int] = range(n)
         if self._exchange.shared:
-            left, self._turn = self._multi.propose_steady(records, n)
+            left, self._turn = self._multi.propose_fast(records, n)
             if len(left) < n:
                 taken = sorted({*range(n)} - {*left}) if left else ()
                 self._waiting.append(picked(records, taken) if left else Rows(records, n, None))

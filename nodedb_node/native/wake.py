@@ -47,14 +47,14 @@ ffi.def_extern("nd_wake_left")(_rest)
 class Wake:
     """Owner of an nd_wake."""
 
-    def __init__(self, engine: Any, steady: Any, io: Any, book: Any, last: Any) -> None:
+    def __init__(self, engine: Any, fast_path: Any, io: Any, book: Any, last: Any) -> None:
         """The handles of what it runs, and the log's array of highest indexes; all are borrowed."""
-        self.handle: Any = lib.nd_wake_new(engine, steady, io, book, last)
+        self.handle: Any = lib.nd_wake_new(engine, fast_path, io, book, last)
         if self.handle == ffi.NULL:
             raise MemoryError
         self.fd = int(lib.nd_wake_fd(self.handle))
         self.state = ffi.new("nd_wake_log *")
-        self._borrowed = (steady, last)
+        self._borrowed = (fast_path, last)
         self._message, self._count = ffi.new("nd_wake_message *"), ffi.new("uint32_t *")
         self._table: Any = None
         self.lanes: dict[NodeNumber, Any] = {}

@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from nodedb_node.ids import Group, VShard, Worker
 from nodedb_node.membership.cluster import node_of
-from nodedb_node.routing.places import VSHARDS, group_of_vshard, worker_of_group
+from nodedb_node.routing.partition import VSHARDS, group_of_vshard, worker_of_group
 
 SLOTS = 16384
 SLOTS_PER_VSHARD = SLOTS // VSHARDS

@@ -47,7 +47,7 @@ class Type(IntEnum):
     INDEX = 72  # a question about search indexes, for a worker: workers/frontend/relay.py
     STATE_HASHES = 48  # asks a worker for those of its groups: rpc/hashes.py
     NODE_REPORT = 49  # asks a node's control process how the node is: rpc/reports.py
-    PLACES = 50  # tells a control process where nodes are, and asks it: rpc/places.py
+    PLACES = 50  # tells a control process where nodes are, and asks it: rpc/addresses.py
 
 
 class BulkOpen(Struct, frozen=True, gc=False, array_like=True):

@@ -8,22 +8,22 @@ from tools.docs import commands
 from workers.commands import table
 from workers.commands.events import EVENTS, Class, Tell
 from workers.commands.row import SINCE, Flag, make_row
-from workers.frontend import (
+from workers.frontend.handlers import (
     acl,
+    admin,
     auth,
     clients,
     connection,
-    copying,
     functions,
     keyspace,
-    lexicon,
     scripts,
     search,
+    search_config,
     series,
     server,
     sql,
+    sync,
     tracking,
-    wholenode,
 )
 
 REPO = Path(__file__).resolve().parents[2]
@@ -55,9 +55,9 @@ def test_every_row_is_accepted_by_c() -> None:
 def test_who_runs_a_command() -> None:
     """A C function, a Python handler or the engine itself; containers that only have subcommands have none."""
     handlers = {**connection.HANDLERS, **server.HANDLERS, **keyspace.HANDLERS}
-    handlers |= {**acl.HANDLERS, **acl.ASYNC_HANDLERS, **auth.HANDLERS, **clients.HANDLERS, **wholenode.HANDLERS}
+    handlers |= {**acl.HANDLERS, **acl.ASYNC_HANDLERS, **auth.HANDLERS, **clients.HANDLERS, **admin.HANDLERS}
     handlers |= scripts.HANDLERS | functions.HANDLERS | search.HANDLERS | series.HANDLERS | tracking.HANDLERS
-    handlers |= sql.HANDLERS | lexicon.HANDLERS | copying.HANDLERS
+    handlers |= sql.HANDLERS | search_config.HANDLERS | sync.HANDLERS
     for row in table.ROWS:
         runs_in_python = row.name in handlers
         by_engine = bool(row.flags & (Flag.SESSION | Flag.TXN | Flag.PUBSUB | Flag.SCRIPT)) or row.name == "nd.ask"

@@ -12,9 +12,9 @@ from types import SimpleNamespace
 import pytest
 
 from nodedb_node.backup.logs import copy_log
-from nodedb_node.backup.places import DirectoryTarget, members_of_directory, members_of_stream
 from nodedb_node.backup.restore import check, restore
 from nodedb_node.backup.take import take
+from nodedb_node.backup.targets import DirectoryTarget, members_of_directory, members_of_stream
 from nodedb_node.errors import Exit, StartError
 from tests.process.node import Node, node, wait_for
 from tests.process.wire import Connection, slot

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 import redis
 
-from nodedb_node.backup.places import members_of_directory
 from nodedb_node.backup.restore import restore
+from nodedb_node.backup.targets import members_of_directory
 from tests.process.clock import Clock, needs_gcc
 from tests.process.node import Node, node, wait_for
 

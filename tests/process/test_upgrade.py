@@ -99,7 +99,7 @@ def test_who_waits_for_a_key_that_an_older_version_leads_gets_its_elements(tmp_p
     """Such a leader takes no notice of who waits on other nodes."""
     deaf = version(
         tmp_path / "deaf",
-        "workers/shard/members.py",
+        "workers/shard/member_lanes.py",
         "found = self._engine.take_remote(",
         "found = 0 if kind == lib.ND_REMOTE_MESSAGES else self._engine.take_remote(",
     )

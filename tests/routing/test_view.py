@@ -10,7 +10,7 @@ from redis.cluster import ClusterNode
 
 from nodedb_node.membership.cluster import WORKERS_MAX
 from nodedb_node.routing import view
-from nodedb_node.routing.places import default_groups
+from nodedb_node.routing.partition import default_groups
 from nodedb_node.routing.table import ALONE, SLOTS, Leader, led, one_node, unled
 
 NODE_ID = "0123456789abcdef0123456789abcdef01234567"

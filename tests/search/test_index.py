@@ -10,10 +10,10 @@ from msgspec import structs
 from nodedb_node._native import lib
 from nodedb_node.native.index import Condition, Hit, Wanted
 from tests.seeds import run_seed
+from workers.search.indexes import Indexes
 from workers.search.plan import Plan, joined
 from workers.search.query import parse
 from workers.search.schema import Field, Schema
-from workers.search.shelf import Shelf
 from workers.search.wire import Count, Known, Pattern
 from workers.sidecar.link import Refused
 
@@ -46,7 +46,7 @@ class Group:
     """One process's index."""
 
     def __init__(self) -> None:
-        self.shelf = Shelf(EVER, lambda: 0)
+        self.shelf = Indexes(EVER, lambda: 0)
         self.shelf.open({0: SCHEMA})
         self.index = self.shelf.find(1).index
 
@@ -148,7 +148,7 @@ def test_any_number_of_groups_finds_what_a_model_does_with_the_same_scores() -> 
 
 
 def test_an_index_without_any_word_leaves_dead_documents_out() -> None:
-    shelf = Shelf(EVER, lambda: 0)
+    shelf = Indexes(EVER, lambda: 0)
     shelf.open({0: structs.replace(SCHEMA, stopwords=[])})
     for number in range(10_000):
         shelf.take(record(b"a", {"price": b"%d" % number}))
@@ -209,7 +209,7 @@ def test_the_best_documents_of_a_word_are_known_through_all_changes() -> None:
 
 
 def test_documents_whose_word_counts_nothing_come_by_their_keys() -> None:
-    rng, shelf = random.Random(run_seed()), Shelf(EVER, lambda: 0)
+    rng, shelf = random.Random(run_seed()), Indexes(EVER, lambda: 0)
     shelf.open(
         {0: Schema("text", 1, "HASH", [""], [Field("title", "", "TEXT", weight=0), Field("body", "", "TEXT")], [])}
     )
@@ -298,7 +298,7 @@ def test_bytes_that_are_no_text_are_found_as_they_are() -> None:
 
 
 def test_a_question_ends_when_its_time_has_passed() -> None:
-    shelf = Shelf(EVER, lambda: 2)
+    shelf = Indexes(EVER, lambda: 2)
     shelf.open({0: SCHEMA})
     with pytest.raises(Refused, match="DEADLINE"):
         shelf.answer(Count(1, [Pattern(lib.ND_EXPAND_FUZZY + 1, b"word")]), 1, ALL)
@@ -313,7 +313,7 @@ def test_records_that_are_none_are_refused() -> None:
 
 def test_an_index_without_memory_says_so() -> None:
     group = Group()
-    group.shelf = Shelf(100_000, lambda: 0)
+    group.shelf = Indexes(100_000, lambda: 0)
     group.shelf.open({0: SCHEMA})
     for number in range(3000):
         group.put(b"%d" % number, {"title": b"word%d" % number})
@@ -322,7 +322,7 @@ def test_an_index_without_memory_says_so() -> None:
 
 
 def test_frequent_words_and_tags_are_found_and_count_like_others() -> None:
-    rng, shelf = random.Random(run_seed()), Shelf(EVER, lambda: 0)
+    rng, shelf = random.Random(run_seed()), Indexes(EVER, lambda: 0)
     fields = [Field("title", "title", "TEXT", weight=2), Field("body", "body", "TEXT"), Field("tag", "tag", "TAG")]
     text, tags = Schema("text", 1, "HASH", [""], fields, []), Schema("tags", 2, "HASH", [""], fields[2:], [])
     shelf.open({0: text, 1: tags})

@@ -9,10 +9,10 @@ import pytest
 from nodedb_node.native.kernels import slot_of_key
 from nodedb_node.routing.table import vshard_of_slot
 from tests.seeds import run_seed
-from workers.search.places import unpacked
+from workers.search.geofence import unpacked
+from workers.search.indexes import Indexes
 from workers.search.schema import Fence, Field, Schema
 from workers.search.shapes import Area, Shapes, read, vectors
-from workers.search.shelf import Shelf
 from workers.sidecar.link import Refused
 
 SCANNED = 0x8000
@@ -100,7 +100,7 @@ def record(key: bytes, place: bytes | None, shape: bytes | None = None, flags: i
 
 def test_a_fence_tells_of_changes_alone() -> None:
     schema = Schema("idx", 1, "HASH", [""], [Field("at", "at", "GEO"), Field("s", "s", "GEOSHAPE", flat=True)], [])
-    shelf = Shelf(1 << 30, lambda: 0)
+    shelf = Indexes(1 << 30, lambda: 0)
     shelf.open({0: schema})
     shelf.take(record(b"early", b"5,5") + record(b"late", b"50,5"))
     index = shelf.find(1).index

@@ -16,7 +16,7 @@ from nodedb_node.multiraft.core import MultiConfig, MultiRaft
 from nodedb_node.multiraft.messages import Turn
 from nodedb_node.raft.core import Raft
 from nodedb_node.raft.messages import GroupConfig, Restored
-from tests.sim.steady import SteadyMultiRaft
+from tests.sim.fast_path import FastPathMultiRaft
 from tests.sim.transfers import LIMITS
 
 
@@ -52,7 +52,7 @@ class Machine:
         """steady: C does the usual work."""
         pattern = msgspec.structs.replace(settings, node=node)
         config = MultiConfig(pattern, generation, groups_per_turn=groups_per_turn, snapshots=LIMITS)
-        self.multi = (SteadyMultiRaft if steady else MultiRaft)(config, {}, rng, now_us)
+        self.multi = (FastPathMultiRaft if steady else MultiRaft)(config, {}, rng, now_us)
         self.groups = Looks(self.multi)
         self.peers: dict[int, int] = {}  # with a session → generation
 

@@ -11,7 +11,7 @@ import random
 from collections.abc import Callable, Generator, Sequence
 from typing import Any, NamedTuple
 
-from nodedb_node.routing.places import group_of_vshard
+from nodedb_node.routing.partition import group_of_vshard
 from nodedb_node.routing.table import vshard_of_slot
 from tests.process.wire import ErrorReply, Reply, slot
 from tests.sim import transactions

@@ -13,15 +13,15 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
-from nodedb_node.routing.places import VSHARDS
+from nodedb_node.routing.partition import VSHARDS
 from tests.clients.command_harness import Harness
 from workers.sql import fragments
 from workers.sql.database import open_database
 from workers.sql.exchange import SCANS_MAX
+from workers.sql.execute import Query
 from workers.sql.peers import Home
-from workers.sql.running import Query
-from workers.sql.shelf import Shelf
 from workers.sql.table import Column, Table
+from workers.sql.tables import Tables
 from workers.sql.wire import Fragment, Gather, Question, Scan, Series, Told, Visible
 
 KINDS = {"string": "VARCHAR", "int64": "BIGINT", "int32": "INTEGER", "double": "DOUBLE", "date32[day]": "DATE"}
@@ -50,7 +50,7 @@ class Shards:
     def __init__(self, tables: list[Table], count: int, bytes_max: int = 1 << 30) -> None:
         self.now_ms = 1000
         self.tables = tables
-        self.shelves = [Shelf(bytes_max, bytes(16), DB.cursor(), lambda: self.now_ms) for _ in range(count)]
+        self.shelves = [Tables(bytes_max, bytes(16), DB.cursor(), lambda: self.now_ms) for _ in range(count)]
         self.homes = [Home((node, 0), DB, shelf, self) for node, shelf in enumerate(self.shelves)]
         self.stores: Sequence[Harness] = ()  # with time series: each has an equal run of the vShards
         self.serving = self.homes  # those that answer for vShards

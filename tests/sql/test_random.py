@@ -9,12 +9,12 @@ import pytest
 from tests.seeds import run_seed
 from tests.sql import statements
 from tests.sql.shards import holding
-from workers.sql import moment, running, series
+from workers.sql import execute, series, snapshot
 from workers.sql.database import named
 
 
 def test_random_statements_answer_what_duckdb_does_on_all_rows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(moment, "PIECE_BYTES", 4000)
+    monkeypatch.setattr(snapshot, "PIECE_BYTES", 4000)
     monkeypatch.setattr(series, "PAGE_SAMPLES", 50)
     rng = random.Random(run_seed())
     whole = statements.tables(rng, 600)
@@ -25,7 +25,7 @@ def test_random_statements_answer_what_duckdb_does_on_all_rows(tmp_path: Path, m
             shards.store_of(words[1]).run(*words)
         for _ in range(300):
             text = statements.statement(rng)
-            monkeypatch.setattr(running, "SPLIT_BYTES", rng.choice((0, 0, 0, 0, 1 << 30)))
+            monkeypatch.setattr(execute, "SPLIT_BYTES", rng.choice((0, 0, 0, 0, 1 << 30)))
             found, wanted = shards.ask(text), plain.sql(text).to_arrow_table()
             assert found.schema.equals(wanted.rename_columns(named(wanted.schema)).schema), text
             assert statements.agree(text, statements.rows_of(found), statements.rows_of(wanted)), text

@@ -10,8 +10,8 @@ import pytest
 from tests.sql.shards import Shards
 from tests.sql.statements import BEGIN_MS, rows_of
 from workers import resp
-from workers.sql import exchange, running, series
-from workers.sql.text import SqlError
+from workers.sql import exchange, execute, series
+from workers.sql.lexer import SqlError
 from workers.sql.wire import Series
 
 HOSTS, MINUTES = 12, 100
@@ -75,7 +75,7 @@ def test_each_sample_is_read_once_wherever_a_page_ends(cpu: Shards, page: int, m
 
 
 def test_samples_are_added_up_where_they_are(cpu: Shards, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(running, "SPLIT_BYTES", 1 << 30)
+    monkeypatch.setattr(execute, "SPLIT_BYTES", 1 << 30)
     monkeypatch.setattr(exchange, "MOVED_BYTES_MAX", 5000)
     assert rows_of(cpu.ask("SELECT avg(value) FROM cpu")) == [(49.5,)]
     with pytest.raises(SqlError, match="other processes' rows"):

@@ -11,11 +11,11 @@ import pytest
 from tests.seeds import run_seed
 from tests.sql.shards import Shards, emptied, record
 from workers import resp
-from workers.sql import columns, reply, stopping
-from workers.sql.answering import Answer
+from workers.sql import cancellation, columns, reply
 from workers.sql.database import open_database
+from workers.sql.lexer import SqlError
+from workers.sql.session import Answer
 from workers.sql.table import Column, Table
-from workers.sql.text import SqlError
 
 PEOPLE = [Column("name", "VARCHAR", "name"), Column("age", "BIGINT", "age"), Column("seen", "DATE", "seen")]
 
@@ -136,9 +136,9 @@ def test_a_date_behind_the_year_9999_is_shown() -> None:
 
 def test_a_question_that_hears_nothing_ends_its_process(monkeypatch: pytest.MonkeyPatch) -> None:
     begun, ended = threading.Event(), threading.Event()
-    monkeypatch.setattr(stopping, "AGAIN_S", 0.001)
-    monkeypatch.setattr(stopping, "begin_anew", lambda why: ended.set())
-    question, cursor = stopping.Stoppable(), Mock()
+    monkeypatch.setattr(cancellation, "AGAIN_S", 0.001)
+    monkeypatch.setattr(cancellation, "begin_anew", lambda why: ended.set())
+    question, cursor = cancellation.Stoppable(), Mock()
 
     def run() -> None:
         with question.running(cursor):

@@ -7,7 +7,7 @@ import pytest
 
 from nodedb_node.routing import view
 from nodedb_node.routing.table import Leader, led, unled
-from workers.frontend.server import HANDLERS
+from workers.frontend.handlers.server import HANDLERS
 
 PLACE = view.Place(1, "a" * 40, "10.0.0.1", [7000], [True])
 

@@ -2,8 +2,8 @@
 
 from types import SimpleNamespace
 
-from workers.frontend.connection import reset
 from workers.frontend.context import Session
+from workers.frontend.handlers.connection import reset
 
 
 def test_reset_keeps_what_the_library_said_of_itself() -> None:

@@ -4,7 +4,7 @@ import asyncio
 from types import SimpleNamespace
 
 from workers import resp
-from workers.frontend import keyspace
+from workers.frontend.handlers import keyspace
 
 # Two groups of 512 vShards; names that hold what separates names.
 PIECES = {0: (512, [b"a", b"", b"\r\n$1"]), 512: (700, [b"b"]), 700: (0, [b"c", b"*2\r\n"])}
@@ -45,7 +45,7 @@ def test_the_keys_of_a_slot_end_at_their_number() -> None:
 def test_an_error_of_a_part_is_the_answer() -> None:
     try:
         asyncio.run(keyspace.scan(CTX, [b"SCAN", b"0", b"bad"]))
-    except resp.PartFailed as error:
+    except resp.ReplyError as error:
         assert str(error) == "ERR syntax error"
     else:
         raise AssertionError("the error was swallowed")

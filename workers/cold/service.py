@@ -17,11 +17,11 @@ from nodedb_node.errors import Kind
 from nodedb_node.membership import levels
 from nodedb_node.native.cold import ColdEngine
 from nodedb_node.native.engine import Engine
-from nodedb_node.routing.places import vshards_of_worker
+from nodedb_node.routing.partition import vshards_of_worker
 from workers.cold import records
+from workers.cold.cleanup import tidy
 from workers.cold.records import Due, Want
 from workers.cold.storage import Storage
-from workers.cold.tidying import tidy
 from workers.cold.wire import Fetch, Put
 from workers.sidecar import manager
 from workers.sidecar.link import Refused

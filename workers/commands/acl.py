@@ -1,4 +1,4 @@
-"""Rows of commands about users; their handlers are in workers/frontend/acl.py. Data only."""
+"""Rows of commands about users; their handlers are in workers/frontend/handlers/acl.py. Data only."""
 
 from functools import partial
 

@@ -1,4 +1,5 @@
-"""Rows of the commands on search indexes; workers/frontend/search.py takes them to the index processes. Data only."""
+"""Rows of the commands on search indexes; workers/frontend/handlers/search.py takes them to the index processes. Data
+only."""
 
 from functools import partial
 

@@ -1,4 +1,4 @@
-"""The row of the command SQL; workers/frontend/sql.py takes it to the SQL process. Data only."""
+"""The row of the command SQL; workers/frontend/handlers/sql.py takes it to the SQL process. Data only."""
 
 from workers.commands.row import make_row
 

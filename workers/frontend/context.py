@@ -13,10 +13,10 @@ from nodedb_node.routing import view
 from nodedb_node.routing.view import Member
 from workers.acl.access import Access
 from workers.engines import EngineCatalog
-from workers.frontend.facts import Figures
-from workers.frontend.libraries import Functions, Libraries
-from workers.frontend.questions import Question
-from workers.frontend.sharing import Sharing
+from workers.frontend.function_libraries import Functions, Libraries
+from workers.frontend.requests import Request
+from workers.frontend.server_info import Figures
+from workers.frontend.shared_documents import SharedDocument
 from workers.search.service import Search
 from workers.sidecar.wire import Routed
 from workers.sql.service import Sql
@@ -49,9 +49,9 @@ class Context(Protocol):
     scripts: Scripts  # that the worker keeps
     search: Search  # the way to the worker's index process
     sql: Sql  # the way to its SQL process
-    indexes: Sharing[EngineCatalog]  # the declared ones
+    indexes: SharedDocument[EngineCatalog]  # the declared ones
     functions: Functions  # that the worker knows
-    libraries: Sharing[Libraries]
+    libraries: SharedDocument[Libraries]
     closing: bool  # set by the handler: close once the reply is written
 
     @property
@@ -120,13 +120,13 @@ class Context(Protocol):
     async def say(self, part: bytes) -> bool:
         """The next part of a long reply, once the client has taken most of what came before; False: it has gone."""
 
-    async def ask_all(self, question: Question | Routed, answer: Any) -> list[Any]:
+    async def ask_all(self, question: Request | Routed, answer: Any) -> list[Any]:
         """The answers of the node's workers, each one of this type; an error of one is raised."""
 
-    async def ask_one(self, worker: int, question: Question | Routed, answer: Any) -> Any:
+    async def ask_one(self, worker: int, question: Request | Routed, answer: Any) -> Any:
         """The answer of one of them."""
 
-    async def ask_scope(self, question: Question | Routed, answer: Any) -> list[Any]:
+    async def ask_scope(self, question: Request | Routed, answer: Any) -> list[Any]:
         """The same of the workers that node-wide commands cover."""
 
     def members(self) -> list[Member]: ...

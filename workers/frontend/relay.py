@@ -16,9 +16,9 @@ from nodedb_node.errors import Kind
 from nodedb_node.host.boot import Boot
 from workers import resp
 from workers.engines import EngineCatalog
-from workers.frontend.ownpart import Operators
-from workers.frontend.questions import DECODER, AdoptShared, Question, TellShared
-from workers.frontend.sharing import all_told
+from workers.frontend.local_admin import LocalAdmin
+from workers.frontend.requests import DECODER, AdoptShared, Request, TellShared
+from workers.frontend.shared_documents import all_told
 from workers.sidecar.router import Router
 from workers.sidecar.wire import Routed
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 class Asks(Protocol):
     """The part of Sessions that the relay needs."""
 
-    operators: Operators
+    local_admin: LocalAdmin
 
     def flush(self) -> None: ...
 
@@ -56,13 +56,13 @@ class Relay:
     def __init__(self, host: Host, sessions: Asks, router: Router[EngineCatalog]) -> None:
         self._host, self._sessions, self._router = host, sessions, router
         self._tasks: set[asyncio.Task[None]] = set()
-        sessions.operators.defer = self._on_question
+        sessions.local_admin.defer = self._on_question
 
-    def _on_question(self, question: Question | Routed, number: int) -> None:
+    def _on_question(self, question: Request | Routed, number: int) -> None:
         """Answers the question of a worker of this node."""
 
         def reply(error: str, answer: bytes) -> None:
-            self._sessions.operators.engine.settle(number, resp.error(error) if error else resp.bulk(answer))
+            self._sessions.local_admin.engine.settle(number, resp.error(error) if error else resp.bulk(answer))
             self._sessions.flush()
 
         self._begin(self._said(question), reply)
@@ -82,32 +82,32 @@ class Relay:
         try:
             answer = msgspec.msgpack.encode(await said)
             error = ""
-        except resp.PartFailed as refused:
+        except resp.ReplyError as refused:
             error = str(refused)
         finally:
             reply(error, answer)
 
-    async def _said(self, question: Question | Routed) -> Any:
+    async def _said(self, question: Request | Routed) -> Any:
         match question:
             case TellShared(number, version, data):
                 others = [node.number for node in self._host.boot.others]
                 return await all_told(self._relayed(node, AdoptShared(number, version, data)) for node in others)
             case AdoptShared(number, version, data):
-                return await self._sessions.operators.shared[number].tell(version, data)
+                return await self._sessions.local_admin.shared[number].tell(version, data)
         request = cast(Routed, question)
         if request.share.node != self._host.boot.node_number:
             return await self._relayed(request.share.node, request)
         return await self._router.answer(request)
 
-    async def _relayed(self, node: int, question: Question | Routed) -> msgspec.Raw:
-        """The answer of this worker on another node; raises PartFailed."""
+    async def _relayed(self, node: int, question: Request | Routed) -> msgspec.Raw:
+        """The answer of this worker on another node; raises ReplyError."""
         if self._host.reach is None:
-            raise resp.PartFailed(f"TRYAGAIN node {node} cannot be reached yet: try again in a moment")
+            raise resp.ReplyError(f"TRYAGAIN node {node} cannot be reached yet: try again in a moment")
         from nodedb_node.rpc.messages import Type  # a node that is alone does without
 
         deadline_ms = self._host.boot.config.clients.deadline_ms
         body = await self._host.reach.ask(node, Type.INDEX, msgspec.msgpack.encode(question), deadline_ms)
         error, answer = msgspec.msgpack.decode(body, type=tuple[str, bytes])
         if error:
-            raise resp.PartFailed(error)
+            raise resp.ReplyError(error)
         return msgspec.Raw(answer)

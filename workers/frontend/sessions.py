@@ -33,47 +33,46 @@ from nodedb_node.native.shm import SharedMemory
 from nodedb_node.native.store import Store
 from nodedb_node.native.tracking import Receiver, Tracking, Tracks
 from nodedb_node.routing import view
-from nodedb_node.routing.places import groups_of_worker, vshards_of_group
+from nodedb_node.routing.partition import groups_of_worker, vshards_of_group
 from nodedb_node.routing.table import Route
 from workers import resp
 from workers.acl.access import Access, Client
 from workers.cold.service import Cold
 from workers.engines import ENGINES, EngineCatalog
-from workers.frontend import (
+from workers.frontend import live_settings, server_info
+from workers.frontend.context import Context, Session
+from workers.frontend.function_libraries import Functions, Libraries
+from workers.frontend.handlers import (
     acl,
+    admin,
     auth,
     clients,
     connection,
-    copying,
-    facts,
     functions,
     keyspace,
-    lexicon,
-    live,
-    scattered,
+    multikey,
     scripts,
     search,
+    search_config,
     series,
     server,
-    sorting,
+    sort,
     sql,
+    sync,
     tracking,
     transactions,
-    wholenode,
 )
-from workers.frontend.context import Context, Session
-from workers.frontend.facts import Calls
-from workers.frontend.libraries import Functions, Libraries
-from workers.frontend.ownpart import Operators, address
-from workers.frontend.questions import Change, Changed, Question
+from workers.frontend.local_admin import LocalAdmin, address
 from workers.frontend.relay import Reach, Relay
-from workers.frontend.sharing import Sharing
-from workers.pg.entrance import enter
+from workers.frontend.requests import Change, Changed, Request
+from workers.frontend.server_info import Calls
+from workers.frontend.shared_documents import SharedDocument
 from workers.search.service import Search
-from workers.shard.rules import Rules
+from workers.shard.series_outbox import Rules
 from workers.shard.turn import Turns
 from workers.sidecar.router import Router
 from workers.sidecar.wire import Routed
+from workers.sql.pgwire.auth import enter
 from workers.sql.service import Sql
 
 PART_BYTES = 1 << 20
@@ -85,21 +84,21 @@ HANDLERS = {**connection.HANDLERS, **server.HANDLERS, **acl.HANDLERS}
 # A handler that returns None has made the engine able to do the command.
 ASYNC_HANDLERS: dict[str, Callable[[Context, list[bytes]], Awaitable[bytes | None]]] = {
     **keyspace.HANDLERS,
-    **scattered.HANDLERS,
-    **sorting.HANDLERS,
+    **multikey.HANDLERS,
+    **sort.HANDLERS,
     **auth.HANDLERS,
     **acl.ASYNC_HANDLERS,
     **clients.HANDLERS,
-    **copying.HANDLERS,
+    **sync.HANDLERS,
     **tracking.HANDLERS,
-    **wholenode.HANDLERS,
+    **admin.HANDLERS,
     **scripts.HANDLERS,
     **scripts.UNKNOWN,
     **functions.HANDLERS,
     **functions.UNKNOWN,
     **transactions.HANDLERS,
     **search.HANDLERS,
-    **lexicon.HANDLERS,
+    **search_config.HANDLERS,
     **series.HANDLERS,
     **sql.HANDLERS,
 }
@@ -123,7 +122,7 @@ class Host(Protocol):
     store: Store
     memory: Budget
 
-    def facts(self) -> facts.Figures: ...
+    def facts(self) -> server_info.Figures: ...
     def calls(self) -> dict[str, Calls]: ...
     def time_ms(self) -> int: ...
     def now_us(self) -> int: ...
@@ -148,7 +147,7 @@ class CommandContext:
         self.output_bytes_max = boot.config.clients.output_bytes_max
         self.closing = False
         self.access = sessions.host.access
-        self.scripts = sessions.operators.scripts
+        self.scripts = sessions.local_admin.scripts
         self.search, self.sql, self.indexes = sessions.search, sessions.sql, sessions.indexes
         self.functions, self.libraries = sessions.functions, sessions.libraries
         self._sessions, self._command = sessions, command
@@ -181,16 +180,16 @@ class CommandContext:
         self._sessions.host.engine.select(self._command.conn, self._command.gen, db)
 
     def set_quiet(self, quiet: int) -> None:
-        self._sessions.operators.engine.quiet(self._command.conn, self._command.gen, quiet)
+        self._sessions.local_admin.engine.quiet(self._command.conn, self._command.gen, quiet)
 
     def tracks(self) -> Tracks:
-        return self._sessions.operators.tracking.of(self._command.conn, self._command.gen)
+        return self._sessions.local_admin.tracking.of(self._command.conn, self._command.gen)
 
     def track(self, how: Tracks, to: Receiver, prefixes: list[bytes]) -> None:
-        self._sessions.operators.tracking.track(self._command.conn, self._command.gen, how, to, prefixes)
+        self._sessions.local_admin.tracking.track(self._command.conn, self._command.gen, how, to, prefixes)
 
     def cache_next(self) -> None:
-        self._sessions.operators.tracking.cache_next(self._command.conn, self._command.gen)
+        self._sessions.local_admin.tracking.cache_next(self._command.conn, self._command.gen)
 
     def now_us(self) -> int:
         return self._sessions.host.now_us()
@@ -255,18 +254,18 @@ class CommandContext:
         return view.member_id(self._sessions.host.boot.node_id, self.worker)
 
     async def say(self, part: bytes) -> bool:
-        clients, number, gen = self._sessions.operators.engine, self._command.conn, self._command.gen
+        clients, number, gen = self._sessions.local_admin.engine, self._command.conn, self._command.gen
         while (one := clients.next(number)) and (one.conn, one.gen) == (number, gen) and one.output > OWED_BYTES:
             await asyncio.sleep(LOOK_S)
         return await self._sessions.say_part(self._command, memoryview(part))
 
-    async def ask_all(self, question: Question | Routed, answer: Any) -> list[Any]:
+    async def ask_all(self, question: Request | Routed, answer: Any) -> list[Any]:
         return await self._sessions.ask(range(self.workers), question, answer)
 
-    async def ask_one(self, worker: int, question: Question | Routed, answer: Any) -> Any:
+    async def ask_one(self, worker: int, question: Request | Routed, answer: Any) -> Any:
         return (await self._sessions.ask([worker], question, answer))[0]
 
-    async def ask_scope(self, question: Question | Routed, answer: Any) -> list[Any]:
+    async def ask_scope(self, question: Request | Routed, answer: Any) -> list[Any]:
         return await self._sessions.ask(self.scope(), question, answer)
 
     @property
@@ -293,20 +292,20 @@ class CommandContext:
         return view.members(sorted(places, key=lambda place: place.number), host.page.routes(), tls)
 
     def client_line(self) -> str:
-        operators = self._sessions.operators
-        client = operators.engine.next(self._command.conn)
-        return operators.line(client) if client is not None and client.gen == self._command.gen else ""
+        local_admin = self._sessions.local_admin
+        client = local_admin.engine.next(self._command.conn)
+        return local_admin.line(client) if client is not None and client.gen == self._command.gen else ""
 
     def settings(self) -> Mapping[str, str]:
-        changed = self._sessions.operators.live
-        shown = {name: live.shown(name, value) for name, value in changed.items()}
-        return facts.settings(self._sessions.host.boot) | shown
+        changed = self._sessions.local_admin.live
+        shown = {name: live_settings.shown(name, value) for name, value in changed.items()}
+        return server_info.settings(self._sessions.host.boot) | shown
 
     def info(
-        self, figures: list[facts.Figures], databases: list[tuple[int, int, int]]
+        self, figures: list[server_info.Figures], databases: list[tuple[int, int, int]]
     ) -> Mapping[str, Mapping[str, object]]:
-        boot, machine = self._sessions.host.boot, facts.Machine(SYSTEM_BYTES, int(time.time()))
-        return facts.info(boot, figures, databases, self.role(), self.shared_port, machine)
+        boot, machine = self._sessions.host.boot, server_info.Machine(SYSTEM_BYTES, int(time.time()))
+        return server_info.info(boot, figures, databases, self.role(), self.shared_port, machine)
 
     def role(self) -> view.Role:
         return ["master", 0, []] if self.shared_port else view.role(self.members(), self.myself)
@@ -322,7 +321,7 @@ class Sessions:
     def __init__(self, host: Host) -> None:
         self.host = host
         clients = host.boot.config.clients
-        self.operators = Operators(
+        self.local_admin = LocalAdmin(
             ClientsEngine(host.engine),
             Scripts(host.engine),
             Tracking(host.engine),
@@ -334,9 +333,9 @@ class Sessions:
             host.calls,
             {
                 "client-query-buffer-limit": clients.query_bytes_max,
-                live.EVENTS: live.parse_events(clients.keyspace_events),
-                live.MAXMEMORY: host.boot.config.store.maxmemory,
-                live.POLICY: native.POLICIES[host.boot.config.store.maxmemory_policy],
+                live_settings.EVENTS: live_settings.parse_events(clients.keyspace_events),
+                live_settings.MAXMEMORY: host.boot.config.store.maxmemory,
+                live_settings.POLICY: native.POLICIES[host.boot.config.store.maxmemory_policy],
             },
         )
         wanted = host.boot.config.index.memory_bytes_max
@@ -344,11 +343,11 @@ class Sessions:
         self.router = Router(host, self, ENGINES, EngineCatalog, bytes_max)
         self.relay = Relay(host, self, self.router)
         self.search, self.sql = self.router.service(Search), self.router.service(Sql)
-        self.functions = Functions(self.operators.scripts)
+        self.functions = Functions(self.local_admin.scripts)
         store, workers = host.store if host.boot.worker == 0 else None, host.boot.workers
-        self.indexes = Sharing(documents.SCHEMAS, EngineCatalog, self.router, store, self, workers)
-        self.libraries = Sharing(documents.FUNCTIONS, Libraries, self.functions, store, self, workers)
-        self.operators.shared = {documents.SCHEMAS: self.indexes, documents.FUNCTIONS: self.libraries}
+        self.indexes = SharedDocument(documents.SCHEMAS, EngineCatalog, self.router, store, self, workers)
+        self.libraries = SharedDocument(documents.FUNCTIONS, Libraries, self.functions, store, self, workers)
+        self.local_admin.shared = {documents.SCHEMAS: self.indexes, documents.FUNCTIONS: self.libraries}
         self.rules = Rules(host.engine, self.call, host.boot.groups, workers)
         self.cold = Cold(host, self.call, self._go_on)
         tables = sql.Tables(host.access, self.sql, self.indexes)
@@ -364,7 +363,7 @@ class Sessions:
         engine = self.host.engine
         self.host.access.take_mail()
         self.host.access.take_denials(self._describe)
-        self.operators.answer_all()
+        self.local_admin.answer_all()
         while answer := engine.next_answer():
             token, data = answer
             future = self._calls.pop(token, None)
@@ -379,7 +378,7 @@ class Sessions:
 
     def publish(self, channel: bytes, message: bytes) -> None:
         """Sends a message to the channel's subscribers on all nodes."""
-        self.operators.engine.publish(channel, message)
+        self.local_admin.engine.publish(channel, message)
         self.flush()
 
     def _go_on(self) -> None:
@@ -397,7 +396,7 @@ class Sessions:
         self.host.loop.call_soon(self.flush)
         return await future
 
-    async def ask(self, workers: Iterable[int], question: Question | Routed, answer: Any) -> list[Any]:
+    async def ask(self, workers: Iterable[int], question: Request | Routed, answer: Any) -> list[Any]:
         """The answer of each of these workers; the first error is raised."""
         argv = [b"nd.ask", msgspec.msgpack.encode(question)]
         boot = self.host.boot
@@ -410,9 +409,9 @@ class Sessions:
         """Takes over what CONFIG SET has changed meanwhile, as the other workers have it: this one was started anew."""
         others = [worker for worker in range(self.host.boot.workers) if worker != int(self.host.boot.worker)]
         for worker in others:
-            with contextlib.suppress(resp.PartFailed):  # it starts anew itself: the next one knows
+            with contextlib.suppress(resp.ReplyError):  # it starts anew itself: the next one knows
                 (values,) = await self.ask([worker], Changed(), dict[str, int])
-                self.operators.answer(Change(values))
+                self.local_admin.answer(Change(values))
                 return
 
     def flush(self) -> None:
@@ -455,7 +454,7 @@ class Sessions:
     async def _answered(self, command: PythonCommand, ctx: CommandContext) -> bytes | None:
         try:
             return await ASYNC_HANDLERS[command.name](ctx, command.argv)
-        except (resp.PartFailed, NodeError) as error:
+        except (resp.ReplyError, NodeError) as error:
             return resp.error(str(error))
         except Exception as error:  # noqa: BLE001 - the client must not wait for ever, whatever a handler did
             log.exception("command failed", command=command.name)

@@ -14,6 +14,7 @@ from nodedb_node._native import lib
 from nodedb_node.native.index import Wanted
 from workers import resp
 from workers.search import expression, reducers, scorers
+from workers.search.execute import Others, known, neighbours, yielded
 from workers.search.expression import Row, Value, compared, holds, shown
 from workers.search.lexicon import Synonyms
 from workers.search.plan import Plan, with_synonyms
@@ -21,7 +22,6 @@ from workers.search.query import Node, parse
 from workers.search.request import parameters, path_of
 from workers.search.schema import Schema, SchemaError, Words, known_language, raw, text
 from workers.search.scorers import parse_scorer
-from workers.search.searching import Others, known, neighbours, yielded
 from workers.search.wire import ROWS_MAX, List, Listed
 
 FETCHED_MAX = 10_000  # documents that are read at once

@@ -11,13 +11,13 @@ from dataclasses import dataclass, field
 from workers import resp
 from workers.search import aggregate, scorers
 from workers.search.aggregate import Aggregation, encoded
+from workers.search.execute import Others, field_of, neighbours, search
 from workers.search.expression import Value
 from workers.search.lexicon import Synonyms
 from workers.search.query import Nearest, Node, parse
 from workers.search.request import Request
 from workers.search.schema import Schema, SchemaError, Words, raw, text
 from workers.search.scorers import parse_scorer
-from workers.search.searching import Others, field_of, neighbours, search
 
 SHOWN = 10  # without LIMIT
 SCORE = "__score"

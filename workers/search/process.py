@@ -18,16 +18,16 @@ from nodedb_node.errors import Kind
 from nodedb_node.membership.levels import SCORERS
 from nodedb_node.native.index import Condition
 from workers import resp
-from workers.search import aggregate, hybrid, profiling, searching, spelling
+from workers.search import aggregate, execute, hybrid, profile, spellcheck
 from workers.search.cursors import Cursors, Rows
-from workers.search.explaining import explained
+from workers.search.explain import explained
+from workers.search.indexes import LATE, Indexes
 from workers.search.lexicon import Lexicon, Synonyms
 from workers.search.plan import Plan, with_synonyms
 from workers.search.query import QueryError
 from workers.search.request import parse_search
 from workers.search.schema import Schema, SchemaError, raw, text
 from workers.search.scorers import usable
-from workers.search.shelf import LATE, Shelf
 from workers.search.wire import (
     UNKNOWN,
     Ask,
@@ -66,7 +66,7 @@ class Process:
     """One index process."""
 
     def __init__(self, begin: Begin) -> None:
-        self.shelf = Shelf(begin.bytes_max, now_ms)
+        self.shelf = Indexes(begin.bytes_max, now_ms)
         self.cursors = Cursors(begin.worker)
         self.lexicon = Lexicon()
         self.ended = asyncio.Event()
@@ -139,8 +139,8 @@ class Process:
         request = parse_search(argv)
         request.scorer = usable(request.scorer, asked.level)
         others = Node(self, schema.number, asked, request.timeout_ms)
-        total, rows = await searching.search(others, schema, request, self._synonyms(schema))
-        return searching.reply(total, rows, request, asked.resp)
+        total, rows = await execute.search(others, schema, request, self._synonyms(schema))
+        return execute.reply(total, rows, request, asked.resp)
 
     def _synonyms(self, schema: Schema) -> Synonyms:
         return self.lexicon.synonyms.get(schema.name, {})
@@ -154,11 +154,11 @@ class Process:
         return resp.encode([*told.split("\n")] if asked.argv[0].lower() == b"ft.explaincli" else told, asked.resp)
 
     async def _spell(self, schema: Schema, argv: list[bytes], asked: Ask) -> bytes:
-        others, check = Node(self, schema.number, asked, 0), spelling.parse_check(argv)
+        others, check = Node(self, schema.number, asked, 0), spellcheck.parse_check(argv)
         try:
             async with asyncio.timeout(asked.timeout_ms / 1000):
-                found = await spelling.checked(others, schema, check, self.lexicon, lambda: asyncio.sleep(0))
-                return spelling.reply(found, asked.resp)
+                found = await spellcheck.checked(others, schema, check, self.lexicon, lambda: asyncio.sleep(0))
+                return spellcheck.reply(found, asked.resp)
         except TimeoutError:
             raise Refused(LATE) from None
 
@@ -171,16 +171,16 @@ class Process:
 
     async def _profile(self, schema: Schema, argv: list[bytes], asked: Ask) -> bytes:
         """FT.PROFILE index SEARCH|AGGREGATE [LIMITED] QUERY query …"""
-        wanted = profiling.parse_profile(argv)
+        wanted = profile.parse_profile(argv)
         begun = now_us()
         run = self._search if wanted.searches else self._aggregate
         answer = await run(schema, wanted.argv, asked)
         whole_us = now_us() - begun
-        profiler = profiling.Profiler(Node(self, schema.number, asked, 0), schema, now_us)
-        return profiling.reply(answer, await profiler.profile(wanted), whole_us, asked.resp)
+        profiler = profile.Profiler(Node(self, schema.number, asked, 0), schema, now_us)
+        return profile.reply(answer, await profiler.profile(wanted), whole_us, asked.resp)
 
     async def _tags(self, schema: Schema, argv: list[bytes], asked: Ask) -> bytes:
-        tags = await searching.tags(Node(self, schema.number, asked, 0), schema, text(argv[0]))
+        tags = await execute.tags(Node(self, schema.number, asked, 0), schema, text(argv[0]))
         return resp.set_head(len(tags), asked.resp) + b"".join(map(resp.bulk, tags))
 
     async def _aggregate(self, schema: Schema, argv: list[bytes], asked: Ask) -> bytes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from workers.search.marking import Highlight, Summary, parse_highlight, parse_summary
+from workers.search.highlight import Highlight, Summary, parse_highlight, parse_summary
 from workers.search.query import METRES, Nearest, Node, parse, together
 from workers.search.schema import Schema, SchemaError, Words, known_language, raw, text
 from workers.search.scorers import USUAL, parse_scorer

@@ -15,7 +15,7 @@ from nodedb_node.membership.levels import OWN
 from nodedb_node.native.feed import FeedEngine
 from nodedb_node.native.kernels import slot_of_key
 from nodedb_node.native.metrics import IndexRow, show_indexes
-from nodedb_node.routing.places import VSHARDS
+from nodedb_node.routing.partition import VSHARDS
 from nodedb_node.routing.table import vshard_of_slot
 from workers import resp
 from workers.search.info import Progress
@@ -78,7 +78,7 @@ class Search:
                     return await self._command(number, argv, version, deadline_ms)
             except TimeoutError:
                 raise Refused("DEADLINE the index did not answer in time: ask for less, or try again") from None
-            except resp.PartFailed as error:
+            except resp.ReplyError as error:
                 if not str(error).startswith(PASSING) or self._host.loop.time() > until:
                     raise
                 await asyncio.sleep(MOVED_S)

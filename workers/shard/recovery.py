@@ -21,7 +21,7 @@ from nodedb_node.multiraft.snapshot.files import SnapshotFiles
 from nodedb_node.multiraft.start import Held, LogConfig
 from nodedb_node.native.engine import Engine
 from nodedb_node.native.store import GroupCut, Store, StoreConfig
-from nodedb_node.routing.places import vshards_of_group
+from nodedb_node.routing.partition import vshards_of_group
 from nodedb_node.storage.directory import LogDirectory
 from workers.shard.checkpoint import Checkpointer, Limits
 

@@ -32,7 +32,7 @@ def say_why(fd: int, why: str) -> None:
 ENDED = "TRYAGAIN the index process has ended and starts anew: try again in a moment"
 
 
-class Refused(resp.PartFailed):
+class Refused(resp.ReplyError):
     """The other side could not do it; the text is an error for the client."""
 
 
@@ -130,7 +130,7 @@ class Link(asyncio.Protocol):
             self._refuse(number, error)
 
     def _refuse(self, number: int, error: Exception) -> None:
-        if not isinstance(error, resp.PartFailed):
+        if not isinstance(error, resp.ReplyError):
             log.exception("a question about an index failed", error=error)
             error = Refused(Kind.INTERNAL.value.format(what=type(error).__name__))
         self._send(REFUSAL, number, str(error).encode())

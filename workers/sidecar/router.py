@@ -12,7 +12,7 @@ import msgspec
 
 from nodedb_node.native.engine import Engine
 from nodedb_node.native.feed import FeedEngine
-from nodedb_node.routing.places import VSHARDS
+from nodedb_node.routing.partition import VSHARDS
 from nodedb_node.routing.table import Route
 from workers.sidecar.link import Refused
 from workers.sidecar.manager import Host, Sidecar
@@ -32,7 +32,7 @@ class Peers(Protocol):
         """The current leaders' shares, which cover each vShard exactly once. Raises Refused."""
 
     async def ask(self, worker: int, request: Routed) -> bytes:
-        """The msgpack reply of the worker with this number on the node of the request's share. Raises PartFailed."""
+        """The msgpack reply of the worker with this number on the node of the request's share. Raises ReplyError."""
 
     async def call(self, worker: int, vshard: int, argv: list[bytes]) -> bytes:
         """Runs an internal command in a worker of this node, and returns its RESP reply."""

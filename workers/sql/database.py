@@ -13,8 +13,8 @@ import duckdb
 import pyarrow as pa
 
 from workers.sidecar.link import Refused
-from workers.sql.stopping import CANCELLED
-from workers.sql.text import SqlError
+from workers.sql.cancellation import CANCELLED
+from workers.sql.lexer import SqlError
 
 ROWS_MAX = 1_000_000  # of an answer
 ANSWER_BYTES_MAX = 256 << 20

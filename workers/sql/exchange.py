@@ -16,17 +16,17 @@ from typing import Any, TypeVar
 import duckdb
 import pyarrow as pa
 
-from nodedb_node.routing.places import VSHARDS
+from nodedb_node.routing.partition import VSHARDS
 from workers.sidecar.link import Refused
-from workers.sql import series, shuffling
+from workers.sql import series, shuffle
+from workers.sql.cancellation import CANCELLED, Stoppable
 from workers.sql.columns import scanned
 from workers.sql.database import explained
 from workers.sql.dataset import Dataset, weighed
-from workers.sql.moment import decoded
+from workers.sql.lexer import SqlError
 from workers.sql.peers import Peers
-from workers.sql.shelf import schema_of
-from workers.sql.stopping import CANCELLED, Stoppable
-from workers.sql.text import SqlError
+from workers.sql.snapshot import decoded
+from workers.sql.tables import schema_of
 from workers.sql.wire import Bucket, Fragment, Input, Piece, Scan
 
 MOVED_BYTES_MAX = 256 << 20
@@ -101,7 +101,7 @@ class Exchange(Stoppable):
         if own is not None:
             parts = own.tables[table].parts
             if bucket is not None:
-                parts = self.end(self.begin(shuffling.share(peers.home.db, own, table, bucket, True)))
+                parts = self.end(self.begin(shuffle.share(peers.home.db, own, table, bucket, True)))
             yield from scanned(parts, columns, condition)
         yield from others
 

@@ -16,14 +16,14 @@ import msgspec
 import pyarrow as pa
 
 from workers.sidecar.link import Refused
-from workers.sql import shuffling
+from workers.sql import shuffle
+from workers.sql.cancellation import unheard
 from workers.sql.columns import scanned
 from workers.sql.database import BATCH_ROWS, collected, refusal
 from workers.sql.exchange import Exchange
-from workers.sql.moment import Moment, condition_of
+from workers.sql.lexer import SqlError
 from workers.sql.peers import Home, Peers
-from workers.sql.stopping import unheard
-from workers.sql.text import SqlError
+from workers.sql.snapshot import Snapshot, condition_of
 from workers.sql.wire import Bucket, Fragment, Piece, Question, Scan
 
 THREADS = ThreadPoolExecutor(16, "fragment")  # a few long statements, of any node, hold up no short ones
@@ -63,7 +63,7 @@ class Work:
         return bool(done)
 
 
-async def _first(moment: Moment, scan: int) -> Piece:
+async def _first(moment: Snapshot, scan: int) -> Piece:
     """The first piece, or an empty one behind which there are more. Raises Refused."""
     work = moment.working[scan]
     if not await work.is_done():
@@ -76,12 +76,12 @@ async def _first(moment: Moment, scan: int) -> Piece:
     return moment.next(scan)
 
 
-async def _bucket(home: Home, moment: Moment, asked: Scan, bucket: Bucket) -> Iterable[pa.Table]:
-    parts = await shuffling.share(home.db, moment, asked.table, bucket, False)
+async def _bucket(home: Home, moment: Snapshot, asked: Scan, bucket: Bucket) -> Iterable[pa.Table]:
+    parts = await shuffle.share(home.db, moment, asked.table, bucket, False)
     return scanned(parts, asked.columns, condition_of(asked))
 
 
-def _fragment(home: Home, moment: Moment, asked: Fragment) -> Work:
+def _fragment(home: Home, moment: Snapshot, asked: Fragment) -> Work:
     exchange = Exchange(Peers(home, asked.moment, asked.places), 1 + asked.places.index(home.place))
 
     def run() -> Iterable[pa.Table]:

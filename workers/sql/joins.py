@@ -11,9 +11,9 @@ from typing import NamedTuple
 import duckdb
 import pyarrow as pa
 
-from workers.sql.names import Reader
-from workers.sql.placement import KEEPS_LEFT, KEEPS_RIGHT, Join, Key, Shape
-from workers.sql.trees import (
+from workers.sql.join_placement import KEEPS_LEFT, KEEPS_RIGHT, Join, Key, Shape
+from workers.sql.name_resolution import Reader
+from workers.sql.syntax_tree import (
     Node,
     NotUnderstood,
     cast,

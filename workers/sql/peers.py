@@ -18,8 +18,8 @@ import msgspec
 from workers.sidecar.link import Refused
 from workers.sidecar.wire import Share
 from workers.sql.database import ENGINE
-from workers.sql.moment import Moment
-from workers.sql.shelf import Shelf
+from workers.sql.snapshot import Snapshot
+from workers.sql.tables import Tables
 from workers.sql.wire import Counted, Fragment, Gather, Hold, Piece, Place, Release, Scan, Series, Told
 
 NO_VSHARDS = bytes(128)
@@ -36,7 +36,7 @@ class Home(NamedTuple):
 
     place: Place
     db: duckdb.DuckDBPyConnection
-    shelf: Shelf
+    shelf: Tables
     worker: Worker
 
 
@@ -61,7 +61,7 @@ class Peers:
     def others(self) -> list[Place]:
         return [place for place in self.places if place != self.home.place]
 
-    def own(self) -> Moment | None:
+    def own(self) -> Snapshot | None:
         """What this process holds, if it is one of them; raises Refused."""
         return self.home.shelf.moment(self.moment) if self.home.place in self.places else None
 

@@ -17,15 +17,15 @@ from typing import Any
 import msgspec
 
 from workers import resp
-from workers.pg.service import served
 from workers.sidecar.link import Link, Refused
 from workers.sidecar.wire import Begin
 from workers.sql import fragments, reply
-from workers.sql.answering import Session, SqlError
+from workers.sql.cancellation import begin_anew
 from workers.sql.database import explained, open_database, refusal
 from workers.sql.peers import Home
-from workers.sql.shelf import Shelf
-from workers.sql.stopping import begin_anew
+from workers.sql.pgwire.service import served
+from workers.sql.session import Session, SqlError
+from workers.sql.tables import Tables
 from workers.sql.wire import Ask, Declare, Look, Measure, Open, Part, ToSql, Visible
 
 SPARE_BYTES = 1 << 30
@@ -42,7 +42,7 @@ class Process:
     def __init__(self, begin: Begin) -> None:
         db = open_database(begin.bytes_max // 4)
         self.timeout_ms = begin.deadline_ms
-        self.shelf = Shelf(begin.bytes_max, os.urandom(16), db.cursor(), now_ms)
+        self.shelf = Tables(begin.bytes_max, os.urandom(16), db.cursor(), now_ms)
         self.ended = asyncio.Event()
         self.link = Link(self._answer, self.shelf.take, self.ended.set)
         self.home = Home((begin.node, begin.worker), db, self.shelf, self.link)

@@ -8,8 +8,8 @@ from typing import Any
 import pyarrow as pa
 
 from workers import resp
-from workers.sql.answering import Answer
-from workers.sql.text import SqlError
+from workers.sql.lexer import SqlError
+from workers.sql.session import Answer
 
 INTEGERS = 1 << 63
 

@@ -14,14 +14,14 @@ from nodedb_node import log
 from nodedb_node._native import lib
 from nodedb_node.native.feed import FeedEngine
 from nodedb_node.native.metrics import IndexRow, show_tables
-from nodedb_node.routing.places import VSHARDS, worker_of_vshard
+from nodedb_node.routing.partition import VSHARDS, worker_of_vshard
 from workers.sidecar.dependencies import SQL, lacking
 from workers.sidecar.manager import Host, Program, Sidecar
 from workers.sidecar.metrics import MetricsPoller, row_of, state_of
 from workers.sidecar.router import Peers
 from workers.sidecar.wire import Share
+from workers.sql.lexer import SqlError
 from workers.sql.table import Table
-from workers.sql.text import SqlError
 from workers.sql.wire import (
     Ask,
     AskTables,

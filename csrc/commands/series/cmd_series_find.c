@@ -1,5 +1,5 @@
 /* cmd_series_find.c: one group's part of the questions about all series with some labels: TS.MGET, TS.MRANGE and their like.
- * workers/frontend/series.py puts the parts together. */
+ * workers/frontend/handlers/series.py puts the parts together. */
 #include "commands/series/index.h"
 #include "commands/series/rules.h"
 #include "commands/series/table.h"

@@ -1,7 +1,7 @@
 /* outbox.h: rules whose target lies in another vShard.
  *
  * A command may change its own vShard only. So it notes which buckets of a series have another value now, in the page "owed" of the
- * vShard. The leader's worker carries what is owed to the target (workers/shard/rules.py), by nd.ts.fill, and deletes the note by
+ * vShard. The leader's worker carries what is owed to the target (workers/shard/series_outbox.py), by nd.ts.fill, and deletes the note by
  * nd.ts.paid, unless the buckets have changed again. A note has the value of a single bucket, as it was computed with the last change; those
  * of several are computed when they leave.
  */

@@ -1,0 +1,136 @@
+"""Finds the other nodes where they are not at the addresses that the list of members has. World file: the lane of
+this process, the clock, the local network.
+
+Every node tells those that it reaches where it is, and where it has heard of others. A node that misses another dials
+places where any node ever was and those that operators named, and says on the local network where it is itself. Lanes
+are dialled by what was heard; the list of members follows once a majority can write.
+
+Invariant: nobody is believed but by certificate, and one address is dialled at a time, a second apart: nodes that are
+down for good cost no more than that.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+
+import msgspec
+from msgspec.structs import replace
+
+from nodedb_node import log
+from nodedb_node.config import host_and_port
+from nodedb_node.control.beacon import Beacon
+from nodedb_node.host.boot import Boot
+from nodedb_node.ids import CONTROL, NodeId
+from nodedb_node.membership.addresses import Addresses, Search, own_host
+from nodedb_node.membership.cluster import Cluster
+from nodedb_node.rpc import addresses
+from nodedb_node.rpc.addresses import Place, Word
+from nodedb_node.rpc.frame import Kind
+from nodedb_node.rpc.messages import Type
+from nodedb_node.rpc.status import AnyStatus
+from nodedb_node.transport.interface import Address, Answer, Arrival, Message
+from nodedb_node.transport.nodelane import NodeLane
+
+CALL_MS = 2_000
+ANYWHERE = ("0.0.0.0", "::")
+
+
+class Discovery:
+    """The search of one control process for the other nodes. `tick` is called every second, `ask` for each node that is
+    reached, now and then."""
+
+    def __init__(self, boot: Boot, known: Addresses, lane: NodeLane, changed: Callable[[], None]) -> None:
+        """changed: called when nodes are elsewhere than before."""
+        self._boot, self._known, self._lane, self._changed = boot, known, lane, changed
+        self._search = Search()
+        self._seeds = [Address(*host_and_port(seed)) for seed in boot.config.peers.seeds]
+        self._seen_as: dict[str, str] = {}  # by node, under which address it sees this one
+        self._others: Sequence[NodeId] = ()
+        self._beacon: Beacon | None = None
+        self._deaf = (
+            boot.ports.peers_host in ANYWHERE or ":" in boot.ports.peers_host or not boot.config.peers.multicast
+        )
+        lane.answers[Type.PLACES] = self._answer
+
+    def follow(self, cluster: Cluster) -> None:
+        """These are the nodes from now on."""
+        self._others = [NodeId(node.node_id) for node in cluster.nodes if node.node_id != self._boot.node_id]
+
+    def host(self, known: str) -> str:
+        """The host at which others reach this node, which listens on all addresses."""
+        return own_host(known, [seen for node, seen in self._seen_as.items() if node in self._others])
+
+    # ---- with nodes that are reached ----
+
+    def ask(self, node: NodeId) -> None:
+        """Tell it, and be told."""
+        endpoint = self._lane.endpoint
+        if endpoint is not None:
+            question = Message(Type.PLACES, addresses.encode(Word(places=self._known.all)))
+            endpoint.hub.call(node, CONTROL, Kind.QUERY, question, CALL_MS, partial(self._answered, node))
+
+    def _answered(self, node: NodeId, end: Answer | AnyStatus) -> None:
+        if not isinstance(end, Answer):
+            return  # of a version that knows nothing of this
+        word = self._read(node, end.body)
+        if word.seen_as:
+            self._seen_as[node] = word.seen_as
+
+    def _answer(self, arrival: Arrival) -> bytes:
+        self._read(arrival.peer, arrival.body)
+        return addresses.encode(Word(places=self._known.all, seen_as=self._seen_at(arrival.peer)))
+
+    def _read(self, node: NodeId, body: bytes) -> Word:
+        try:
+            word = addresses.decode(body)
+        except msgspec.DecodeError:
+            return Word()
+        seen = self._seen_at(node)
+        found = [replace(one, host=seen) if one.node_id == node and not one.host else one for one in word.places]
+        self._hear(found, node)
+        return word
+
+    def _seen_at(self, node: NodeId) -> str:
+        endpoint = self._lane.endpoint
+        conn = None if endpoint is None else endpoint.connection(node, CONTROL)
+        return "" if endpoint is None or conn is None else endpoint.way(conn).address[0]
+
+    def _hear(self, found: Sequence[Place], said_by: str) -> None:
+        if self._known.learn(found, said_by):
+            self._changed()
+
+    # ---- with nobody ----
+
+    def tick(self) -> None:
+        endpoint = self._lane.endpoint
+        if endpoint is None or not self._others or endpoint.hub.draining:
+            return
+        if self._beacon is None and not self._deaf:
+            self._listen()
+        if all(endpoint.hub.link_of(node, CONTROL) is not None for node in self._others):
+            self._search.found()
+            return
+        reached = [endpoint.connection(node, CONTROL) for node in self._others]
+        ours = Address(self._boot.ports.peers_host, self._boot.ports.peers[0])
+        known = {Address(*endpoint.way(conn).address) for conn in reached if conn is not None} | {ours}
+        place = self._search.next(time.monotonic(), [one for one in self._places() if one not in known])
+        if place is not None:
+            endpoint.hub.seek(CONTROL, place)
+            if self._beacon is not None:
+                self._beacon.say(self._known.own)
+
+    def _places(self) -> list[Address]:
+        return list(dict.fromkeys([*self._known.ever, *self._seeds]))
+
+    def _listen(self) -> None:
+        """Once: what fails now will fail again."""
+        self._deaf = True
+        group, credentials = host_and_port(self._boot.config.peers.multicast), self._lane.credentials
+        assert credentials is not None, "the lane is open"
+        try:
+            own = self._boot.ports.peers_host
+            self._beacon = Beacon(group, own, self._boot.cluster_id, credentials, lambda place: self._hear([place], ""))
+        except OSError as error:
+            log.info("nodes that move are not heard of by multicast", why=error)

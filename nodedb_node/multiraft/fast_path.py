@@ -1,0 +1,229 @@
+"""The choice of who runs a group just now: Raft in Python, or, for its usual work, csrc/raft/fast_path.h.
+
+Invariant: a group is run by one of them at any time, and whoever takes a machine out of Rafts finds it complete and may
+change it: what C did meanwhile has come back first. C is given a group only where nothing waits that C knows nothing of
+(`_is_steady` says what that is), and decides nothing that raft would decide otherwise. Pure.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any
+
+from nodedb_node._native import ffi, lib
+from nodedb_node.ids import GroupId
+from nodedb_node.raft.core import Raft
+from nodedb_node.raft.messages import (
+    FOLLOWER,
+    LEADER,
+    NOBODY,
+    AppendResponse,
+    GroupConfig,
+    LogIndex,
+    Micros,
+)
+from nodedb_node.raft.progress import REPLICATE, Progress
+from nodedb_node.raft.quorum import EVERYTHING
+from nodedb_node.raft.state import NEVER
+
+NEWS_US = 50_000  # so late a member hears of a commit when no entry follows that tells it
+MEMBERS_MAX: int = lib.ND_FAST_PATH_MEMBERS
+FLIGHTS_MAX: int = lib.ND_FAST_PATH_FLIGHTS
+TURNS_MAX: int = lib.ND_FAST_PATH_TURNS
+
+Turns = Sequence[tuple[int, LogIndex]]
+"""(turn, last entry) of what is not durable yet."""
+
+
+class FastPath:
+    """The groups that C runs, of one process."""
+
+    def __init__(self, config: GroupConfig) -> None:
+        limits = ffi.new("nd_fast_path_limits *")
+        limits.batch_bytes, limits.flight_bytes = config.batch_bytes_max, config.inflight_bytes_max
+        limits.uncommitted_bytes = config.uncommitted_bytes_max
+        limits.flights = min(FLIGHTS_MAX, config.inflight_messages_max)
+        limits.answer_us, limits.news_us = 2 * config.heartbeat_us, min(NEWS_US, config.heartbeat_us)
+        self.handle: Any = ffi.gc(lib.nd_fast_path_new(limits), lib.nd_fast_path_free)
+        self._answer_us: Micros = limits.answer_us
+        self._groups = ffi.new("uint32_t[]", lib.ND_GROUPS_MAX)
+        self._seen: dict[GroupId, int] = {}  # `changes` of the state at the last look
+        self.held: set[GroupId] = set()
+
+    def holds(self, group: GroupId) -> bool:
+        return group in self.held
+
+    def hold(self, raft: Raft, turns: Turns) -> bool:
+        """C runs the group from now on, if there is nothing to it but its usual work."""
+        if not _is_steady(raft, self._answer_us) or len(turns) > TURNS_MAX:
+            return False
+        state, log = ffi.new("nd_fast_path_state *"), raft.log
+        state.group, state.term, state.replica = raft.group, raft.term, raft.replica
+        state.last, state.durable, state.commit, state.delivered = (
+            log.last_index,
+            raft.durable,
+            raft.commit,
+            raft.delivered,
+        )
+        state.turns_n = len(turns)
+        for row, (turn, last) in zip(state.turns, turns, strict=False):
+            row.turn, row.last = turn, last
+        if raft.role is LEADER:
+            state.leads, state.members_n = 1, len(raft.send_list)
+            for row, peer in zip(state.members, raft.send_list, strict=False):
+                _give_member(row, peer)
+        else:
+            state.leader, state.leader_replica = raft.leader, raft.members[raft.leader]
+        lib.nd_fast_path_hold(self.handle, state, log.sizes(raft.commit + 1, log.last_index))
+        raft.retry_us = NEVER
+        self.held.add(raft.group)
+        return True
+
+    def look(self, raft: Raft) -> None:
+        """The machine becomes what C has made of it, for looking at; C goes on."""
+        state = lib.nd_fast_path_look(self.handle, raft.group)
+        if self._seen.get(raft.group) == state.changes:
+            return
+        self._seen[raft.group] = state.changes
+        log = raft.log
+        count = state.last - log.last_index
+        if count:
+            sizes = lib.nd_fast_path_sizes(self.handle, raft.group, log.last_index + 1)
+            log.extend(raft.term, ffi.unpack(sizes, count))
+            lib.nd_fast_path_forget(self.handle, raft.group, log.last_index)
+        raft.durable, raft.commit = state.durable, state.commit
+        raft.delivered = raft.applied = state.delivered
+        if state.leads:
+            raft.retry_us = NEVER
+            for row in state.members[0 : state.members_n]:
+                _take_member(raft, row, raft.peers[row.node])
+
+    def release(self, raft: Raft) -> Turns:
+        """Python runs the group again; what is not durable yet."""
+        self.look(raft)
+        state = lib.nd_fast_path_look(self.handle, raft.group)
+        turns = [(int(row.turn), int(row.last)) for row in state.turns[0 : state.turns_n]]
+        if state.leads:
+            raft.sends_due = raft.count_due = True
+        else:
+            self._answer(raft, state)
+        raft.changed = True
+        lib.nd_fast_path_release(self.handle, raft.group)
+        self.held.discard(raft.group)
+        self._seen.pop(raft.group, None)
+        return turns
+
+    def _answer(self, raft: Raft, state: Any) -> None:
+        """The newest append that was not answered: the answer leaves when everything is durable."""
+        requests = [row.request for row in state.turns[0 : state.turns_n] if row.request] or [state.owed]
+        if requests[-1]:
+            to = (raft.leader, raft.members[raft.leader])
+            row = (raft.group, raft.node, raft.replica, *to, raft.term, int(requests[-1]), True, raft.log.last_index)
+            raft.send_after(AppendResponse(*row))
+
+    # ---- time ----
+
+    def due_us(self) -> Micros:
+        return min(EVERYTHING, int(lib.nd_fast_path_due(self.handle))) if self.held else EVERYTHING
+
+    def tick(self, now_us: Micros) -> list[GroupId]:
+        """Groups of which an append was not answered in time: Python has to see to it."""
+        count = lib.nd_fast_path_tick(self.handle, now_us, self._groups) if self.held else 0
+        return ffi.unpack(self._groups, count) if count else []
+
+
+def _is_steady(raft: Raft, answer_us: Micros) -> bool:
+    """Nothing waits, and everybody follows."""
+    if raft.changed or raft.halted or raft.removed or raft.quarantine or raft.config_watch != EVERYTHING:
+        return False
+    if raft.applied != raft.delivered or raft.log.last_term != raft.term:
+        return False
+    if raft.role is FOLLOWER:
+        return raft.leader != NOBODY and raft.leader in raft.members and raft.election_us == NEVER
+    if raft.role is not LEADER or not raft.own_committed or not raft.voter_self or raft.outgoing_peers:
+        return False
+    if raft.applied < raft.noop_index:  # its lease waits for that, and would not hear of it from C
+        return False
+    if raft.releases or raft.transfer_to != NOBODY or not 0 < len(raft.send_list) <= MEMBERS_MAX:
+        return False
+    if raft.outgoing_self:
+        return False
+    return all(_follows(raft, peer, answer_us) for peer in raft.send_list)
+
+
+def _follows(raft: Raft, peer: Progress, answer_us: Micros) -> bool:
+    """Or cannot be reached, which its lane will tell when it changes."""
+    if peer.quarantine or peer.release_of or peer.offer is not None or peer.leaving_us != EVERYTHING:
+        return False
+    if not peer.reachable:
+        return True
+    if peer.learner and not peer.caught_up:
+        return False  # its rounds are measured
+    ahead = peer.flow is REPLICATE and peer.next == raft.log.last_index + 1 and peer.match >= raft.noop_index
+    return ahead and peer.retry_us <= answer_us and len(peer.inflight) <= FLIGHTS_MAX
+
+
+def _give_member(row: Any, peer: Progress) -> None:
+    row.node, row.replica, row.reachable, row.votes = peer.node, peer.replica, peer.reachable, not peer.learner
+    row.match, row.acked, row.next, row.commit_sent = peer.match, peer.acked, peer.next, peer.commit_sent
+    row.request, row.request_floor = peer.request, peer.request_floor
+    row.contact_us, row.moved_us = peer.contact_us, peer.moved_us
+    row.flight_bytes, row.flights_n = peer.inflight_bytes, len(peer.inflight)
+    for flight, (request, size, sent_us) in zip(row.flights, peer.inflight, strict=False):
+        flight.request, flight.bytes, flight.sent_us = request, size, sent_us
+
+
+def _take_member(raft: Raft, row: Any, peer: Progress) -> None:
+    if not row.reachable:
+        return
+    peer.match, peer.acked, peer.next, peer.commit_sent = row.match, row.acked, row.next, row.commit_sent
+    peer.request, peer.contact_us, peer.moved_us = row.request, row.contact_us, row.moved_us
+    flights = row.flights[0 : row.flights_n]
+    peer.inflight = deque((flight.request, flight.bytes, flight.sent_us) for flight in flights)
+    peer.inflight_bytes = row.flight_bytes
+    if flights:
+        raft.retry_us = min(raft.retry_us, peer.moved_us + peer.retry_us)
+
+
+class Rafts(Mapping[GroupId, Raft]):
+    """The machines of one process's groups: complete, and to do anything with, but for what glance and look give."""
+
+    def __init__(self, fast_path: FastPath, released: Callable[[Raft, Turns], None]) -> None:
+        """released: told of each group that C gives back."""
+        self._rafts: dict[GroupId, Raft] = {}
+        self._fast_path, self._released, self._held = fast_path, released, fast_path.held
+
+    def __getitem__(self, group: GroupId) -> Raft:
+        raft = self._rafts[group]
+        if group in self._held:
+            self._released(raft, self._fast_path.release(raft))
+        return raft
+
+    def __setitem__(self, group: GroupId, raft: Raft) -> None:
+        self._rafts[group] = raft
+
+    def __delitem__(self, group: GroupId) -> None:
+        assert not self._fast_path.holds(group)
+        del self._rafts[group]
+
+    def __contains__(self, group: object) -> bool:
+        return group in self._rafts
+
+    def __iter__(self) -> Iterator[GroupId]:
+        return iter(self._rafts)
+
+    def __len__(self) -> int:
+        return len(self._rafts)
+
+    def glance(self, group: GroupId) -> Raft:
+        """To read role, term, leader, members and lease; its positions may be old."""
+        return self._rafts[group]
+
+    def glances(self) -> list[tuple[GroupId, Raft]]:
+        return list(self._rafts.items())
+
+    def look(self, group: GroupId) -> Raft:
+        """To read anything, and change nothing."""
+        raft = self._rafts[group]
+        if group in self._held:
+            self._fast_path.look(raft)
+        return raft

@@ -1,0 +1,60 @@
+"""Where nodes are: the newest word counts, the list of members follows, and a search dials one address at a time."""
+
+from msgspec.structs import replace
+
+from nodedb_node.membership.addresses import SOON_S, Addresses, Search, own_host, place_of
+from nodedb_node.membership.cluster import Cluster, Node
+from nodedb_node.transport.interface import Address
+
+
+def node(number: int, host: str) -> Node:
+    return Node(number, str(number) * 40, host, 6379, 7000, 6490, 6500)
+
+
+CLUSTER = Cluster("c" * 32, 8, 1, tuple(node(number, f"10.0.0.{number}") for number in (1, 2, 3)), 3, 7)
+
+
+def hosts(cluster: Cluster) -> list[str]:
+    return [one.host for one in cluster.nodes]
+
+
+def test_the_newest_word_of_a_node_counts_before_the_list_does() -> None:
+    places = Addresses(place_of(node(1, "10.9.0.1"), 5))
+    assert hosts(places.applied(CLUSTER)) == ["10.9.0.1", "10.0.0.2", "10.0.0.3"]
+    two, three = CLUSTER.nodes[1].node_id, CLUSTER.nodes[2].node_id
+    assert places.learn([place_of(node(2, "10.9.0.2"), 4), place_of(node(1, "6.6.6.6"), 99)], two)
+    assert not places.learn([place_of(node(2, "10.0.0.2"), 3)], three), "older"
+    assert not places.learn([place_of(node(2, ""), 4)], two), "says less"
+    assert not places.learn([place_of(node(2, "192.168.0.2"), 4)], three), "another network's view of the same start"
+    assert hosts(places.applied(CLUSTER)) == ["10.9.0.1", "10.9.0.2", "10.0.0.3"]
+    assert places.learn([place_of(node(2, "10.8.0.2"), 9999)], three)
+    assert hosts(places.applied(CLUSTER))[1] == "10.8.0.2"
+    assert places.learn([place_of(node(2, "10.7.0.2"), 5)], two), "whatever others have said of it"
+
+
+def test_a_list_that_moves_a_node_is_newer_than_what_was_heard() -> None:
+    places = Addresses(place_of(CLUSTER.nodes[0], 5))
+    places.learn([place_of(node(2, "10.9.0.2"), 4), place_of(node(3, "10.9.0.3"), 4)], "")
+    listed = replace(CLUSTER, nodes=(*CLUSTER.nodes[:2], node(3, "10.7.0.3")))
+    places.follow(CLUSTER, listed)
+    assert hosts(places.applied(listed)) == ["10.0.0.1", "10.9.0.2", "10.7.0.3"]
+
+
+def test_a_search_dials_one_address_after_the_other_and_begins_with_all_that_were_ever_known() -> None:
+    places = Addresses(place_of(node(1, "10.9.0.1"), 5))
+    places.applied(CLUSTER)
+    ever = list(places.ever)
+    assert {one.host for one in ever} == {"10.0.0.1", "10.0.0.2", "10.0.0.3", "10.9.0.1"}
+    search = Search()
+    assert search.next(100.0, []) is None
+    dialled = [search.next(100.0 + SOON_S * turn, ever) for turn in range(1, 5)]
+    assert set(dialled) == set(ever)
+    assert search.next(100.0 + SOON_S * 4, ever) is None, "not yet"
+    search.found()
+    assert isinstance(search.next(100.0 + SOON_S * 4, ever), Address)
+
+
+def test_a_node_that_listens_everywhere_is_where_others_see_it() -> None:
+    assert own_host("10.0.0.1", []) == "10.0.0.1"
+    assert own_host("10.0.0.1", ["192.168.0.1", "10.0.0.1"]) == "10.0.0.1", "two networks, and one is as before"
+    assert own_host("10.0.0.1", ["10.9.0.1", "192.168.0.1", "10.9.0.1"]) == "10.9.0.1"

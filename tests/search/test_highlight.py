@@ -1,0 +1,65 @@
+"""What HIGHLIGHT and SUMMARIZE make of texts."""
+
+import pytest
+
+from workers.engines import EngineCatalog
+from workers.search.highlight import Highlight, Meant, Summary, meant_by
+from workers.search.query import parse
+from workers.search.request import parse_search
+from workers.search.schema import Field, Schema, SchemaError, parse_create, raw
+
+SCHEMA = Schema("idx", 1, "HASH", [""], [Field("title", "title", "TEXT")], [])
+
+
+def meant(query: str, verbatim: bool = False) -> Meant:
+    return meant_by(SCHEMA, parse(query, {})[0], verbatim)
+
+
+@pytest.mark.parametrize(
+    ("query", "shown"),
+    [
+        ("run", "[Running], she runs to a doctor"),
+        ("doc*", "Running, she runs to a [doctor]"),
+        ('"she runs"', "Running, [she] [runs] to a doctor"),
+        ("doctor -she", "Running, she runs to a [doctor]"),
+    ],
+)
+def test_words_are_highlighted(query: str, shown: str) -> None:
+    text = "Running, she runs to a doctor"
+    expected = shown.replace("she runs to", "she [runs] to") if query == "run" else shown
+    assert Highlight(None, "[", "]").apply(text, meant(query)) == expected
+
+
+def test_the_parts_with_most_hits_make_the_summary() -> None:
+    text = " ".join(f"w{number}" if number % 40 else "hit" for number in range(200)) + " hit hit"
+    shown = Summary(None, parts=2, words=4, separator="|").apply(text, meant("hit"))
+    assert shown == "hit w1|w199 hit hit|"
+    assert Summary(None, 1, 3, "").apply("one two three four", meant("five")) == "one two three"
+
+
+def test_what_declarations_refuse_by_name() -> None:
+    fields, vector = ["SCHEMA", "title", "TEXT"], ["TYPE", "FLOAT32", "DISTANCE_METRIC", "L2"]
+    for words, named in (
+        (["FILTER", "@a>1", *fields], "FILTER"),
+        (["LANGUAGE", "klingon", *fields], "klingon"),
+        ([*fields, "PHONETIC", "dm:en"], "PHONETIC"),
+        ([*fields, "title", "TAG"], "title"),
+        ([*fields, "x", "GEOPOINT"], "x"),
+        ([*fields, "v", "VECTOR", "FLAT", "2", "DIM", "3"], "DISTANCE_METRIC"),
+        ([*fields, "v", "VECTOR", "FLAT", "6", *vector, "DIM", "0000000019999999999"], "dimensions"),
+        (["PREFIX", "1", "p" * 70_000, *fields], "65535"),
+        ([*fields, "\udcff", "TAG"], "UTF-8"),
+    ):
+        with pytest.raises(SchemaError, match=named):
+            parse_create([b"ft.create", b"idx", *map(raw, words)])
+    for option in ("EXPLAINSCORE", "EXPANDER none", "NOSUCH"):
+        with pytest.raises(SchemaError, match=f"(?i){option.split()[0]}"):
+            parse_search([b"a b", *option.encode().split()]).parsed()
+
+
+def test_names_of_indexes() -> None:
+    schemas = EngineCatalog().added(SCHEMA).named("also", "idx")
+    assert schemas.find("also") == schemas.find("idx") is not None
+    altered = schemas.altered(schemas.indexes[0], [Field("tag", "tag", "TAG")])
+    assert [index.number for index in altered.indexes] == [2] and altered.find("also") == altered.indexes[0]
+    assert altered.named("also", None).find("also") is None and altered.without(altered.indexes[0]).aliases == {}

@@ -1,0 +1,99 @@
+"""A session over plain duckdb: what workers/sql gives to a client, for tests of the protocol. As a program it serves
+the PostgreSQL protocol on a port."""
+
+import asyncio
+import socket
+import sys
+
+import duckdb
+
+from nodedb_node.config import ClientsSection
+from workers.sql.lexer import SqlError, unqualified
+from workers.sql.pgwire.catalog import Catalogs
+from workers.sql.pgwire.dispatch import Asker
+from workers.sql.pgwire.server import Server
+from workers.sql.pgwire.tls import Certificate
+from workers.sql.session import Answer, Listed
+
+SCRIPT = """
+CREATE TABLE users AS SELECT 'user:' || i AS key, 'name' || i AS name, i::BIGINT AS age, i * 1.5::DOUBLE AS score,
+  TIMESTAMPTZ '2026-01-01 00:00:00+00' + to_minutes(i) AS seen, i % 2 = 0 AS member FROM range(1000) r(i);
+INSERT INTO users (key) VALUES ('user:none');
+CREATE TABLE cities AS SELECT 'city:1' AS key, 'Rome' AS name;
+"""
+STATES = {"ParserException": "42601", "BinderException": "42703", "CatalogException": "42P01"}
+
+
+class Session:
+    """One client's."""
+
+    def __init__(self, db):
+        self.db, self.settings = db.cursor(), {}
+
+    running = 0  # questions of all clients
+
+    async def answer(self, text, parameters=()):
+        Session.running += 1
+        try:
+            return await asyncio.to_thread(self.run, text, parameters)
+        finally:
+            Session.running -= 1
+
+    def run(self, text, parameters):
+        text = unqualified(text)
+        try:
+            found = self.db.sql(text, params=list(parameters) or None)
+            table = None if found is None else found.to_arrow_table()
+        except duckdb.InterruptException:
+            raise SqlError("57014", "canceling statement due to user request") from None
+        except duckdb.Error as error:
+            raise SqlError(STATES.get(type(error).__name__, "XX000"), str(error).partition("\n")[0]) from None
+        if found is None:
+            return Answer("CREATE TABLE", None)
+        return Answer(f"SELECT {table.num_rows}", table)
+
+    async def describe(self, text):
+        return self.run(f"SELECT * FROM ({text}) LIMIT 0", ()).table.schema
+
+    def cancel(self):
+        self.db.interrupt()
+
+    async def tables(self):
+        names = [name for (name,) in self.db.execute("SELECT table_name FROM duckdb_tables()").fetchall()]
+        return [Listed(name, [], self.db.table(name).limit(0).to_arrow_table().schema) for name in names]
+
+
+def database():
+    db = duckdb.connect(config={"python_enable_replacements": False})
+    db.execute(SCRIPT)
+    return db
+
+
+async def serve(port, db=None, tls=lambda: None, password=None, only_tls=False, connections_max=100, login_s=10.0):
+    """A server that lets everybody in, or those with the password."""
+    db, catalogs = db or database(), Catalogs()
+
+    async def enter(user, database, given, address, local):
+        if password is not None and given is None:
+            return None
+        if password is not None and given != password:
+            raise SqlError("28P01", f'password authentication failed for user "{user}"')
+        return Asker(user, database, Session(db), catalogs)
+
+    listening = socket.create_server(("127.0.0.1", port))
+    server = Server(enter, connections_max, login_s, tls, only_tls)
+    await server.start(listening)
+    return server, listening.getsockname()[1]
+
+
+async def main():
+    files = [sys.argv[2]] * 2 if len(sys.argv) > 2 else ["", ""]
+    clients = ClientsSection(tls="both" if files[0] else "off", tls_cert=files[0], tls_key=files[1])
+    await serve(int(sys.argv[1]), tls=Certificate(clients).context)
+    await asyncio.Event().wait()
+
+
+if __name__ == "__main__":
+    import uvloop
+
+    uvloop.run(main())

@@ -1,0 +1,107 @@
+"""Questions of clients that come before those for rows: each one here has a construction that some client's has."""
+
+import pyarrow as pa
+import pytest
+
+from workers.sql.lexer import SqlError
+from workers.sql.pgwire.catalog import Catalogs
+from workers.sql.pgwire.dialect import about, looks_around
+from workers.sql.pgwire.parameter_types import inferred
+
+TABLES = {
+    "users": pa.schema([("key", pa.string()), ("age", pa.int64()), ("seen", pa.timestamp("us", "UTC"))]),
+    "Odd one": pa.schema([("key", pa.string()), ("tags", pa.list_(pa.string()))]),
+}
+OF_USERS = "(SELECT oid FROM pg_class WHERE relname = 'users')"
+ASKED = {
+    "SELECT version() LIKE 'PostgreSQL 15%', current_user, current_database(), current_schema()": [
+        (True, "ann", "shop", "public")
+    ],
+    # psql
+    "SELECT c.relname, pg_catalog.pg_get_userbyid(c.relowner) FROM pg_catalog.pg_class c "
+    "LEFT JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace "
+    "WHERE n.nspname OPERATOR(pg_catalog.~) '^(public)$' COLLATE pg_catalog.default ORDER BY 1": [
+        ("Odd one", "ann"),
+        ("users", "ann"),
+    ],
+    "SELECT a.attname, pg_catalog.format_type(a.atttypid, a.atttypmod) FROM pg_catalog.pg_attribute a WHERE "
+    f"a.attrelid = {OF_USERS} AND a.attnum > 0 ORDER BY a.attnum": [
+        ("key", "text"),
+        ("age", "bigint"),
+        ("seen", "timestamp with time zone"),
+    ],
+    "SELECT pg_catalog.array_to_string(ARRAY(SELECT 'a' FROM pg_catalog.generate_series(0, 1) s), ',')": [("a,a",)],
+    # drivers
+    "SELECT t.oid, typarray FROM pg_type t WHERE t.oid = to_regtype('int4')": [(23, 1007)],
+    "SELECT typelem::regtype::text FROM pg_type WHERE oid = ANY('{1009}'::oid[])": [("text",)],
+    "SELECT pg_catalog.pg_class.relname FROM pg_catalog.pg_class WHERE pg_catalog.pg_class.oid = 'users'::regclass": [
+        ("users",)
+    ],
+    "SELECT (information_schema._pg_expandarray(i.indkey)).n FROM pg_catalog.pg_index i": [],
+    "SELECT count(*) > 9 FROM pg_catalog.pg_get_keywords() WHERE word <> ALL ('{a,abs}'::text[])": [(True,)],
+    # dashboards
+    "SELECT quote_ident(table_name) AS t FROM information_schema.tables WHERE table_schema IN ("
+    "SELECT CASE WHEN trim(s[i]) = '\"$user\"' THEN user ELSE trim(s[i]) END FROM generate_series("
+    "array_lower(string_to_array(current_setting('search_path'), ','), 1), "
+    "array_upper(string_to_array(current_setting('search_path'), ','), 1)) AS i, "
+    "string_to_array(current_setting('search_path'), ',') s) ORDER BY 1": [('"Odd one"',), ("users",)],
+    "SELECT column_name, data_type, is_nullable FROM information_schema.columns WHERE table_name = 'Odd one' ORDER BY "
+    "ordinal_position": [("key", "text", "YES"), ("tags", "ARRAY", "YES")],
+    "SELECT current_setting('server_version_num')::int / 100": [(1500,)],
+}
+
+
+@pytest.fixture(scope="module")
+def ask():
+    catalogs = Catalogs()
+
+    def asked(text, parameters=()):
+        assert looks_around(text)
+        table = catalogs.view(TABLES, "ann", "shop").answer(about(text, TABLES), parameters)
+        return [tuple(row.values()) for row in table.to_pylist()]
+
+    return asked
+
+
+def test_the_catalog_answers_what_clients_ask(ask) -> None:
+    for text, wanted in ASKED.items():
+        assert ask(text) == wanted, text
+
+
+def test_questions_about_tables_are_not_for_the_catalog(ask) -> None:
+    assert not looks_around("SELECT * FROM users")
+    assert about("SELECT pg_typeof(age) FROM users", TABLES) is None
+    with pytest.raises(SqlError) as error:
+        about("SELECT * FROM users, pg_class", TABLES)
+    assert error.value.code == "0A000"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "SELECT * FROM information_schema.tables, read_text('/etc/hostname')",
+        "SELECT getenv('HOME'), (SELECT count(*) FROM pg_class, glob('/*'))",
+        "SELECT (((((FROM pg_class",
+        "SELECT " + "(" * 5000 + "1" + ")" * 5000,
+        "WITH x AS (SELECT 1) DELETE FROM pg_class",  # other users have it too
+        "SELECT 1 AS n INTO mine",
+        "SELECT unnest(range(2000000))",
+    ],
+)
+def test_the_catalog_reaches_nothing_else(ask, text) -> None:
+    with pytest.raises(SqlError):
+        ask(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "wanted"),
+    [
+        ("SELECT * FROM users WHERE age > $1 AND key IN ($2) LIMIT $3", [20, 25, 20]),
+        ("SELECT $1::int, $2 FROM users WHERE age = ANY($3) OR age BETWEEN $4 AND 5", [23, 25, 1016, 20]),
+        ("SELECT * FROM users WHERE seen > now() - $1 AND seen < $2", [1186, 1184]),
+        ("SELECT count(*) FROM users HAVING count(*) > $1", [20]),
+        ("SELECT ((( $1", [25]),
+    ],
+)
+def test_a_parameter_has_the_type_of_what_it_stands_beside(text, wanted) -> None:
+    assert inferred(text, len(wanted), TABLES) == wanted

@@ -1,0 +1,75 @@
+"""CREATE TABLE and DROP TABLE, and the text of statements as the node reads it."""
+
+import pytest
+
+from workers.sql.ddl import Create, Drop, parse
+from workers.sql.lexer import Pieces, SqlError, filled, pieces, unqualified
+from workers.sql.table import Column
+
+
+def test_a_table_has_the_types_of_postgresql() -> None:
+    text = """CREATE TABLE IF NOT EXISTS public."My Users" ( -- a comment
+        name text, city BIGINT, price numeric(10, 2), score double precision, seen timestamp with time zone
+    ) WITH (prefix = 'user''s:');"""
+    found = parse(text)
+    assert isinstance(found, Create) and found.unless_there
+    assert (found.table.name, found.table.prefix, found.table.kind) == ("My Users", "user's:", "hash")
+    kinds = ["VARCHAR", "BIGINT", "DECIMAL(10,2)", "DOUBLE", "TIMESTAMP WITH TIME ZONE"]
+    assert [column.type for column in found.table.columns] == kinds
+
+
+def test_columns_of_documents_have_paths() -> None:
+    found = parse("CREATE TABLE d (a text, b bigint PATH '$.in.b') WITH (type = 'json', prefix = 'd:')")
+    assert isinstance(found, Create)
+    assert found.table.columns == [Column("a", "VARCHAR", '$["a"]'), Column("b", "BIGINT", "$.in.b")]
+
+
+def test_tables_are_dropped_by_name() -> None:
+    assert parse("drop table if exists a, public.b cascade") == Drop(["a", "b"], True)
+
+
+@pytest.mark.parametrize(
+    ("text", "code"),
+    [
+        ("CREATE TABLE a (b text)", "42601"),
+        ("CREATE TABLE a () WITH (prefix = 'a')", "42601"),
+        ("CREATE TABLE a (b text) WITH (prefix = 'a') x", "42601"),
+        ("CREATE TABLE a (b text, b text) WITH (prefix = 'a')", "42701"),
+        ("CREATE TABLE a (key text) WITH (prefix = 'a')", "42701"),
+        ("CREATE TABLE a (b text, \"B\" text) WITH (prefix = 'a')", "42701"),
+        ("CREATE TABLE a (b nothing) WITH (prefix = 'a')", "42704"),
+        ("CREATE TABLE a (b text) WITH (prefix = 'a', type = 'x')", "22023"),
+        ("CREATE TABLE a (b text) WITH (color = 'a')", "22023"),
+        (f"CREATE TABLE {'a' * 64} (b text) WITH (prefix = 'a')", "42622"),
+        ("CREATE VIEW a AS SELECT 1", "0A000"),
+        ("DROP TABLE", "42601"),
+        ("CREATE TABLE other.a (b text) WITH (prefix = 'a')", "3F000"),
+    ],
+)
+def test_what_cannot_be_declared_says_why(text: str, code: str) -> None:
+    with pytest.raises(SqlError) as refused:
+        parse(text)
+    assert refused.value.code == code
+
+
+def test_parameters_take_their_places_but_in_texts() -> None:
+    text = "SELECT '$1', \"$1\", a$1, /* $1 */ $1, $2 -- $2"
+    assert filled(text, ["it's", None]) == "SELECT '$1', \"$1\", a$1, /* $1 */ 'it''s', NULL -- $2"
+    with pytest.raises(SqlError, match=r"\$3"):
+        filled("SELECT $3", ["a"])
+
+
+@pytest.mark.parametrize("begun", ["/*", "$a$ $b", "'", '"', "e'", "$"])
+def test_what_has_no_end_takes_no_time(begun: str) -> None:
+    """One that looked for each end anew would take an hour."""
+    assert pieces("SELECT " + begun * 300_001)[0] == ("word", "SELECT")
+
+
+def test_a_second_statement_is_seen() -> None:
+    texts = {"SELECT 1;": False, "SELECT ';' /* ; */ ; ;": False, "SELECT 1; SELECT 2": True, "SELECT 1 --\r; x": True}
+    assert {text: Pieces(text).several for text in texts} == texts
+
+
+def test_the_schema_public_needs_no_name() -> None:
+    assert unqualified('SELECT public.a.b, "public".a FROM public . a') == "SELECT a.b, a FROM   a"
+    assert unqualified("SELECT 'public.a', a.public.b, public") == "SELECT 'public.a', a.public.b, public"

@@ -1,0 +1,56 @@
+"""What comes over the lanes to a group's members, in the order in which it comes."""
+
+from typing import Any
+
+from nodedb_node._native import lib
+from nodedb_node.ids import NodeId, Process
+from nodedb_node.membership.cluster import Cluster, Node
+from nodedb_node.rpc.frame import Kind
+from nodedb_node.rpc.messages import Type
+from nodedb_node.transport.interface import Arrival, PeerUp
+from workers.shard.member_lanes import MemberLanes
+
+OTHER = Node(2, "b" * 40, "127.0.0.1", 1, 2, 3, 4)
+
+
+class Stage:
+    """Log, engine, turns and loop in one: notes what it is asked to do."""
+
+    def __init__(self) -> None:
+        self.done: list[tuple[Any, ...]] = []
+        self.later: list[Any] = []
+
+    def defer(self, call: Any) -> None:
+        self.later.append(call)
+
+    def call_later(self, _: float, call: Any) -> None:
+        pass
+
+    def do_snapshots(self) -> None:
+        return None
+
+    def next_deadline_us(self) -> None:
+        return None
+
+    def take_remote(self, member: int, kind: int, body: bytes, now_us: int, stamp: object) -> int:
+        self.done.append(("take_remote", member, kind, body))
+        return 0
+
+    def __getattr__(self, name: str) -> Any:
+        return lambda *arguments: self.done.append((name, *arguments))
+
+
+def test_a_command_that_comes_with_the_lane_is_done() -> None:
+    """Its sender waits for the answer: were it lost, until the deadline."""
+    stage: Any = Stage()
+    cluster = Cluster("c" * 32, 8, 1, (Node(1, "a" * 40, "127.0.0.1", 1, 2, 3, 4), OTHER))
+    lanes = MemberLanes(cluster, 1, 0, stage, stage, stage, lambda: 1, lambda why: None, stage, stage)
+    lanes.opened(stage, stage.defer)
+    peer, lane = NodeId(OTHER.node_id), Process(1)
+    lanes.on_peer(PeerUp(peer, lane, 7))
+    assert lanes.on_frame(Arrival(peer, lane, 7, Kind.QUERY, Type.COMMANDS, b"get", 0, 0, 0))
+    while stage.later:
+        stage.later.pop(0)()
+    member = OTHER.member(0)
+    wanted = [("remote_up", member, True), ("take_remote", member, lib.ND_REMOTE_COMMANDS, b"get")]
+    assert [row for row in stage.done if row[0] in ("remote_up", "take_remote")] == wanted

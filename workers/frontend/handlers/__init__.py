@@ -1,0 +1,1 @@
+"""The commands that Python answers, one module per command family."""

@@ -1,0 +1,211 @@
+"""Handlers of what operators ask of a running node: INFO, CONFIG SET, SLOWLOG, LATENCY, SHUTDOWN.
+
+They cover all workers of the node; INFO on a worker's own port that worker alone.
+"""
+
+from nodedb_node.errors import Kind
+from nodedb_node.routing.table import groups_of_slots
+from workers import resp
+from workers.frontend import live_settings
+from workers.frontend.context import Context
+from workers.frontend.handlers.auth import AsyncHandler
+from workers.frontend.handlers.clients import lines
+from workers.frontend.handlers.keyspace import figures
+from workers.frontend.requests import (
+    Change,
+    Count,
+    CountAnew,
+    CountCommands,
+    Filter,
+    Latency,
+    SlowCommand,
+    SlowCommands,
+)
+from workers.frontend.server_info import Calls, Figures, command_stats, total
+
+SLOW_COUNT = 10
+SHUTDOWN_WORDS = {b"nosave", b"save", b"now", b"force"}
+
+
+async def info(ctx: Context, argv: list[bytes]) -> bytes:
+    wanted = {name.decode("latin-1").lower() for name in argv[1:]}
+    everything = not wanted or wanted & {"default", "all", "everything"}
+    sections = dict(ctx.info(await ctx.ask_scope(Count(), Figures), await figures(ctx, ctx.served())))
+    if wanted & {"commandstats", "all", "everything"}:
+        sections["commandstats"] = command_stats(await ctx.ask_scope(CountCommands(), dict[str, Calls]))
+    parts = []
+    for name, facts in sections.items():
+        if everything or name in wanted:
+            lines = "".join(f"{key}:{value}\r\n" for key, value in facts.items())
+            parts.append(f"# {name.capitalize() if len(name) > 3 else name.upper()}\r\n{lines}")
+    return resp.verbatim("\r\n".join(parts), ctx.resp)
+
+
+async def memory_stats(ctx: Context, argv: list[bytes]) -> bytes:
+    """The figures of Redis's answer that mean something here."""
+    counted, rows = await ctx.ask_scope(Count(), Figures), await figures(ctx, ctx.served())
+    all_, keys = total(counted), sum(number for number, _, _ in rows)
+    overhead = max(0, all_.memory_bytes - all_.data_bytes)
+    facts: dict[str, int | float] = {
+        "total.allocated": all_.memory_bytes,
+        "overhead.total": overhead,
+        "keys.count": keys,
+        "keys.bytes-per-key": all_.data_bytes // max(1, keys),
+        "dataset.bytes": all_.data_bytes,
+        "dataset.percentage": 100 * all_.data_bytes / max(1, all_.data_bytes + overhead),
+        "allocator.resident": all_.resident_bytes,
+        "fragmentation": all_.resident_bytes / max(1, all_.memory_bytes),
+        "fragmentation.bytes": all_.resident_bytes - all_.memory_bytes,
+    }
+    parts = [
+        resp.bulk(name.encode())
+        + (resp.encode(value, ctx.resp) if isinstance(value, int) else resp.double(value, ctx.resp))
+        for name, value in facts.items()
+    ]
+    return resp.map_head(len(facts), ctx.resp) + b"".join(parts)
+
+
+async def config_set(ctx: Context, argv: list[bytes]) -> bytes:
+    """All of them or none."""
+    present, values = ctx.settings(), dict[str, int]()
+    names = [name.decode("latin-1").lower() for name in argv[2::2]]
+    for name, text in zip(names, argv[3::2], strict=False):
+        if name not in present and name not in live_settings.USERS:
+            return resp.error(f"ERR Unknown option or number of arguments for CONFIG SET - '{name}'")
+        try:
+            if names.count(name) > 1:
+                raise live_settings.Refused("duplicate parameter")
+            value = live_settings.parse(name, text.decode("latin-1"), present)
+        except live_settings.Refused as error:
+            return resp.error(f"ERR CONFIG SET failed (possibly related to argument '{name}') - {error}")
+        if value is not None:
+            values[name] = value
+    if len(argv) % 2:
+        return resp.error(Kind.WRONG_ARITY.value.format(name="config|set"))
+    if values:
+        await ctx.ask_all(Change(values), None)
+    return resp.OK
+
+
+async def config_resetstat(ctx: Context, argv: list[bytes]) -> bytes:
+    """Begins the counts of INFO anew, at the workers that it is about; `/metrics` counts on."""
+    await ctx.ask_scope(CountAnew(), None)
+    return resp.OK
+
+
+async def _slow(ctx: Context, reset: bool) -> list[SlowCommand]:
+    """The slow commands of all workers, the newest first."""
+    found = await ctx.ask_all(SlowCommands(reset), list[SlowCommand])
+    return sorted(
+        (slow for of_worker in found for slow in of_worker), key=lambda slow: (slow.at_s, slow.id), reverse=True
+    )
+
+
+async def slowlog_get(ctx: Context, argv: list[bytes]) -> bytes:
+    count = resp.integer(argv[2]) if len(argv) > 2 else SLOW_COUNT
+    if len(argv) > 3:
+        return resp.error("ERR unknown subcommand or wrong number of arguments for 'GET'. Try SLOWLOG HELP.")
+    if count is None or count < -1:
+        return resp.error("ERR count should be greater than or equal to -1")
+    found = await _slow(ctx, reset=False)
+    found = found if count < 0 else found[:count]
+    elsewhere = [slow.client for slow in found if slow.client and not slow.address]  # another worker knows who it was
+    known = await lines(ctx, Filter(ids=elsewhere)) if elsewhere else {}
+    clients = {number: dict(field.split("=", 1) for field in line.split(" ")) for number, line in known.items()}
+    entries: list[resp.Value] = []
+    for slow in found:
+        client = clients.get(slow.client, {"addr": slow.address, "name": slow.name.decode("latin-1")})
+        arguments: list[resp.Value] = [*slow.arguments]
+        entries.append([slow.id, slow.at_s, slow.took_us, arguments, client["addr"], client["name"]])
+    return resp.encode(entries, ctx.resp)
+
+
+async def slowlog_len(ctx: Context, argv: list[bytes]) -> bytes:
+    return resp.encode(len(await _slow(ctx, reset=False)), ctx.resp)
+
+
+async def slowlog_reset(ctx: Context, argv: list[bytes]) -> bytes:
+    await _slow(ctx, reset=True)
+    return resp.OK
+
+
+Samples = list[tuple[int, int]]
+
+
+async def _events(ctx: Context, reset: list[str] | None = None) -> dict[str, tuple[int, Samples]]:
+    """The events of all workers: the largest time, and samples by time."""
+    joined: dict[str, tuple[int, Samples]] = {}
+    for of_worker in await ctx.ask_all(Latency(reset), dict[str, tuple[int, Samples]]):
+        for event, (largest, samples) in of_worker.items():
+            before, others = joined.get(event, (0, []))
+            joined[event] = (max(before, largest), sorted([*others, *samples]))
+    return joined
+
+
+async def latency_latest(ctx: Context, argv: list[bytes]) -> bytes:
+    rows: list[resp.Value] = []
+    for event, (largest, samples) in (await _events(ctx)).items():
+        rows.append([event, *samples[-1], largest])
+    return resp.encode(rows, ctx.resp)
+
+
+async def latency_history(ctx: Context, argv: list[bytes]) -> bytes:
+    _, samples = (await _events(ctx)).get(argv[2].decode("latin-1"), (0, []))
+    return resp.encode([[*sample] for sample in samples], ctx.resp)
+
+
+async def latency_reset(ctx: Context, argv: list[bytes]) -> bytes:
+    names = [name.decode("latin-1") for name in argv[2:]]
+    known = await _events(ctx, reset=names)
+    return resp.encode(len([event for event in known if not names or event in names]), ctx.resp)
+
+
+async def shutdown(ctx: Context, argv: list[bytes]) -> bytes:
+    """No answer but the end of the connection, as in Redis. Acknowledged writes are on the disk, whatever is asked."""
+    words = [word.lower() for word in argv[1:]]
+    if words == [b"abort"]:
+        return resp.error("ERR No shutdown in progress.")
+    if set(words) - SHUTDOWN_WORDS or {b"save", b"nosave"} <= set(words):
+        return resp.error(Kind.SYNTAX.value)
+    ctx.stop_node()
+    ctx.closing = True
+    return b""
+
+
+async def cluster_failover(ctx: Context, argv: list[bytes]) -> bytes:
+    """OK: the worker will lead these groups, as soon as it has all that they hold. A majority always decides who leads,
+    so FORCE only does without the master's answer, and there is no TAKEOVER."""
+    how = [word.lower() for word in argv[2:]]
+    if how not in ([], [b"force"], [b"takeover"]):
+        return resp.error(Kind.SYNTAX.value)
+    if how == [b"takeover"]:
+        return resp.error(
+            "ERR no node leads without a majority: use FORCE; where the others are lost for good, nodedb-node recover"
+        )
+    members = {member.id: member for member in ctx.members()}
+    if ctx.myself not in members or not (own := members[ctx.myself]).master:
+        return resp.error(
+            "ERR You should send CLUSTER FAILOVER to a replica; this worker leads keys itself, and "
+            "nodedb-node group transfer hands it others"
+        )
+    master = members[own.master]
+    if not master.up and not how:
+        return resp.error("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE")
+    refused = await ctx.access.take_over(groups_of_slots(master.slots, ctx.groups))
+    return resp.error(f"ERR {refused}") if refused else resp.OK
+
+
+HANDLERS: dict[str, AsyncHandler] = {
+    "info": info,
+    "config|set": config_set,
+    "config|resetstat": config_resetstat,
+    "cluster|failover": cluster_failover,
+    "slowlog|get": slowlog_get,
+    "slowlog|len": slowlog_len,
+    "slowlog|reset": slowlog_reset,
+    "memory|stats": memory_stats,
+    "latency|latest": latency_latest,
+    "latency|history": latency_history,
+    "latency|reset": latency_reset,
+    "shutdown": shutdown,
+}

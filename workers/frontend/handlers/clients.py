@@ -1,0 +1,158 @@
+"""Handlers of commands about other connections: CLIENT LIST, KILL, PAUSE, UNPAUSE, UNBLOCK; and REPLY.
+
+Each asks all workers of the node. Invariant: a client that ends itself gets its answer first.
+"""
+
+from nodedb_node.errors import Kind
+from nodedb_node.native import clients as native
+from workers import resp
+from workers.frontend.context import Context
+from workers.frontend.handlers.auth import AsyncHandler
+from workers.frontend.handlers.connection import client_id_of
+from workers.frontend.requests import EndClients, Filter, ListClients, Pause, Unblock
+
+TYPES = {b"normal": "normal", b"pubsub": "pubsub", b"master": "master", b"replica": "replica", b"slave": "replica"}
+SYNTAX = resp.error(Kind.SYNTAX.value)
+
+
+class Wrong(resp.ReplyError):
+    """The text is the reply."""
+
+
+def _type(word: bytes) -> str:
+    if word.lower() not in TYPES:
+        raise Wrong(f"ERR Unknown client type '{word.decode('latin-1')}'")
+    return TYPES[word.lower()]
+
+
+def _listed(argv: list[bytes]) -> Filter:
+    if len(argv) == 2:
+        return Filter()
+    if len(argv) == 4 and argv[2].lower() == b"type":
+        return Filter(kind=_type(argv[3]))
+    if len(argv) > 3 and argv[2].lower() == b"id":
+        numbers = [resp.integer(argument) for argument in argv[3:]]
+        if None in numbers:
+            raise Wrong("ERR Invalid client ID")
+        return Filter(ids=[number for number in numbers if number is not None])
+    raise Wrong(Kind.SYNTAX.value)
+
+
+async def lines(ctx: Context, wanted: Filter) -> dict[int, str]:
+    """By their numbers, what CLIENT LIST shows of the clients: some at a time, others are served between them."""
+    found: dict[int, str] = {}
+    for worker in range(ctx.workers):
+        first = -1
+        while first:
+            some, first = await ctx.ask_one(
+                worker, ListClients(wanted, max(0, first)), tuple[list[tuple[int, str]], int]
+            )
+            found.update(some)
+    return found
+
+
+async def client_list(ctx: Context, argv: list[bytes]) -> bytes:
+    found = await lines(ctx, _listed(argv))
+    return resp.verbatim("".join(f"{found[number]}\n" for number in sorted(found)), ctx.resp)
+
+
+def _ended(ctx: Context, options: list[bytes]) -> Filter:
+    """KILL's options: a word and its value each."""
+    found: dict[str, object] = {"but": client_id_of(ctx)}
+    if len(options) % 2:
+        raise Wrong(Kind.SYNTAX.value)
+    for word, value in zip(options[::2], options[1::2], strict=True):
+        match word.lower():
+            case b"id":
+                number = resp.integer(value)
+                if number is None or number < 1:
+                    raise Wrong("ERR client-id should be greater than 0")
+                found["ids"] = [number]
+            case b"type":
+                found["kind"] = _type(value)
+            case b"addr":
+                found["address"] = value.decode("latin-1")
+            case b"laddr":
+                found["local_address"] = value.decode("latin-1")
+            case b"user":
+                if ctx.access.find(value) is None:
+                    raise Wrong(f"ERR No such user '{value.decode('latin-1')}'")
+                found["user"] = value
+            case b"maxage":
+                age_s = resp.integer(value)
+                if age_s is None or age_s < 1:
+                    wrong = "not an integer or out of range" if age_s is None else ""
+                    raise Wrong(f"ERR maxage is {wrong}" if wrong else "ERR maxage should be greater than 0")
+                found["age_s"] = age_s
+            case b"skipme" if value.lower() in (b"yes", b"no"):
+                found["but"] = client_id_of(ctx) if value.lower() == b"yes" else 0
+            case _:
+                raise Wrong(Kind.SYNTAX.value)
+    return Filter(**found)  # type: ignore[arg-type]
+
+
+async def client_kill(ctx: Context, argv: list[bytes]) -> bytes:
+    own, by_address = client_id_of(ctx), len(argv) == 3
+    wanted = Filter(address=argv[2].decode("latin-1")) if by_address else _ended(ctx, argv[2:])
+    found = await ctx.ask_all(EndClients(wanted, own), tuple[int, bool])
+    ended = sum(count for count, _ in found)
+    ctx.closing = any(itself for _, itself in found)
+    if by_address:
+        return resp.OK if ended else resp.error("ERR No such client")
+    return resp.encode(ended, ctx.resp)
+
+
+async def client_pause(ctx: Context, argv: list[bytes]) -> bytes:
+    timeout_ms = resp.integer(argv[2])
+    if len(argv) > 4 or (len(argv) == 4 and argv[3].lower() not in (b"write", b"all")):
+        return resp.error("ERR CLIENT PAUSE mode must be WRITE or ALL") if len(argv) == 4 else SYNTAX
+    if timeout_ms is None:
+        return resp.error("ERR timeout is not an integer or out of range")
+    if timeout_ms < 0:
+        return resp.error("ERR timeout is negative")
+    what = native.PAUSE_WRITES if len(argv) == 4 and argv[3].lower() == b"write" else native.PAUSE_ALL
+    until_us = min(ctx.now_us() + timeout_ms * 1000, (1 << 63) - 1)
+    await ctx.ask_all(Pause(what, until_us), None)
+    return resp.OK
+
+
+async def client_unpause(ctx: Context, argv: list[bytes]) -> bytes:
+    await ctx.ask_all(Pause(native.PAUSE_NONE, 0), None)
+    return resp.OK
+
+
+async def client_unblock(ctx: Context, argv: list[bytes]) -> bytes:
+    number = resp.integer(argv[2])
+    if len(argv) > 4:
+        return SYNTAX
+    if len(argv) == 4 and argv[3].lower() not in (b"timeout", b"error"):
+        return resp.error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
+    if number is None:
+        return resp.error("ERR value is not an integer or out of range")
+    waited = await ctx.ask_all(Unblock(number, len(argv) == 4 and argv[3].lower() == b"error"), bool)
+    return resp.encode(int(any(waited)), ctx.resp)
+
+
+async def client_reply(ctx: Context, argv: list[bytes]) -> bytes:
+    match argv[2].lower():
+        case b"on":
+            ctx.set_quiet(0)
+            return resp.OK
+        case b"off":
+            ctx.set_quiet(native.QUIET_OFF)
+            return b""
+        case b"skip":
+            ctx.set_quiet(native.QUIET_NEXT)
+            return b""
+        case _:
+            return SYNTAX
+
+
+HANDLERS: dict[str, AsyncHandler] = {
+    "client|list": client_list,
+    "client|kill": client_kill,
+    "client|pause": client_pause,
+    "client|unpause": client_unpause,
+    "client|unblock": client_unblock,
+    "client|reply": client_reply,
+}

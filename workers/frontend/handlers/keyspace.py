@@ -1,0 +1,257 @@
+"""Handlers of commands about all keys: DBSIZE, KEYS, SCAN, RANDOMKEY, FLUSHALL, and of a slot's keys.
+
+On the shared port they cover the database, on a worker's port the groups that this worker leads. Each is composed of
+internal commands about one group. Whoever leads the group runs them, here or on another node, in its own order of reads
+and writes, so the whole is of no single moment. Invariant: an error of one part is the answer of the whole. World file.
+"""
+
+import asyncio
+import random
+import sys
+from collections.abc import AsyncIterator, Iterable, Sequence
+from typing import NamedTuple
+
+from nodedb_node.errors import Kind
+from nodedb_node.routing.partition import VSHARDS, group_of_vshard, vshards_of_group, worker_of_group
+from nodedb_node.routing.table import SLOTS, vshard_of_slot
+from workers import resp
+from workers.engines import EngineCatalog
+from workers.frontend.context import Context
+from workers.frontend.handlers.auth import AsyncHandler
+
+KEYS_STEP = b"1024"
+DATABASES = 16
+DROPPED_ROWS = 10_000  # deleted in one go: some milliseconds
+TOO_MANY = "ERR these keys are more than output_bytes_max: ask for fewer at a time, as with SCAN"
+CURSOR_VSHARD_MASK = VSHARDS - 1
+CURSORS = 1 << 53  # see csrc/commands/cmd_node.c
+
+
+async def _ask(ctx: Context, vshard: int, argv: list[bytes]) -> bytes:
+    """The raw reply of whoever leads the vShard's group, which is always the same worker of its node."""
+    worker = worker_of_group(group_of_vshard(vshard, ctx.groups), ctx.groups, ctx.workers)
+    reply = await ctx.call(int(worker), vshard, argv)
+    if reply.startswith(b"-"):
+        raise resp.ReplyError(reply[1:-2].decode())
+    return reply
+
+
+async def each_group(ctx: Context, groups: Iterable[int], argv: list[bytes]) -> list[resp.Reply]:
+    """The answer of each of these groups; all are waited for: an answer says that nothing of the command happens any
+    more."""
+    return await _all_of(ctx, (vshards_of_group(group, ctx.groups)[0] for group in groups), argv)
+
+
+async def _all_of(ctx: Context, vshards: Iterable[int], argv: list[bytes]) -> list[resp.Reply]:
+    found = await asyncio.gather(*(_ask(ctx, vshard, argv) for vshard in vshards), return_exceptions=True)
+    for reply in found:
+        if isinstance(reply, BaseException):
+            raise reply
+    return [resp.decode(reply) for reply in found if isinstance(reply, bytes)]
+
+
+async def databases(ctx: Context, groups: Sequence[int]) -> list[tuple[int, int]]:
+    """The number of keys that each database has in these groups, and how many of them have an expiry."""
+    return await _pairs(ctx, groups, b"nd.dbsize")
+
+
+async def figures(ctx: Context, groups: Sequence[int]) -> list[tuple[int, int, int]]:
+    """The same, and how many ms the keys with an expiry still live on average."""
+    counts, lives = await asyncio.gather(databases(ctx, groups), _ttls(ctx, groups))
+    return [(*row, ttl_ms) for row, ttl_ms in zip(counts, lives, strict=True)]
+
+
+async def _ttls(ctx: Context, groups: Sequence[int]) -> list[int]:
+    """The average of some keys of each database. 0: there are none, or a leader of an older version."""
+    try:
+        found = await _pairs(ctx, groups, b"nd.ttls")
+    except resp.ReplyError:
+        return [0] * DATABASES
+    return [total // max(rows, 1) for total, rows in found]
+
+
+async def _pairs(ctx: Context, groups: Sequence[int], command: bytes) -> list[tuple[int, int]]:
+    """Two sums for each database."""
+    sums = [0] * (2 * DATABASES)
+    for counts in await each_group(ctx, groups, [command]):
+        assert isinstance(counts, list)
+        sums = [before + more for before, more in zip(sums, counts, strict=True) if isinstance(more, int)]
+    return list(zip(sums[::2], sums[1::2], strict=True))
+
+
+async def dbsize(ctx: Context, argv: list[bytes]) -> bytes:
+    return resp.encode((await databases(ctx, ctx.covered()))[ctx.db][0], ctx.resp)
+
+
+async def randomkey(ctx: Context, argv: list[bytes]) -> bytes:
+    drawn = [
+        row
+        for row in await each_group(ctx, ctx.covered(), [b"nd.randomkey", b"%d" % ctx.db])
+        if isinstance(row, list) and row[1] is not None
+    ]
+    if not drawn:
+        return resp.encode(None, ctx.resp)
+    rows = [row[0] if isinstance(row[0], int) else 0 for row in drawn]
+    return resp.encode(random.choices(drawn, weights=rows)[0][1], ctx.resp)
+
+
+def _to_flush(ctx: Context, argv: list[bytes]) -> Sequence[int] | bytes:
+    """The groups that FLUSHALL and FLUSHDB are about, or why they cannot be."""
+    if len(argv) > 2 or (len(argv) == 2 and argv[1].lower() not in (b"sync", b"async")):
+        return resp.error(Kind.SYNTAX.value)
+    return ctx.covered() or resp.error(Kind.READONLY.value)
+
+
+async def flushall(ctx: Context, argv: list[bytes]) -> bytes:
+    groups = _to_flush(ctx, argv)
+    if isinstance(groups, bytes):
+        return groups
+    await each_group(ctx, groups, [b"nd.flush"])
+    await _drop_indexes(ctx)
+    return resp.OK
+
+
+async def _drop_indexes(ctx: Context) -> None:
+    """Database 0 has lost its keys, and its search indexes go with them."""
+    if ctx.shared_port and ctx.search.schemas.indexes:
+        await ctx.indexes.change(EngineCatalog.emptied)
+
+
+async def flushdb(ctx: Context, argv: list[bytes]) -> bytes:
+    """VShards with keys of this database alone are emptied at once, the others key by key: some of them at a time."""
+    groups = _to_flush(ctx, argv)
+    if isinstance(groups, bytes):
+        return groups
+    database = b"%d" % ctx.db
+    await each_group(ctx, groups, [b"nd.flushdb", database])
+    some, rows = list[int](), 0
+    for left in await each_group(ctx, groups, [b"nd.dbrows", database]):
+        assert isinstance(left, list)
+        for vshard, count in zip(left[::2], left[1::2], strict=True):
+            assert isinstance(vshard, int) and isinstance(count, int)
+            some, rows = [*some, vshard], rows + count
+            if rows >= DROPPED_ROWS:
+                await _all_of(ctx, some, [b"nd.dropdb", database])
+                some, rows = [], 0
+    await _all_of(ctx, some, [b"nd.dropdb", database])
+    if ctx.db == 0:
+        await _drop_indexes(ctx)
+    return resp.OK
+
+
+def _count(argv: list[bytes]) -> int:
+    """How many keys SCAN is to look at. C has checked the words."""
+    found = [int(value) for word, value in zip(argv[2::2], argv[3::2], strict=True) if word.lower() == b"count"]
+    return found[-1] if found else 10
+
+
+async def scan(ctx: Context, argv: list[bytes]) -> bytes:
+    """From the cursor on, and through as many groups as it takes to find what was asked for."""
+    cursor = resp.integer(argv[1])
+    if cursor is None or not 0 <= cursor < CURSORS:
+        return resp.error("ERR invalid cursor")
+    at, found = group_of_vshard(cursor & CURSOR_VSHARD_MASK, ctx.groups), list[Keys]()
+    groups = [group for group in ctx.covered() if group >= at]
+    for group, following in zip(groups, [*groups[1:], None], strict=True):
+        options = [b"COUNT", b"%d" % (_count(argv) - sum(keys.number for keys in found))] if found else []
+        start = cursor if group == at else vshards_of_group(group, ctx.groups)[0]
+        cursor, keys = await _piece(ctx, group, [b"%d" % start, *argv[2:], *options])
+        found.append(keys)
+        if group_of_vshard(cursor & CURSOR_VSHARD_MASK, ctx.groups) == group and cursor:
+            break
+        cursor = 0 if following is None else vshards_of_group(following, ctx.groups)[0]
+        if sum(keys.number for keys in found) >= _count(argv):
+            break
+    else:
+        cursor = 0
+    head = resp.bulk(b"%d" % cursor) + b"*%d\r\n" % sum(keys.number for keys in found)
+    return b"".join([b"*2\r\n", head, *(keys.encoded for keys in found)])
+
+
+class Keys(NamedTuple):
+    """As C wrote them and clients get them: bulk strings. Nothing is done for each of them: there may be millions."""
+
+    number: int
+    encoded: bytes
+
+    def first(self, limit: int) -> "Keys":
+        """Not more than `limit` of them."""
+        if self.number <= limit:
+            return self
+        at = 0
+        for _ in range(limit):
+            line_end = self.encoded.index(b"\r\n", at)
+            at = line_end + 2 + int(self.encoded[at + 1 : line_end]) + 2
+        return Keys(limit, self.encoded[:at])
+
+
+async def _piece(ctx: Context, group: int, arguments: list[bytes]) -> tuple[int, Keys]:
+    """Keys of a group, and the cursor behind them: behind the group's last one that of the next group, or 0."""
+    argv = [b"nd.scan", *arguments, b"nd.db", b"%d" % ctx.db]
+    reply = await _ask(ctx, vshards_of_group(group, ctx.groups)[0], argv)
+    _, _, cursor, count, encoded = reply.split(b"\r\n", 4)
+    return int(cursor), Keys(int(count[1:]), encoded)
+
+
+async def _pieces(ctx: Context, group: int, options: list[bytes], limit: int = sys.maxsize) -> AsyncIterator[Keys]:
+    """Keys of a group in bounded pieces: other clients are served between them."""
+    cursor = vshards_of_group(group, ctx.groups)[0]
+    while limit > 0:
+        cursor, found = await _piece(ctx, group, [b"%d" % cursor, b"COUNT", KEYS_STEP, *options])
+        yield found.first(limit)
+        limit -= found.number
+        if cursor == 0 or group_of_vshard(cursor & CURSOR_VSHARD_MASK, ctx.groups) != group:
+            break
+
+
+async def _listed(ctx: Context, pieces: Iterable[AsyncIterator[Keys]]) -> bytes:
+    """The keys as one reply, or an error as soon as it is more than a client may be owed."""
+    parts, count, size = list[bytes](), 0, 0
+    for of_group in pieces:
+        async for found in of_group:
+            parts.append(found.encoded)
+            count, size = count + found.number, size + len(found.encoded)
+            if size > ctx.output_bytes_max:
+                return resp.error(TOO_MANY)
+    return b"".join([b"*%d\r\n" % count, *parts])
+
+
+async def keys(ctx: Context, argv: list[bytes]) -> bytes:
+    """Scripts may ask for a TYPE too."""
+    return await _listed(ctx, (_pieces(ctx, group, [b"MATCH", *argv[1:]]) for group in ctx.covered()))
+
+
+def _of_slot(ctx: Context, slot: int, limit: int = sys.maxsize) -> list[AsyncIterator[Keys]]:
+    """Nothing if another master has the slot."""
+    group = group_of_vshard(vshard_of_slot(slot), ctx.groups)
+    return [_pieces(ctx, group, [b"nd.slot", b"%d" % slot], limit)] if group in ctx.covered() else []
+
+
+def slot_of(text: bytes) -> int | None:
+    return int(text) if text.isdigit() and int(text) < SLOTS else None
+
+
+async def countkeysinslot(ctx: Context, argv: list[bytes]) -> bytes:
+    slot = slot_of(argv[2])
+    if slot is None:
+        return resp.error("ERR Invalid slot")
+    return resp.encode(sum([found.number for pieces in _of_slot(ctx, slot) async for found in pieces]), ctx.resp)
+
+
+async def getkeysinslot(ctx: Context, argv: list[bytes]) -> bytes:
+    slot = slot_of(argv[2])
+    if slot is None or not argv[3].isdigit():
+        return resp.error("ERR Invalid slot or number of keys")
+    return await _listed(ctx, _of_slot(ctx, slot, int(argv[3])))
+
+
+HANDLERS: dict[str, AsyncHandler] = {
+    "dbsize": dbsize,
+    "randomkey": randomkey,
+    "flushall": flushall,
+    "flushdb": flushdb,
+    "scan": scan,
+    "keys": keys,
+    "cluster|countkeysinslot": countkeysinslot,
+    "cluster|getkeysinslot": getkeysinslot,
+}

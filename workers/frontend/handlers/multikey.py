@@ -1,0 +1,64 @@
+"""Commands on keys of several groups of a cluster: MGET, JSON.MGET, EXISTS, TOUCH, DEL and UNLINK on the shared port.
+
+Each vShard's keys are asked for by themselves and the replies are put together, so the whole is of no single moment.
+Invariant: an error of one part is the answer of the whole; what other parts have deleted stays deleted. World file: it
+waits for the parts.
+"""
+
+import asyncio
+
+from nodedb_node.native.kernels import slot_of_key
+from nodedb_node.routing.partition import worker_of_vshard
+from nodedb_node.routing.table import vshard_of_slot
+from workers import resp
+from workers.frontend.context import Context
+
+TOO_LARGE = "ERR these values are more than output_bytes_max: ask for fewer at a time"
+
+
+async def _parts(ctx: Context, argv: list[bytes], shared: list[bytes]) -> list[tuple[list[int], bytes]]:
+    """The places of each vShard's keys in argv, with the raw reply; `shared`: arguments behind all keys."""
+    places: dict[int, list[int]] = {}
+    for at, key in enumerate(argv[1:], 1):
+        places.setdefault(vshard_of_slot(slot_of_key(key)), []).append(at)
+
+    async def ask(vshard: int, at: list[int]) -> tuple[list[int], bytes]:
+        worker = worker_of_vshard(vshard, ctx.groups, ctx.workers)
+        reply = await ctx.call(worker, vshard, [argv[0], *(argv[i] for i in at), *shared])
+        if reply[:1] == b"-":
+            raise resp.ReplyError(reply[1:-2].decode())
+        return at, reply
+
+    return await asyncio.gather(*(ask(vshard, at) for vshard, at in places.items()))
+
+
+async def counted(ctx: Context, argv: list[bytes]) -> bytes:
+    """The sum of what the parts answer."""
+    return resp.encode(sum(int(reply[1:-2]) for _, reply in await _parts(ctx, argv, [])), ctx.resp)
+
+
+async def mget(ctx: Context, argv: list[bytes]) -> bytes:
+    return resp.encode(await values(ctx, argv, []), ctx.resp)
+
+
+async def json_mget(ctx: Context, argv: list[bytes]) -> bytes:
+    """The last argument is the path for all keys."""
+    return resp.encode(await values(ctx, argv[:-1], argv[-1:]), ctx.resp)
+
+
+async def values(ctx: Context, argv: list[bytes], shared: list[bytes]) -> list[resp.Value]:
+    """The value of each key, or nothing; raises ReplyError."""
+    found = await _parts(ctx, argv, shared)
+    if sum(len(reply) for _, reply in found) > ctx.output_bytes_max:
+        raise resp.ReplyError(TOO_LARGE)
+    answers: list[resp.Value] = [None] * (len(argv) - 1)
+    for at, reply in found:
+        row = resp.decode(reply)
+        assert isinstance(row, list)
+        for place, value in zip(at, row, strict=True):
+            assert value is None or isinstance(value, bytes)
+            answers[place - 1] = value
+    return answers
+
+
+HANDLERS = {"mget": mget, "json.mget": json_mget} | dict.fromkeys(("exists", "touch", "del", "unlink"), counted)

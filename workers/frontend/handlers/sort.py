@@ -1,0 +1,187 @@
+"""SORT and SORT_RO whose patterns name keys of other vShards: values are fetched, and the order is made here.
+
+What lies in the vShard of the sorted key is csrc/commands/cmd_sort.c's. Elements and values are of no single moment;
+STORE puts the result there at once. World file: it waits for the parts.
+"""
+
+import asyncio
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from nodedb_node.errors import Kind
+from nodedb_node.native.kernels import slot_of_key
+from nodedb_node.native.rdb import VERSION, checksum
+from nodedb_node.routing.partition import worker_of_vshard
+from nodedb_node.routing.table import vshard_of_slot
+from workers import resp
+from workers.frontend.context import Context
+from workers.frontend.function_libraries import length
+from workers.frontend.handlers.auth import AsyncHandler
+from workers.frontend.handlers.multikey import TOO_LARGE, values
+
+NUMBER = re.compile(rb"\s*([+-]?(?:(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?|inf|infinity))?", re.IGNORECASE)
+OWN, DATABASES, ODD_BYTES = b"\0once\0", 16, 15  # see csrc/base/database.h
+READS = {b"list": (b"lrange", b"0", b"-1"), b"set": (b"smembers",), b"zset": (b"zrange", b"0", b"-1")}
+LIST = b"\x01"
+FIELDS_AT_ONCE = 128  # each may be large, and others have their turn between them
+
+
+@dataclass(slots=True)
+class Order:
+    """The options of a SORT."""
+
+    by: bytes | None = None
+    gets: list[bytes] = field(default_factory=list)
+    first: int = 0
+    count: int = -1
+    back: bool = False
+    alpha: bool = False
+    to: bytes | None = None
+
+
+def read(argv: list[bytes]) -> Order:
+    """The words behind the key; raises ReplyError."""
+    order, words, at = Order(), argv[2:], 0
+    while at < len(words):
+        word, behind = words[at].lower(), words[at + 1 :]
+        at += 1
+        if word in (b"asc", b"desc"):
+            order.back = word == b"desc"
+        elif word == b"alpha":
+            order.alpha = True
+        elif word == b"limit" and len(behind) >= 2:
+            first, count = resp.integer(behind[0]), resp.integer(behind[1])
+            if first is None or count is None:
+                raise resp.ReplyError("ERR value is not an integer or out of range")
+            order.first, order.count, at = first, count, at + 2
+        elif word == b"by" and behind:
+            order.by, at = behind[0], at + 1
+        elif word == b"get" and behind:
+            order.gets, at = [*order.gets, behind[0]], at + 1
+        elif word == b"store" and behind and argv[0].lower() == b"sort":
+            order.to, at = behind[0], at + 1
+        else:
+            raise resp.ReplyError(Kind.SYNTAX.value)
+    return order
+
+
+def named(db: int, name: bytes) -> bytes:
+    """The key as it lies in the store."""
+    if db == 0:
+        return name
+    return OWN + (bytes([DATABASES + db, 0]) if len(name) == ODD_BYTES else bytes([db])) + name
+
+
+def weight(value: bytes | None) -> float:
+    """As Redis reads it: up to a zero byte, and nothing is 0."""
+    text = (value or b"").partition(b"\0")[0]
+    found = NUMBER.fullmatch(text)
+    if found is None:
+        raise resp.ReplyError("ERR One or more scores can't be converted into double")
+    return float(found[1] or 0)
+
+
+def arranged(elements: list[bytes], weights: Sequence[bytes | None] | None, order: Order) -> list[bytes]:
+    """The elements in their order; equal ones keep theirs."""
+    by = elements if weights is None else weights
+    if not order.alpha:
+        keys: list[object] = [(weight(value), element) for value, element in zip(by, elements, strict=True)]
+    else:
+        keys = [(value is not None, value or b"") for value in by]
+    places = sorted(range(len(elements)), key=keys.__getitem__, reverse=order.back)  # type: ignore[arg-type]
+    return [elements[place] for place in places]
+
+
+async def _ask(ctx: Context, argv: list[bytes]) -> resp.Reply:
+    """The answer of the worker that has the command's first key."""
+    vshard = vshard_of_slot(slot_of_key(argv[1]))
+    reply = resp.decode(await ctx.call(worker_of_vshard(vshard, ctx.groups, ctx.workers), vshard, argv))
+    if isinstance(reply, resp.Error):
+        raise resp.ReplyError(reply.text)
+    return reply
+
+
+async def _field(ctx: Context, key: bytes, name: bytes) -> bytes | None:
+    try:
+        found = await _ask(ctx, [b"hget", key, name])
+    except resp.ReplyError as error:
+        if str(error).startswith("WRONGTYPE"):
+            return None
+        raise
+    return found if isinstance(found, bytes) else None
+
+
+async def _fields(ctx: Context, keys: list[bytes], name: bytes) -> list[bytes | None]:
+    found, size = list[bytes | None](), 0
+    for at in range(0, len(keys), FIELDS_AT_ONCE):
+        found += await asyncio.gather(*(_field(ctx, key, name) for key in keys[at : at + FIELDS_AT_ONCE]))
+        size += sum(len(value or b"") for value in found[at:])
+        if size > ctx.output_bytes_max:
+            raise resp.ReplyError(TOO_LARGE)
+    return found
+
+
+async def _fetched(ctx: Context, pattern: bytes, elements: list[bytes]) -> list[bytes | None]:
+    """What the pattern's key has for each element."""
+    if pattern == b"#":
+        return [*elements]
+    before, star, after = pattern.partition(b"*")
+    if not star or not elements:
+        return [None] * len(elements)
+    after, arrow, name = after.partition(b"->")
+    if arrow and not name:
+        after, arrow = after + arrow, b""
+    keys = [named(ctx.db, before + element + after) for element in elements]
+    if arrow:
+        return await _fields(ctx, keys, name)
+    return [value if isinstance(value, bytes) else None for value in await values(ctx, [b"mget", *keys], [])]
+
+
+async def _elements(ctx: Context, key: bytes) -> tuple[str, list[bytes]]:
+    told = await _ask(ctx, [b"type", key])
+    assert isinstance(told, resp.Simple)
+    kind = told.text
+    if kind == "none":
+        return kind, []
+    if kind.encode() not in READS:
+        raise resp.ReplyError("WRONGTYPE Operation against a key holding the wrong kind of value")
+    name, *rest = READS[kind.encode()]
+    found = await _ask(ctx, [name, key, *rest])
+    assert isinstance(found, list)
+    return kind, [one for one in found if isinstance(one, bytes)]
+
+
+async def sort(ctx: Context, argv: list[bytes]) -> bytes:
+    order = read(argv)
+    kind, elements = await _elements(ctx, argv[1])
+    weights: list[bytes | None] | None = None
+    unsorted = order.by is not None and b"*" not in order.by
+    if unsorted and kind == "set" and order.to is not None:  # a stored result has an order
+        unsorted, order.alpha = False, True
+    elif order.by is not None and not unsorted:
+        weights = await _fetched(ctx, order.by, elements)
+    if not unsorted:
+        elements = arranged(elements, weights, order)
+    elif order.back and kind != "set":
+        elements.reverse()
+    first = max(0, order.first)
+    elements = elements[first:] if order.count < 0 else elements[first : first + order.count]
+    columns = [await _fetched(ctx, pattern, elements) for pattern in order.gets or [b"#"]]
+    result: list[resp.Value] = [value for row in zip(*columns, strict=True) for value in row]
+    if order.to is None:
+        return resp.encode(result, ctx.resp)
+    await _store(ctx, order.to, [value if isinstance(value, bytes) else b"" for value in result])
+    return resp.encode(len(result), ctx.resp)
+
+
+async def _store(ctx: Context, key: bytes, result: list[bytes]) -> None:
+    if not result:
+        await _ask(ctx, [b"del", key])
+        return
+    payload = LIST + length(len(result)) + b"".join(length(len(value)) + value for value in result)
+    payload += VERSION.to_bytes(2, "little")
+    await _ask(ctx, [b"restore", key, b"0", payload + checksum(payload).to_bytes(8, "little"), b"REPLACE"])
+
+
+HANDLERS: dict[str, AsyncHandler] = {"sort": sort, "sort_ro": sort}

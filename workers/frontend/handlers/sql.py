@@ -1,0 +1,105 @@
+"""The command SQL, and who may see which tables: declarations are in a document that all nodes share, statements go to
+the SQL process. World file: it waits."""
+
+from __future__ import annotations
+
+from nodedb_node.native.access import OK
+from workers import resp
+from workers.acl.access import Access
+from workers.acl.user import READ, WRITE
+from workers.engines import EngineCatalog
+from workers.frontend.context import Context
+from workers.frontend.handlers.auth import AsyncHandler
+from workers.frontend.shared_documents import SharedDocument
+from workers.sidecar.dependencies import SQL, lacking
+from workers.sidecar.link import Refused
+from workers.sql.ddl import Create, Drop, parse
+from workers.sql.lexer import STATEMENT_BYTES_MAX, SqlError
+from workers.sql.service import Sql
+from workers.sql.table import Table
+from workers.sql.wire import Visible
+
+TABLES_MAX = 50
+
+
+class Tables:
+    """The declared tables, as one user after the other may see and change them."""
+
+    def __init__(self, access: Access, service: Sql, shared: SharedDocument[EngineCatalog]) -> None:
+        self._access, self._service, self._shared = access, service, shared
+
+    def _asks(self, user: bytes) -> bool:
+        known = self._access.find(user)
+        return known is not None and self._access.judge(known, [b"sql", b""])[0] == OK
+
+    def _may(self, user: bytes, prefix: str, access: int) -> bool:
+        """All keys: totals would tell of those that the user may not see."""
+        known = self._access.find(user)
+        return self._asks(user) and known is not None and known.user.reaches_all(prefix.encode(), access, "sql")
+
+    def visible(self, user: bytes) -> Visible:
+        """Raises Refused for a user who may not ask at all: the PostgreSQL protocol knows no commands."""
+        if not self._asks(user):
+            raise Refused("NOPERM this user has no permissions to run the 'sql' command")
+        tables = self._service.declared
+        seen = [table for table in tables if self._may(user, table.prefix, READ)]
+        return Visible(seen, [table.name for table in tables if table not in seen])
+
+    async def declare(self, user: bytes, text: str) -> None:
+        """CREATE TABLE, DROP TABLE; raises SqlError."""
+        if why := lacking(always=SQL):
+            raise SqlError("58000", why.removeprefix("ERR "))
+        await self._shared.loaded.wait()
+        wanted = parse(text)
+        try:
+            if isinstance(wanted, Create):
+                await self._shared.change(lambda schemas: self._created(user, schemas, wanted))
+            else:
+                await self._shared.change(lambda schemas: self._dropped(user, schemas, wanted))
+        except resp.ReplyError as error:
+            raise SqlError("40001", str(error).partition(" ")[2]) from None
+
+    def _owned(self, user: bytes, table: Table) -> None:
+        """Raises SqlError for a user who may not write its rows: others read the table too."""
+        known, prefix = self._access.find(user), table.prefix
+        writes = known is not None and self._access.judge(known, [b"hset", prefix.encode(), b"", b""])[0] == OK
+        if not (writes and self._may(user, prefix, READ) and self._may(user, prefix, WRITE)):
+            raise SqlError("42501", f"permission denied: all keys {table.prefix}* must be yours to read and write")
+
+    def _created(self, user: bytes, schemas: EngineCatalog, wanted: Create) -> EngineCatalog:
+        table = wanted.table
+        self._owned(user, table)
+        if any(other.name.lower() == table.name.lower() for other in schemas.tables):  # statements know no case
+            if wanted.unless_there:
+                return schemas
+            raise SqlError("42P07", f'relation "{table.name}" already exists')
+        if len(schemas.tables) >= TABLES_MAX:
+            raise SqlError("54000", f"there are {TABLES_MAX} tables, and there may be no more", "drop one")
+        if table.kept and not self._service.sidecar.understands(table):
+            raise SqlError("22023", "the path of a column is none")
+        return schemas.with_table(table)
+
+    def _dropped(self, user: bytes, schemas: EngineCatalog, wanted: Drop) -> EngineCatalog:
+        for name in wanted.names:
+            table = schemas.table(name)
+            if table is not None:
+                self._owned(user, table)
+            elif not wanted.if_there:
+                raise SqlError("42P01", f'table "{name}" does not exist')
+        return schemas.without_tables(wanted.names)
+
+
+async def sql(ctx: Context, argv: list[bytes]) -> bytes:
+    """SQL "statement"."""
+    if ctx.db:
+        return resp.error("ERR SQL is about database 0")
+    if len(argv[1]) > STATEMENT_BYTES_MAX:
+        return resp.error(f"ERR a statement is too long: {STATEMENT_BYTES_MAX} bytes are the most")
+    try:
+        text = argv[1].decode()
+    except UnicodeDecodeError:
+        return resp.error("ERR the statement is no UTF-8")
+    return await ctx.sql.command(ctx.user, text, ctx.resp, ctx.output_bytes_max)
+
+
+HANDLERS: dict[str, AsyncHandler] = {"sql": sql}

@@ -1,0 +1,111 @@
+"""Handlers of SYNC and REPLCONF: all keys and functions as a file that Redis loads, for `redis-cli --rdb`.
+
+The file is made while it is sent, of parts that whoever leads a group gives (csrc/commands/rdb/cmd_records.c). Each key
+is whole, but the file is of no single moment. Nothing follows behind it: a Redis that wants to be a replica is refused.
+World file: it waits for parts and for the client.
+"""
+
+import asyncio
+import secrets
+import time
+from collections.abc import AsyncIterator
+
+from nodedb_node import log
+from nodedb_node.native.rdb import VERSION, checksum
+from nodedb_node.routing.partition import group_of_vshard, vshards_of_group, worker_of_group
+from workers import resp
+from workers.acl.user import READ
+from workers.frontend.context import Context
+from workers.frontend.function_libraries import records as libraries_of
+from workers.frontend.handlers.auth import AsyncHandler
+
+PATIENCE_S = 30.0  # for a group that changes its leader
+PAUSE_S = 0.1
+FACT, END = b"\xfa", b"\xff"
+AGAIN = ("TRYAGAIN", "CLUSTERDOWN", "DEADLINE", "OVERLOAD")
+NOPERM = "NOPERM this user may not read all keys"
+REPLICA = "ERR a Redis cannot be a replica of this node: redis-cli --rdb takes a copy"
+
+
+async def replconf(ctx: Context, argv: list[bytes]) -> bytes:
+    """What the client says of itself, in pairs."""
+    if len(argv) % 2 == 0:
+        return resp.error("ERR syntax error")
+    for word, value in zip(argv[1::2], argv[2::2], strict=True):
+        match word.lower():
+            case b"listening-port":
+                return resp.error(REPLICA)
+            case b"rdb-filter-only":
+                wanted = value.lower().split()
+                if any(one != b"functions" for one in wanted):
+                    return resp.error("ERR Unsupported rdb-filter-only option: functions is known")
+                ctx.session.functions_only = bool(wanted)
+            case b"rdb-only" | b"capa" | b"ip-address" | b"version":
+                pass
+            case _:
+                return resp.error(f"ERR Unrecognized REPLCONF option: {word.decode('latin-1')}")
+    return resp.OK
+
+
+def _fact(name: bytes, value: bytes) -> bytes:
+    """A short name and a short value."""
+    return FACT + bytes([len(name)]) + name + bytes([len(value)]) + value
+
+
+async def _records(ctx: Context, group: int) -> AsyncIterator[tuple[bytes, int]]:
+    """The keys of a group in parts, each with the number of keys that Redis would not read."""
+    at, scanned, deadline = vshards_of_group(group, ctx.groups)[0], b"0", time.monotonic() + PATIENCE_S
+    worker = int(worker_of_group(group_of_vshard(at, ctx.groups), ctx.groups, ctx.workers))
+    end = vshards_of_group(group, ctx.groups)[-1] + 1
+    while at < end:
+        reply = await ctx.call(worker, at, [b"nd.records", b"%d" % at, scanned])
+        if reply.startswith(b"-"):
+            error = reply[1:-2].decode()
+            if not error.startswith(AGAIN) or time.monotonic() > deadline:
+                raise resp.ReplyError(error)
+            await asyncio.sleep(PAUSE_S)
+            continue
+        found = resp.decode(reply)
+        assert isinstance(found, list)
+        following, hash_, _, left_out, records = found
+        assert isinstance(following, int) and isinstance(hash_, bytes)
+        assert isinstance(left_out, int) and isinstance(records, bytes)
+        at, scanned, deadline = following, hash_, time.monotonic() + PATIENCE_S
+        yield records, left_out
+
+
+async def _file(ctx: Context) -> AsyncIterator[bytes]:
+    yield b"REDIS%04d" % VERSION + _fact(b"redis-bits", b"64") + _fact(b"ctime", b"%d" % time.time())
+    await ctx.libraries.loaded.wait()
+    yield libraries_of(ctx.functions.libraries)
+    lacking = 0
+    for group in () if ctx.session.functions_only else ctx.covered():
+        async for records, left_out in _records(ctx, group):
+            lacking += left_out
+            yield records
+    if lacking:
+        log.warning("a copy for Redis is without time series and vector sets", keys=lacking)
+    yield END
+
+
+async def sync(ctx: Context, argv: list[bytes]) -> bytes:
+    """A mark, the file, and the mark again. What goes wrong on the way can only end the connection."""
+    known = ctx.access.find(ctx.user)
+    if not ctx.session.functions_only and (known is None or not known.user.reaches_all(b"", READ, "sync")):
+        return resp.error(NOPERM)
+    mark, crc = secrets.token_hex(20).encode(), 0
+    if not await ctx.say(b"$EOF:" + mark + b"\r\n"):
+        return b""
+    try:
+        async for part in _file(ctx):
+            crc = checksum(part, crc)
+            if not await ctx.say(part):
+                return b""
+    except resp.ReplyError as error:
+        log.warning("a copy for Redis was broken off", reason=str(error))
+        ctx.closing = True
+        return b""
+    return crc.to_bytes(8, "little") + mark
+
+
+HANDLERS: dict[str, AsyncHandler] = {"sync": sync, "replconf": replconf}

@@ -1,0 +1,228 @@
+"""The answers of INFO and CONFIG GET, by Redis's names, from a worker's figures. Pure."""
+
+import platform
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from nodedb_node.config import VALUE_BYTES_MAX
+from nodedb_node.host.boot import Boot
+from nodedb_node.routing.view import Role
+
+REDIS_VERSION = "7.4.0"  # clients that keep what they read ask for it
+# The modules of Redis whose commands the node has itself, as clients ask for them, with their versions: 2.8 and 1.12.
+MODULES = {"ReJSON": 20800, "search": 20810, "timeseries": 11200}
+
+
+class Figures(NamedTuple):
+    """The figures of one worker. All but those before `clients` can be added up."""
+
+    pid: int
+    uptime_s: int
+    version: str
+    maxmemory_policy: str
+    clients: int
+    connections_max: int
+    blocked: int
+    memory_bytes: int
+    resident_bytes: int
+    changed_rows: int
+    commands: int
+    connections_accepted: int
+    connections_refused: int
+    bytes_in: int
+    bytes_out: int
+    expired: int
+    errors: int
+    hits: int
+    misses: int
+    cpu_system_us: int
+    cpu_user_us: int
+    tracking_clients: int
+    tracked_keys: int
+    tracked_items: int
+    tracked_prefixes: int
+    data_bytes: int
+    maxmemory: int
+    evicted: int
+
+
+class Machine(NamedTuple):
+    """The machine, as INFO tells of it."""
+
+    memory_bytes: int
+    now_s: int  # all is saved by then
+
+
+def total(figures: list[Figures]) -> Figures:
+    """The sum of several workers' figures: process and version are those of the first."""
+    first = figures[0]
+    return Figures(*first[:4], *(sum(column) for column in list(zip(*figures, strict=True))[4:]))
+
+
+COUNTED = (
+    "commands",
+    "connections_accepted",
+    "connections_refused",
+    "bytes_in",
+    "bytes_out",
+    "expired",
+    "evicted",
+    "errors",
+    "hits",
+    "misses",
+)
+
+
+def since(now: Figures, then: Figures) -> Figures:
+    """The counts between the two; all else as it is now."""
+    return now._replace(**{name: getattr(now, name) - getattr(then, name) for name in COUNTED})
+
+
+def human(size: int) -> str:
+    """Bytes as people read them, in the form of Redis."""
+    power = min(4, max(0, size.bit_length() - 1) // 10)
+    return f"{size / 1024**power:.2f}{' KMGT'[power]}" if power else f"{size}B"
+
+
+def settings(boot: Boot) -> dict[str, str]:
+    """The settings that clients and tools ask for at connect; live_settings.py has those that CONFIG SET changes."""
+    clients = boot.config.clients
+    return {
+        "appendonly": "yes",
+        "appendfsync": "always",
+        "save": "",
+        "databases": "16",
+        "maxclients": str(clients.connections_max),
+        "proto-max-bulk-len": str(VALUE_BYTES_MAX),
+        "tcp-keepalive": str(clients.keepalive_s),
+        "port": str(boot.ports.clients),
+        "bind": boot.ports.clients_host,
+        "dir": boot.data_dir,
+        "cluster-enabled": "yes",
+        "io-threads": "1",
+        "protected-mode": "yes" if clients.protected_mode else "no",
+        "aclfile": "",
+        "acllog-max-len": "128",
+    }
+
+
+def _replication(role: Role) -> dict[str, object]:
+    if role[0] == "master":
+        return {"role": "master", "connected_slaves": len(role[2]) if isinstance(role[2], list) else 0}
+    _, host, port, link, _ = role
+    status = "up" if link == "connected" else "down"
+    return {"role": "slave", "master_host": host, "master_port": port, "master_link_status": status}
+
+
+def _stats(f: Figures) -> dict[str, object]:
+    return {
+        "total_connections_received": f.connections_accepted,
+        "total_commands_processed": f.commands,
+        "total_net_input_bytes": f.bytes_in,
+        "total_net_output_bytes": f.bytes_out,
+        "rejected_connections": f.connections_refused,
+        "expired_keys": f.expired,
+        "evicted_keys": f.evicted,
+        "keyspace_hits": f.hits,
+        "keyspace_misses": f.misses,
+        "tracking_total_keys": f.tracked_keys,
+        "tracking_total_items": f.tracked_items,
+        "tracking_total_prefixes": f.tracked_prefixes,
+        "total_error_replies": f.errors,
+    }
+
+
+class Calls(NamedTuple):
+    """The calls of one command."""
+
+    calls: int
+    us: int
+
+
+def command_stats(workers: list[dict[str, Calls]]) -> dict[str, str]:
+    """INFO's section of that name, of these workers together."""
+    sums: dict[str, Calls] = {}
+    for found in workers:
+        for name, more in found.items():
+            before = sums.get(name, Calls(0, 0))
+            sums[name] = Calls(before.calls + more.calls, before.us + more.us)
+    return {
+        f"cmdstat_{name}": f"calls={count},usec={us},usec_per_call={us / count:.2f}"
+        for name, (count, us) in sorted(sums.items())
+    }
+
+
+def mode(shared_port: bool) -> str:
+    """How the server presents itself: on the shared port any client reaches every key, as on a single Redis."""
+    return "standalone" if shared_port else "cluster"
+
+
+def info(
+    boot: Boot,
+    workers: list[Figures],
+    databases: list[tuple[int, int, int]],
+    role: Role,
+    shared_port: bool,
+    machine: Machine,
+) -> Mapping[str, Mapping[str, object]]:
+    """INFO's sections, of these workers together; databases: keys of each, how many of them have an expiry,
+    and how many ms these still live on average."""
+    f = total(workers)
+    return {
+        "server": {
+            "redis_version": REDIS_VERSION,
+            "redis_mode": mode(shared_port),
+            "os": f"{platform.system()} {platform.release()} {platform.machine()}",
+            "arch_bits": 64,
+            "nodedb_version": f.version,
+            "process_id": f.pid,
+            "run_id": boot.node_id,
+            "tcp_port": boot.ports.clients,
+            "uptime_in_seconds": f.uptime_s,
+            "uptime_in_days": f.uptime_s // 86400,
+            "nodedb_worker": int(boot.worker),
+            "nodedb_workers": boot.workers,
+            "nodedb_http_port": boot.ports.http,
+        },
+        "clients": {
+            "connected_clients": f.clients,
+            "maxclients": f.connections_max,
+            "blocked_clients": f.blocked,
+            "tracking_clients": f.tracking_clients,
+        },
+        "memory": {
+            "used_memory": f.memory_bytes,
+            "used_memory_human": human(f.memory_bytes),
+            "used_memory_rss": f.resident_bytes,
+            "used_memory_rss_human": human(f.resident_bytes),
+            "used_memory_dataset": f.data_bytes,
+            "total_system_memory": machine.memory_bytes,
+            "total_system_memory_human": human(machine.memory_bytes),
+            "maxmemory": f.maxmemory // len(workers),
+            "maxmemory_human": human(f.maxmemory // len(workers)),
+            "maxmemory_policy": f.maxmemory_policy,
+        },
+        "persistence": {
+            "loading": 0,
+            "rdb_changes_since_last_save": f.changed_rows,
+            "rdb_bgsave_in_progress": 0,
+            "rdb_last_save_time": machine.now_s,
+            "rdb_last_bgsave_status": "ok",
+            "aof_enabled": 1,
+            "aof_last_write_status": "ok",
+            "aof_last_bgrewrite_status": "ok",
+        },
+        "stats": _stats(f),
+        "replication": _replication(role),
+        "cpu": {
+            "used_cpu_sys": f"{f.cpu_system_us / 1e6:.6f}",
+            "used_cpu_user": f"{f.cpu_user_us / 1e6:.6f}",
+        },
+        "modules": {"module": "\r\nmodule:".join(f"name={name},ver={version}" for name, version in MODULES.items())},
+        "cluster": {"cluster_enabled": 1},
+        "keyspace": {
+            f"db{number}": f"keys={rows},expires={expiring},avg_ttl={ttl_ms}"
+            for number, (rows, expiring, ttl_ms) in enumerate(databases)
+            if rows
+        },
+    }

@@ -1,0 +1,197 @@
+"""The indexes of one process, and its part of every query. Pure: the clock is an argument.
+
+Invariant: an index is here from the moment when the worker names it, so changed rows never meet another one in its
+place.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from nodedb_node._native import lib
+from nodedb_node.native import index as native
+from nodedb_node.native.index import Condition, Index, OutOfTime, fold
+from workers.search.schema import Fence, Schema
+from workers.search.stems import Stems
+from workers.search.wire import (
+    AS_IT_IS,
+    SHAPE,
+    STEM,
+    UNKNOWN,
+    Count,
+    Crossing,
+    Figure,
+    Find,
+    Found,
+    Hit,
+    Known,
+    List,
+    Listed,
+    Measure,
+    Pattern,
+    Question,
+    Value,
+)
+from workers.sidecar import dependencies
+from workers.sidecar.link import Refused
+
+if TYPE_CHECKING:
+    from workers.search.geofence import Geofences
+
+LATE = "DEADLINE the query took too long: ask for less, or give it more time by TIMEOUT"
+
+
+class Held:
+    """One index, with its declaration, the stems of its words, and the shapes and fences of its documents."""
+
+    def __init__(self, schema: Schema) -> None:
+        self.schema, self.stems = schema, Stems(schema.language)
+        self.index = Index([field.spec(schema) for field in schema.fields], map(fold, schema.stopwords))
+        self.places: Geofences | None = None
+        self.lacks = ""  # an error for clients: some of it cannot be known here
+
+    def enclose(self, fences: list[Fence]) -> None:
+        """These are its fences now."""
+        if self.places is None and (fences or any(field.kind == "GEOSHAPE" for field in self.schema.fields)):
+            try:
+                from workers.search.geofence import Geofences  # it takes a tenth of a second, and needs shapely
+            except ImportError as error:
+                self.lacks = dependencies.text(error.name or str(error))
+                return
+            self.places = Geofences(self.schema)
+        if self.places is not None:
+            self.places.fence(fences, self.index)
+
+    def resolved(self, conditions: list[Condition]) -> list[Condition]:
+        """The conditions with the keys of documents in the place of shapes."""
+        if self.places is None or all(condition.op != SHAPE for condition in conditions):
+            return conditions
+        return [self.places.resolved(condition) if condition.op == SHAPE else condition for condition in conditions]
+
+
+class Indexes:
+    """The indexes of one process."""
+
+    def __init__(self, bytes_max: int, now_ms: Callable[[], int]) -> None:
+        self._bytes_max, self._now_ms = bytes_max, now_ms
+        self._places = native.Places()
+        self._held: dict[int, Held] = {}  # by place
+
+    @property
+    def graphed(self) -> bool:
+        """There may be work on graphs."""
+        return any(field.graphed for held in self._held.values() for field in held.schema.fields)
+
+    def open(self, wanted: dict[int, Schema], fences: Sequence[Fence] = ()) -> None:
+        """These are the indexes and fences from now on; indexes that stay keep their documents."""
+        for place in [place for place, held in self._held.items() if held.schema != wanted.get(place)]:
+            self._places.put(place, None)
+            del self._held[place]
+        for place, schema in wanted.items():
+            if place not in self._held:
+                held = self._held[place] = Held(schema)
+                self._places.put(place, held.index)
+            self._held[place].enclose([fence for fence in fences if fence.index == schema.name])
+
+    def take(self, records: bytes) -> list[Crossing]:
+        """Changed rows. Returns who crosses a fence."""
+        held = {place: held.places for place, held in self._held.items() if held.places is not None}
+        if not held:
+            self._places.take(records, self._room())
+            return []
+        from workers.search.geofence import look
+
+        changed = bytearray(records)
+        crossings = look(changed, held)
+        self._places.take(changed, self._room())
+        return crossings
+
+    def _room(self) -> int:
+        """Bytes for all that C keeps."""
+        return max(0, self._bytes_max - sum(held.places.bytes for held in self._held.values() if held.places))
+
+    def tend(self, until_ms: int) -> bool:
+        """Works on the graphs of vectors that were taken; False: nothing is left to do."""
+        room = self._room()
+        while self._places.tend(room):
+            if self._now_ms() >= until_ms:
+                return True
+        return False
+
+    def find(self, number: int) -> Held | None:
+        return next((held for held in self._held.values() if held.schema.number == number), None)
+
+    def answer(self, question: Question, until_ms: int, vshards: bytes) -> Any:
+        """This process's part, of these vShards (none: of those that were asked for last); raises Refused."""
+        held = self.find(question.index)
+        if held is None:
+            raise Refused(UNKNOWN)
+        if vshards:
+            held.index.serve(vshards)
+        stats = held.index.stats()
+        match question:
+            case Measure():
+                size = stats.bytes + (held.places.bytes if held.places else 0)
+                sizes = stats.documents, stats.terms, size, stats.refused
+                return Figure(*sizes, bool(stats.full), stats.held, stats.drawn)
+            case _ if held.lacks:
+                raise Refused(held.lacks)
+            case _ if stats.full:
+                raise Refused(
+                    "OVERLOAD the index has no more memory, and does not know all documents: give it more by "
+                    "[index] memory_bytes_max, or drop an index"
+                )
+            case Count(_, patterns):
+                terms = [self._terms(held, pattern, until_ms) for pattern in patterns]
+                return Known(int(stats.documents), int(stats.words), terms)
+            case Find():
+                return self._find(held, question, until_ms)
+            case List():
+                return self._list(held, question, until_ms)
+
+    def _terms(self, held: Held, pattern: Pattern, until_ms: int) -> dict[bytes, int]:
+        if self._now_ms() > until_ms:  # each may look at all terms
+            raise Refused(LATE)
+        index, terms = held.index, [pattern.text]
+        if pattern.how == STEM:
+            terms = held.stems.words(index, pattern.text)[: pattern.most]
+        elif pattern.how != AS_IT_IS:
+            terms = index.expand(pattern.how, pattern.text, pattern.head, pattern.most)
+        return {term: index.frequency(term) for term in terms}
+
+    def _hits(self, held: Held, question: Find | List, until_ms: int) -> tuple[int, list[native.Hit]]:
+        conditions = held.resolved(question.conditions)
+        reach = question.reach if isinstance(question, Find) else 0
+        try:
+            return held.index.search(
+                conditions, question.wanted, lambda: self._now_ms() < until_ms, reach, question.scorer
+            )
+        except OutOfTime:
+            raise Refused(LATE) from None
+
+    def _list(self, held: Held, question: List, until_ms: int) -> Listed:
+        index, (total, hits) = held.index, self._hits(held, question, until_ms)
+        columns = [[value(index, hit.document, field) for hit in hits] for field in question.fields]
+        return Listed(total, [index.key(hit.document) for hit in hits], [hit.score for hit in hits], columns)
+
+    def _find(self, held: Held, question: Find, until_ms: int) -> Found:
+        index, (total, hits) = held.index, self._hits(held, question, until_ms)
+        wanted, rows = question.wanted, list[Hit]()
+        for document, score, number in hits:
+            order = index.text(document, wanted.field) if wanted.by == lib.ND_BY_TEXT else some(number)
+            beside = value(index, document, question.beside) if question.beside >= 0 else None
+            rows.append(Hit(index.key(document), score, order, beside))
+        return Found(total, rows)
+
+
+def value(index: Index, document: int, field: int) -> Value:
+    """The value of a field that the index keeps."""
+    found = index.text(document, field)
+    return some(index.number(document, field)) if found is None else found
+
+
+def some(number: float) -> float | None:
+    """NaN is none."""
+    return None if math.isnan(number) else number

@@ -1,0 +1,29 @@
+"""The place of each vShard in its group's log at one moment of all keys, which backups of a cluster end at.
+
+It is a transaction that reads all vShards: the order of transactions has it before or after each other one, so none is
+in the backup by half. Pure but for the call.
+"""
+
+import struct
+from collections.abc import Awaitable, Callable
+
+from nodedb_node.membership.documents import Places
+from nodedb_node.routing.partition import VSHARDS
+from workers.commands.table import BY_NAME
+
+HEAD = struct.Struct("<IB")  # csrc/groups/txn/txn.h: commands, how
+COMMAND = struct.Struct("<HHI")  # csrc/groups/batch.c: id, vShard, arguments
+LENGTH = struct.Struct("<I")
+
+
+async def find_places(call: Callable[[list[bytes]], Awaitable[bytes]]) -> Places:
+    """call: runs an internal command on vShard 0 and gives its raw reply."""
+    words = [b"nd.place", b"-"]
+    number = BY_NAME["nd.place"].id
+    arguments = b"".join(LENGTH.pack(len(word)) + word for word in words)
+    commands = (COMMAND.pack(number, vshard, len(words)) + arguments for vshard in range(VSHARDS))
+    reply = await call([b"nd.spread", HEAD.pack(VSHARDS, 0), b"", b"".join(commands)])
+    lines = reply.split(b"\r\n")
+    if lines[0] != b"*%d" % VSHARDS:
+        return Places([], lines[0][1:].decode(errors="replace"))
+    return Places([int(line[1:]) for line in lines[1:-1]])

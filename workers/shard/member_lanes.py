@@ -1,0 +1,376 @@
+"""The worker's lanes to the other members of its groups: frames of Raft out and in, and when its deadlines are due.
+
+Invariant: what arrives is queued and stepped in a turn of its own, all of it at once, so that one append and one frame
+answer it; the lane's code never meets an exception of Raft's. A member is known by its number here and by (node id,
+process) on the lane, which the lane has authenticated. World file: the event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+import msgspec
+
+from nodedb_node import log
+from nodedb_node._native import lib
+from nodedb_node.ids import GroupId, NodeId, NodeNumber, Process
+from nodedb_node.membership.cluster import Cluster, Node, node_of
+from nodedb_node.multiraft import wire
+from nodedb_node.multiraft.log import RaftLog
+from nodedb_node.multiraft.snapshot import messages as snapshot
+from nodedb_node.native.engine import Engine
+from nodedb_node.native.frame import BadBytes
+from nodedb_node.native.wake import Left
+from nodedb_node.rpc.frame import Kind
+from nodedb_node.rpc.messages import Type
+from nodedb_node.rpc.status import AnyStatus
+from nodedb_node.transport.interface import (
+    Accepted,
+    Address,
+    Answer,
+    Arrival,
+    Full,
+    Message,
+    PeerDown,
+    PeerUp,
+    Transport,
+)
+from workers import resp
+from workers.shard.turn import Turns
+
+TICK_US_MAX = 100_000  # Raft's deadlines are looked at no later than this after they moved
+TICK_US_MIN = 1_000
+REMOTE_TYPES = {
+    lib.ND_REMOTE_COMMANDS: Type.COMMANDS,
+    lib.ND_REMOTE_REPLIES: Type.REPLIES,
+    lib.ND_REMOTE_MESSAGES: Type.MESSAGES,
+}
+FAREWELL_S = 1.0  # a node that was removed has to hear of it
+UNSENT_MAX = 64  # messages of channels are kept no longer: their subscribers miss some, as if they had been away
+REMOTE_KINDS: dict[int, int] = {type_: kind for kind, type_ in REMOTE_TYPES.items()}
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode_led = msgspec.msgpack.Decoder(list[tuple[GroupId, int]]).decode
+_decode_wanted = msgspec.msgpack.Decoder(tuple[int, int]).decode
+_decode_memory = msgspec.msgpack.Decoder(tuple[int, int, int, int]).decode
+_decode = msgspec.msgpack.Decoder(list[snapshot.Message]).decode
+
+
+class Notifications(Protocol):
+    """The settings that clients of any node have made for all: the changes of keys that are told, and `maxmemory`."""
+
+    @property
+    def wanted(self) -> tuple[int, int]:
+        """Since when, in ms, and the classes."""
+
+    def hear(self, since_ms: int, classes: int) -> None:
+        """Clients of another node want these."""
+
+    @property
+    def memory(self) -> tuple[int, int, int, int]:
+        """What rows may take, and the policy for more, each behind the time in ms since when."""
+
+    def hear_memory(self, told: tuple[int, int, int, int]) -> None:
+        """Clients of another node want this."""
+
+
+class MemberLanes:
+    """multiraft.exchange.Members over the worker's lane."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        own: int,
+        worker: int,
+        raft_log: RaftLog,
+        turns: Turns,
+        loop: asyncio.AbstractEventLoop,
+        now_us: Callable[[], int],
+        explain: Callable[[str], None],
+        engine: Engine,
+        notifications: Notifications,
+    ) -> None:
+        """own: this node's number; explain: called with what groups without a leader lack."""
+        self._own, self._worker, self._log, self._turns = own, worker, raft_log, turns
+        self._loop, self._now_us = loop, now_us
+        self._transport: Transport | None = None
+        self._defer: Callable[[Callable[[], None]], object] = loop.call_soon
+        self._lanes: dict[NodeNumber, tuple[NodeId, Process]] = {}
+        self._places: dict[NodeNumber, Address] = {}
+        self._numbers: dict[tuple[NodeId, Process], NodeNumber] = {}
+        self._explain, self._up = explain, set[NodeNumber]()
+        self._silent_us: dict[NodeNumber, int] = {}  # since when there is no lane to it
+        self._nodes: tuple[Node, ...] = ()
+        self._leaving: tuple[Node, ...] = ()
+        self._engine = engine
+        self._took = self._wrote = False  # the engine has something of other nodes, and there are writes in it
+        self._unsent: deque[tuple[NodeNumber, Type, bytes]] = deque()  # commands and replies that found no room
+        self._inbox: list[tuple[NodeNumber, Arrival | PeerUp | PeerDown]] = []
+        self._changed = False  # a lane's beginning or end is in it: everything that comes now stands behind
+        self._notifications = notifications
+        self._told: dict[NodeNumber, dict[Type, object]] = {}  # what each member has heard of what we lead, and want
+        self._working = False  # snapshots have work for the next turns of the loop
+        raft_log.connect(self)
+        self.follow(cluster)
+        self._arm()
+
+    def follow(self, cluster: Cluster) -> None:
+        """These are the nodes from now on."""
+        known = {node.number for node in cluster.nodes}
+        left = tuple(node for node in self._nodes if node.number not in known)
+        self._nodes, self._leaving = cluster.nodes, self._leaving + left
+        self._reach()
+        if left:
+            self._loop.call_later(FAREWELL_S, self._part, left)
+
+    def _part(self, left: tuple[Node, ...]) -> None:
+        self._leaving = tuple(node for node in self._leaving if node not in left)
+        self._reach()
+
+    def _reach(self) -> None:
+        """Have lanes to the other nodes, and to no more."""
+        before, process = self._lanes, Process(self._worker + 1)
+        nodes = [*self._nodes, *self._leaving]
+        others = {node.member(self._worker): node for node in nodes if node.number != self._own}
+        self._lanes = {member: (NodeId(node.node_id), process) for member, node in others.items()}
+        self._places = {member: Address(node.host, node.peer_workers + self._worker) for member, node in others.items()}
+        self._numbers = {lane: number for number, lane in self._lanes.items()}
+        now_us = self._now_us()
+        silent = self._lanes.keys() - self._up
+        self._silent_us = {member: self._silent_us.get(member, now_us) for member in silent}
+        for member in before.keys() - self._lanes.keys():
+            if member in self._up:
+                self._down(member)
+            if self._transport is not None:
+                self._transport.forget(before[member][0])
+        self._meet()
+        self._explain(self._lacking())
+
+    def opened(self, transport: Transport, defer: Callable[[Callable[[], None]], object]) -> None:
+        """The worker's lane is there: stay connected to the members' from now on."""
+        self._transport, self._defer = transport, defer
+        self._meet()
+
+    def _meet(self) -> None:
+        if self._transport is None:
+            return
+        for member, (node, process) in self._lanes.items():
+            self._transport.meet(node, process, self._places[member])
+
+    # ---- exchange.Members ----
+
+    def send(self, member: NodeNumber, kind: Kind, body: bytes) -> None:
+        self._send(member, kind, Type.RAFT, body)
+
+    def send_bundle(self, member: NodeNumber, kind: Kind, body: bytes) -> None:
+        self._send(member, kind, Type.BUNDLE, body)
+
+    def send_snapshot(self, member: NodeNumber, messages: Sequence[snapshot.Message]) -> None:
+        for message in messages:
+            self._send(member, Kind.QUERY, Type.SNAPSHOT, _encode([message]))
+
+    def _send(self, member: NodeNumber, kind: Kind, type_: Type, body: bytes) -> bool:
+        """False: there is no room now. A message for a member without a lane is lost, and asked for again."""
+        if self._transport is None or member not in self._up:
+            return True
+        return isinstance(self._transport.send(*self._lanes[member], kind, Message(type_, body)), Accepted)
+
+    # ---- commands of clients that another node has to answer, and their replies (csrc/groups/forward.h) ----
+
+    def forward(self) -> None:
+        """Send what the engine has for other nodes, in order; the rest when there is room."""
+        if self._unsent:
+            self._send_rest()
+        for member, kind, body in self._engine.remotes():
+            type_ = REMOTE_TYPES[kind]
+            if not self._unsent and self._send(member, Kind.QUERY, type_, body):
+                continue
+            if kind != lib.ND_REMOTE_MESSAGES or len(self._unsent) < UNSENT_MAX:
+                self._unsent.append((member, type_, body))
+        self._turns.mail(bool(self._unsent))
+
+    def _send_rest(self) -> None:
+        """Sends the messages that found no room, if there is some now."""
+        while self._unsent:
+            member, type_, body = self._unsent[0]
+            if not self._send(member, Kind.QUERY, type_, body):
+                break
+            self._unsent.popleft()
+        self._turns.mail(bool(self._unsent))
+
+    def mail_left(self, mail: Left) -> None:
+        if mail.came:
+            log.warning("a member's commands are not readable", member=mail.member)
+        else:
+            self._unsent.append((mail.member, mail.type, mail.body))
+            self._send_rest()
+
+    def _take_remote(self, kind: int, arrival: Arrival) -> None:
+        member = self._numbers.get((arrival.peer, arrival.lane))
+        if member is None or member not in self._up:
+            return
+        found = self._engine.take_remote(member, kind, arrival.body, self._now_us(), self._turns.read_stamp())
+        if found < 0:
+            log.warning("a member's commands are not readable", member=member)
+        self._wrote = self._wrote or found > 0
+        self._serve_soon()
+
+    def _serve_soon(self) -> None:
+        """The engine's answers leave when all is there that came with it."""
+        if not self._took:
+            self._took = True
+            self._defer(self._serve)
+
+    def _serve(self) -> None:
+        wrote, self._took, self._wrote = self._wrote, False, False
+        self._turns.on_remote(wrote)
+
+    async def ask(self, node: int, type_: Type, body: bytes, deadline_ms: int) -> bytes:
+        """The answer of this worker on another node; raises ReplyError."""
+        member = next((one.member(self._worker) for one in self._nodes if one.number == node), NodeNumber(0))
+        if self._transport is None or member not in self._up:
+            raise resp.ReplyError(f"TRYAGAIN node {node} cannot be reached: try again in a moment")
+        done: asyncio.Future[Answer | AnyStatus] = self._loop.create_future()
+
+        def ended(end: Answer | AnyStatus) -> None:
+            if not done.done():
+                done.set_result(end)
+
+        taken = self._transport.call(*self._lanes[member], Kind.QUERY, Message(type_, body), deadline_ms, ended)
+        end = taken if isinstance(taken, Full) else await done
+        if not isinstance(end, Answer):
+            raise resp.ReplyError(f"TRYAGAIN node {node} did not answer: try again in a moment")
+        return end.body
+
+    # ---- what comes in ----
+
+    def on_frame(self, arrival: Arrival) -> bool:
+        """False: not of Raft's."""
+        kind = REMOTE_KINDS.get(arrival.type)
+        if kind and not self._changed:
+            self._take_remote(kind, arrival)
+        elif kind or arrival.type in (Type.BUNDLE, Type.RAFT, Type.SNAPSHOT, Type.LEADERS, Type.NOTIFY, Type.MAXMEMORY):
+            self._put(arrival.peer, arrival.lane, arrival)
+        else:
+            return False
+        return True
+
+    def on_peer(self, event: PeerUp | PeerDown) -> None:
+        self._changed = True
+        self._put(event.peer, event.lane, event)
+
+    def _put(self, peer: NodeId, lane: Process, what: Arrival | PeerUp | PeerDown) -> None:
+        member = self._numbers.get((peer, lane))
+        if member is None:
+            return  # a process of the cluster that shares no group with this one
+        if not self._inbox:
+            self._defer(self._take_in)
+        self._inbox.append((member, what))
+
+    def _take_in(self) -> None:
+        inbox, self._inbox = self._inbox, []
+        self._changed = False
+        for member, what in inbox:
+            if isinstance(what, PeerUp):
+                self._up.add(member)
+                self._told.pop(member, None)
+                self._silent_us.pop(member, None)
+                self._log.lane_up(member, what.generation)
+                if self._transport is not None:
+                    self._turns.lane(member, self._transport.line(what.peer, what.lane))
+                self._engine.remote_up(member, True)
+            elif isinstance(what, PeerDown):
+                self._down(member)
+            else:
+                self._step(member, what)
+                continue
+            self._explain(self._lacking())
+        self._go_on()
+
+    def silent(self, longer_than_us: int) -> frozenset[int]:
+        """Numbers of nodes whose worker nobody here has reached for so long."""
+        since_us = self._now_us() - longer_than_us
+        return frozenset(node_of(member) for member, at_us in self._silent_us.items() if at_us < since_us)
+
+    def _down(self, member: NodeNumber) -> None:
+        self._up.discard(member)
+        if member in self._lanes:
+            self._silent_us[member] = self._now_us()
+        self._unsent = deque(row for row in self._unsent if row[0] != member)
+        self._turns.lane(member, None)
+        self._log.lane_down(member)
+        self._engine.remote_up(member, False)
+        self._serve_soon()  # clients whose commands were lost are answered
+
+    def _lacking(self) -> str:
+        """Why a group of this worker has no leader."""
+        silent = sorted(node_of(member) for member in self._lanes if member not in self._up)
+        voters = len(self._lanes) + 1
+        if voters - len(silent) > voters // 2:
+            return "its group has no leader yet, an election is due; try again soon"
+        names = " and ".join(f"node {node}" for node in silent)
+        return f"its group needs {voters // 2 + 1} of {voters} nodes, and {names} cannot be reached"
+
+    def _step(self, member: NodeNumber, arrival: Arrival) -> None:
+        try:
+            if arrival.type == Type.BUNDLE:
+                self._log.take(member, arrival.body)
+            elif arrival.type == Type.RAFT:
+                self._log.step(member, wire.messages_of(arrival.body))
+            elif arrival.type == Type.LEADERS:
+                self._log.hear_led(member, _decode_led(arrival.body))
+            elif arrival.type == Type.NOTIFY:
+                self._notifications.hear(*_decode_wanted(arrival.body))
+            elif arrival.type == Type.MAXMEMORY:
+                self._notifications.hear_memory(_decode_memory(arrival.body))
+            elif kind := REMOTE_KINDS.get(arrival.type):
+                self._take_remote(kind, arrival)
+            else:
+                self._log.step_bulk(member, _decode(arrival.body))
+        except (BadBytes, msgspec.DecodeError) as error:
+            log.warning("a member's message is not readable", member=member, why=error)
+
+    def _go_on(self) -> None:
+        """Whatever follows from what the log has taken in, snapshots' work included."""
+        self._turns.on_members()
+        if not self._working:
+            self._work()
+        self._turns.lend()
+
+    def _work(self) -> None:
+        """Some of it, then the loop looks at everything else first."""
+        again_s = self._log.do_snapshots()
+        self._working = again_s is not None
+        if again_s is not None:
+            self._turns.on_members()
+            self._loop.call_later(again_s, self._work)
+
+    def _tell(self) -> None:
+        """Tells the other members which groups are led here, and which changes of keys clients here want to hear of. A
+        member without a replica of a group can only send its commands to where it is led; and a key's changes are told
+        by its leader to the subscribers of all nodes."""
+        news = {Type.LEADERS: self._log.led(), Type.NOTIFY: self._notifications.wanted}
+        if any(self._notifications.memory[::2]):  # older versions do not know it
+            news[Type.MAXMEMORY] = self._notifications.memory
+        for member in self._up:
+            told = self._told.setdefault(member, {})
+            for kind, what in news.items():
+                if told.get(kind) != what and self._send(member, Kind.CONTROL, kind, _encode(what)):
+                    told[kind] = what
+
+    # ---- time ----
+
+    def _tick(self) -> None:
+        self._log.tick()
+        self._go_on()
+        self._tell()
+        self._send_rest()
+        self._arm()
+
+    def _arm(self) -> None:
+        due_us = self._log.next_deadline_us()
+        wait_us = TICK_US_MAX if due_us is None else min(TICK_US_MAX, max(TICK_US_MIN, due_us - self._now_us()))
+        self._loop.call_later(wait_us / 1e6, self._tick)

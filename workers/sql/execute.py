@@ -1,0 +1,160 @@
+"""Queries run by duckdb. Those that can be split are worked on where the rows are; all others run as they were typed:
+duckdb asks each table for columns and filtered rows, and these come from all processes that have some.
+
+World file: queries run in threads.
+"""
+
+from __future__ import annotations
+
+import time
+from datetime import UTC, datetime
+from typing import NamedTuple
+
+import duckdb
+import pyarrow as pa
+
+from workers.sidecar.link import Refused
+from workers.sql.database import BATCH_ROWS, PASSING, bound, collected, explained, named
+from workers.sql.exchange import Exchange
+from workers.sql.join_placement import placed
+from workers.sql.joins import Shown, input_name
+from workers.sql.lexer import SqlError, explaining, pieces
+from workers.sql.peers import Held, Home, Peers
+from workers.sql.query_split import PARTIALS, Halves, split
+from workers.sql.table import Table
+from workers.sql.tables import schema_of
+from workers.sql.time_zones import without_zones
+from workers.sql.wire import Fragment, Input, Visible
+
+QUERIES_MAX = 8  # at once: others wait
+SPLIT_BYTES = 4 << 20  # of other processes' rows: fewer come sooner than a statement is split
+SERIES_ROWS = 10_000_000  # a table of series is taken to have so many, as nobody counts its samples
+KEPT_MS = 5_000  # longer than a query may take: what it needs is there until it has heard that it is late
+
+
+class Split(NamedTuple):
+    """A statement in halves, and how the inputs get to its fragments."""
+
+    halves: Halves
+    inputs: list[Input]
+
+
+class Query:
+    """One statement with rows. It runs in a thread, and may be stopped from the loop."""
+
+    def __init__(self, home: Home, visible: Visible, text: str, timeout_ms: int) -> None:
+        self._db, self._visible, self._text, self._keep_ms = home.db, visible, text, timeout_ms + KEPT_MS
+        self._peers = Peers(home)
+        self._exchange = Exchange(self._peers, 0)
+
+    def stop(self) -> None:
+        """It ends with CANCELLED soon."""
+        self._exchange.stop()
+
+    def tables(self) -> list[Table]:
+        """Those that the statement names, and sometimes one that is called like a column."""
+        said = (text for kind, text in pieces(self._text) if kind in ("word", "quoted"))
+        names = {text.strip('"').replace('""', '"').lower() for text in said}
+        return [table for table in self._visible.tables if table.name.lower() in names]
+
+    def run(self) -> pa.Table:
+        """The whole answer; raises SqlError."""
+        exchange, tables = self._exchange, self.tables()
+        try:
+            if not tables:
+                return self._pulled(self._text, [])
+            kept = [table.number for table in tables if table.kept]
+            return self._answer(tables, exchange.end(exchange.begin(self._peers.hold(kept, self._keep_ms))))
+        except Exception as error:  # noqa: BLE001 - the client gets it, whatever it is
+            raise self._why(error) from None
+        finally:
+            if tables:
+                exchange.begin(self._peers.release())
+
+    def _why(self, error: Exception) -> SqlError:
+        why = self._exchange.why(error)
+        if why.code == "42P01" and (name := why.message.split('"')[1]) in self._visible.hidden:
+            return SqlError("42501", f"permission denied for table {name}")
+        return why
+
+    def describe(self) -> pa.Schema:
+        """The columns of the answer, without running it."""
+        try:
+            with self._exchange.running(self._db.cursor()) as cursor:
+                for table in self.tables():
+                    cursor.register(table.name, schema_of(table).empty_table())
+                found = bound(cursor, self._text).limit(0).to_arrow_table()
+                return found.rename_columns(named(found.schema)).schema
+        except Exception as error:  # noqa: BLE001 - the client gets it, whatever it is
+            raise self._why(error) from None
+
+    def _answer(self, tables: list[Table], held: Held) -> pa.Table:
+        explain, text = explaining(self._text)
+        inputs = [Input(table.name, table, held.rows.get(table.number, SERIES_ROWS)) for table in tables]
+        samples = not all(table.kept for table in tables)
+        if samples:
+            text = without_zones(self._db, text)
+        if held.alike and self._peers.others and (samples or held.bytes_elsewhere >= SPLIT_BYTES):
+            plan = self._split(text, inputs)
+            found = None if plan is None else self._explained(plan, explain) if explain else self._merged(plan)
+            if found is not None:
+                return found
+        return self._pulled(f"{explain} {text}" if explain else text, inputs)
+
+    def _pulled(self, text: str, inputs: list[Input]) -> pa.Table:
+        """The answer to the statement as it was typed."""
+        with self._exchange.running(self._db.cursor()) as cursor:
+            self._exchange.register(cursor, inputs)
+            return collected(bound(cursor, text).to_arrow_reader(BATCH_ROWS))
+
+    # ---- split ----
+
+    def _split(self, text: str, whole: list[Input]) -> Split | None:
+        """None: the statement has to run as it was typed."""
+        now = datetime.now(UTC).strftime("%Y-%m-%d %H:%M:%S.%f")
+        shown = tuple(Shown(one.name, schema_of(one.table), one.table.kept) for one in whole)
+        halves = split(self._db, text, shown, now)
+        if halves is None:
+            return None
+        used = [next(one for one in whole if one.name == name) for name in halves.tables]
+        staying, processes = {at for at, one in enumerate(used) if not one.table.kept}, len(self._peers.places)
+        plan = placed(halves.shape, [one.rows for one in used], staying, processes)
+        if plan is None:
+            return None
+        inputs = list[Input]()
+        for at, one in enumerate(used):
+            key, rows = plan.get(at), one.rows // processes if at in plan else one.rows
+            inputs.append(Input(input_name(at), one.table, rows, at in plan and key is None, key.text if key else ""))
+        return Split(halves, inputs)
+
+    def _merged(self, plan: Split) -> pa.Table | None:
+        """The answer, made of what each process makes of its share. None: the statement has to run as it was typed."""
+        exchange, peers, halves = self._exchange, self._peers, plan.halves
+        asked = Fragment(peers.moment, next(exchange.scans), halves.fragment, plan.inputs, peers.places)
+        try:
+            partials = [*exchange.received(asked, exchange.begin(peers.begin(asked, peers.places)))]
+            with exchange.running(self._db.cursor()) as cursor:
+                cursor.register(PARTIALS, pa.concat_tables(partials or [halves.partials.empty_table()]))
+                return collected(cursor.sql(halves.merged).to_arrow_reader(BATCH_ROWS))
+        except (duckdb.Error, SqlError, Refused) as error:
+            if exchange.stopped or explained(error).code in PASSING:
+                raise
+            exchange.moved = 0  # groups may need more than the rows that they are made of
+            return None  # as it was typed it works, or its error is the one to tell
+
+    def _explained(self, plan: Split, explain: str) -> pa.Table | None:
+        """The answer to EXPLAIN, in duckdb's columns. None: ANALYZE has found that the statement runs as it was
+        typed."""
+        steps = [(one.name, f"{one.table.name} {_way(one)}") for one in plan.inputs]
+        steps += [(f"{len(self._peers.places)} processes", plan.halves.fragment), ("merge", plan.halves.merged)]
+        if explain != "EXPLAIN":
+            begun, found = time.monotonic(), self._merged(plan)
+            if found is None:
+                return None
+            took_ms, moved = (time.monotonic() - begun) * 1000, self._exchange.moved
+            steps.append(("analyzed", f"{found.num_rows} rows of {moved} bytes of partials in {took_ms:.0f} ms"))
+        return pa.table([*zip(*steps, strict=True)], ["explain_key", "explain_value"])
+
+
+def _way(one: Input) -> str:
+    return "stays" if one.stays else f"is shuffled by {one.key}" if one.key else "is broadcast"

@@ -1,0 +1,44 @@
+"""Clients that come in through the SQL port are judged by the worker, which has the users. World file: passwords are
+compared in a thread.
+
+Invariant: the rules are those of the Redis protocol: wrong passwords count for the same limit, protected mode holds,
+and a user without password needs none.
+"""
+
+from __future__ import annotations
+
+import time
+
+from workers.acl.access import Access, Client, Denied
+from workers.acl.user import DEFAULT
+from workers.sql.lexer import SqlError
+from workers.sql.wire import Enter
+
+PROTECTED = "protected mode: no password is set for the user default, so clients come from this machine only"
+HINT = "PostgreSQL's clients send the name of the system's user unless they are told one: psql -U default"
+
+
+async def enter(access: Access, protected: bool, client: Enter) -> str:
+    """The name of the user that the client is now; empty: a password is needed. Raises SqlError.
+
+    Where everybody may be `default`, a name that no user has stands for it: clients always send one."""
+    default = access.find(DEFAULT)
+    everybody = default is not None and default.user.enabled and default.user.nopass
+    if everybody and protected and not client.local:
+        raise SqlError("28000", PROTECTED, "give it one: ACL SETUSER default resetpass >PASSWORD")
+    name = client.user.encode()
+    known = access.find(name)
+    if known is None and everybody:
+        return DEFAULT.decode()
+    if known is not None and known.user.enabled and known.user.nopass:
+        return client.user
+    if client.password is None:
+        return ""
+    of = Client(client.address, f"addr={client.address}", time.time_ns() // 1_000_000)
+    try:
+        await access.check(name, client.password.encode(), "SQL", of)
+    except Denied as error:
+        if not str(error).startswith("WRONGPASS"):
+            raise SqlError("53300", str(error)) from None
+        raise SqlError("28P01", f'password authentication failed for user "{client.user}"', HINT) from None
+    return client.user

@@ -1,0 +1,89 @@
+"""Where a client's question goes: to the catalog, or to the tables. World file: the catalog works in threads.
+
+Invariant: a question never mixes the two, as each knows only its own rows.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+import pyarrow as pa
+from sqlglot import exp
+
+from workers.sql.pgwire.catalog import Catalogs, View
+from workers.sql.pgwire.dialect import about, looks_around
+from workers.sql.pgwire.parameter_types import inferred
+from workers.sql.session import Answer, Session
+
+AGAIN_S = 0.05  # until a question that has been cancelled is told so again: it may not have begun the first time
+CATALOG_MS = 10_000  # a look at the catalog takes some milliseconds
+
+
+class Asker:
+    """One client's questions."""
+
+    def __init__(self, user: str, database: str, session: Session, catalogs: Catalogs) -> None:
+        self.user, self._database, self._session, self._catalogs = user, database, session, catalogs
+        self._view: View | None = None
+        self._asked, self._busy = 0, False
+
+    async def answer(self, text: str, parameters: Sequence[str | None], timeout_ms: int) -> Answer:
+        """timeout_ms: 0 = as the node has it. Raises SqlError."""
+        self._asked, self._busy = self._asked + 1, True
+        try:
+            return await self._answer(text, parameters, timeout_ms)
+        finally:
+            self._busy = False
+
+    async def _answer(self, text: str, parameters: Sequence[str | None], timeout_ms: int) -> Answer:
+        question, tables = await self._catalog_question(text)
+        if question is not None:
+            return await self._look(question, tables, parameters, timeout_ms or CATALOG_MS)
+        self._session.settings["statement_timeout"] = str(timeout_ms)
+        return await self._session.answer(text, parameters)
+
+    async def describe(self, text: str) -> pa.Schema | None:
+        """Raises SqlError."""
+        question, tables = await self._catalog_question(text)
+        if question is None:
+            return await self._session.describe(text)
+        answer = await self._look(question, tables, (), CATALOG_MS)  # small: its rows cost nothing
+        return None if answer.table is None else answer.table.schema
+
+    async def infer(self, text: str, count: int) -> list[int]:
+        """The types that the parameters should have."""
+        return await asyncio.to_thread(inferred, text, count, await self._tables())
+
+    def cancel(self) -> None:
+        """The answer that is being made ends with SQLSTATE 57014."""
+        self._cancel(self._asked)
+
+    def _cancel(self, number: int) -> None:
+        if self._busy and number == self._asked:
+            if self._view is not None:
+                self._view.stop()
+            self._session.cancel()
+            asyncio.get_running_loop().call_later(AGAIN_S, self._cancel, number)
+
+    async def _tables(self) -> dict[str, pa.Schema]:
+        return {table.name: table.schema for table in await self._session.tables()}
+
+    async def _catalog_question(self, text: str) -> tuple[exp.Expr | None, dict[str, pa.Schema]]:
+        """None: it is about tables."""
+        if not looks_around(text):
+            return None, {}
+        tables = await self._tables()
+        return await asyncio.to_thread(about, text, tables), tables
+
+    async def _look(
+        self, question: exp.Expr, tables: dict[str, pa.Schema], parameters: Sequence[str | None], timeout_ms: int
+    ) -> Answer:
+        self._view = view = self._catalogs.view(tables, self.user, self._database)
+        timer = asyncio.get_running_loop().call_later(timeout_ms / 1000, view.stop)
+        try:
+            table = await asyncio.to_thread(view.answer, question, parameters)
+        finally:
+            timer.cancel()
+            self._view = None
+        return Answer(f"SELECT {table.num_rows}", table)

@@ -1,0 +1,438 @@
+"""One client's side of the PostgreSQL protocol: bytes in, bytes and questions out. Pure.
+
+Invariant: each message is answered in its order, and after an error all is skipped up to the next Sync. A password is
+asked for only where nobody between the client and the node can read it.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Generator
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+
+import pyarrow as pa
+
+from workers.sql.lexer import STATEMENT_BYTES_MAX, SqlError
+from workers.sql.pgwire import rows, wire
+from workers.sql.pgwire.cursors import Cursors, Portal
+from workers.sql.pgwire.requests import Ask, Cancel, Describe, Infer, Login, More, Question, Secure, Sent
+from workers.sql.pgwire.settings import Settings
+from workers.sql.pgwire.statements import parameters, plain, replaced, split, words
+from workers.sql.pgwire.types import TEXT, duck_of
+from workers.sql.pgwire.values import text_of
+from workers.sql.session import READS
+
+T = TypeVar("T")
+Talk = Generator[Question, Any, T]
+STATEMENTS_MAX, PORTALS_MAX = 1_000, 100
+ANSWERS = {"show", "fetch", *map(str.lower, READS)}  # statements that give rows
+
+
+@dataclass(frozen=True, slots=True)
+class Peer:
+    """The client's way to the node."""
+
+    local: bool  # nobody else can listen
+    offers_tls: bool
+    demands_tls: bool = False
+
+
+@dataclass
+class Statement:
+    """A text that was parsed, with the types of its parameters; 0 = not known."""
+
+    text: str
+    oids: list[int]
+    schema: pa.Schema | None = None  # that the client was told
+
+
+@dataclass
+class Bound:
+    """A statement with its parameters' values."""
+
+    statement: Statement
+    text: str
+    values: list[str | None]
+    formats: list[int] = field(default_factory=list)
+    portal: Portal | None = None  # once it has run
+
+
+class Protocol:
+    """One connection. `talk` is driven by whoever has the world; `written` is what goes to the client."""
+
+    def __init__(self, peer: Peer, key: bytes) -> None:
+        """key: 8 bytes, by which another connection may cancel this one's question."""
+        self._peer, self._key = peer, key
+        self._buffer, self._tls = bytearray(), False
+        self.written = list[bytes]()
+        self._statements: dict[str, Statement] = {}
+        self._bound: dict[str, Bound] = {}
+        self._cursors = Cursors()
+        self._state = "I"
+        self.settings = Settings("", {})
+
+    # ---- bytes ----
+
+    def take(self, data: bytes) -> None:
+        self._buffer += data
+
+    @property
+    def waiting(self) -> int:
+        """Bytes that were not looked at yet."""
+        return len(self._buffer)
+
+    def _read(self, size: int) -> Talk[bytes]:
+        while len(self._buffer) < size:
+            yield More()
+        data = bytes(self._buffer[:size])
+        del self._buffer[:size]
+        return data
+
+    def _message(self, most: int = wire.BYTES_MAX) -> Talk[tuple[bytes, bytes]]:
+        head = yield from self._read(5)
+        size = int.from_bytes(head[1:], signed=True)
+        if not 4 <= size <= most:
+            raise SqlError("54000", f"a message of {size} bytes is too long: {most} are the most")
+        return head[:1], (yield from self._read(size - 4))
+
+    # ---- coming in ----
+
+    def talk(self) -> Talk[None]:
+        """All that the client does, until it leaves."""
+        try:
+            if (yield from self._begin()):
+                yield from self._serve()
+        except SqlError as fault:
+            self.written.append(wire.error(fault, fatal=True))
+
+    def _begin(self) -> Talk[bool]:
+        """Greetings and the password; False: the client wanted nothing else."""
+        while True:
+            size, code = struct.unpack(">iI", (yield from self._read(8)))
+            if not 8 <= size <= wire.START_BYTES_MAX:
+                raise SqlError("08P01", "this port speaks the PostgreSQL protocol")
+            body = yield from self._read(size - 8)
+            if code == wire.CANCEL:
+                yield Cancel(body)
+                return False
+            if code == wire.TLS and self._peer.offers_tls and not self._tls:
+                if self._buffer:  # it would be taken for something that came under TLS
+                    raise SqlError("08P01", "something came between the request for TLS and its answer")
+                self.written.append(b"S")
+                yield Secure()
+                self._tls = True
+            elif code in (wire.TLS, wire.GSS):
+                self.written.append(b"N")
+            else:
+                break
+        if code >> 16 != 3:
+            raise SqlError("0A000", f"protocol {code >> 16}.{code & 0xFFFF} is not spoken here: 3.0 is")
+        return (yield from self._login(code & 0xFFFF, body))
+
+    def _login(self, minor: int, body: bytes) -> Talk[bool]:
+        reader, given = wire.Reader(body), dict[str, str]()
+        while name := reader.text():
+            given[name] = reader.text()
+        unknown = [name for name in given if name.startswith("_pq_.")]
+        if minor or unknown:
+            names = b"".join(name.encode() + b"\0" for name in unknown)
+            self.written.append(wire.message(b"v", struct.pack(">ii", 0, len(unknown)) + names))
+        if "user" not in given:
+            raise SqlError("28000", "no user's name came with the greeting")
+        if self._peer.demands_tls and not self._tls:
+            raise SqlError("28000", "this node takes clients with TLS only", "connect with sslmode=require")
+        user, database = given["user"], given.get("database") or given["user"]
+        name = yield Login(user, database, None)
+        if name is None:
+            if not (self._tls or self._peer.local):
+                hint = "connect with sslmode=require; the node offers TLS where [clients] tls says so"
+                raise SqlError("28000", "a password is taken over TLS or from this machine only", hint)
+            self.written.append(wire.PASSWORD)
+            kind, password = yield from self._message(wire.START_BYTES_MAX)
+            if kind != b"p":
+                raise SqlError("08P01", "a password was expected")
+            name = yield Login(user, database, wire.Reader(password).text())
+        self.settings = Settings(name, given)
+        self.written.append(wire.AUTHENTICATED)
+        self.written += [wire.parameter(*pair) for pair in self.settings.reported.items()]
+        self.written += [wire.message(b"K", self._key), wire.ready("I")]
+        return True
+
+    # ---- messages ----
+
+    def _serve(self) -> Talk[None]:
+        failed = False  # all is skipped up to the next Sync
+        while True:
+            kind, body = yield from self._message()
+            if kind == b"X":
+                return
+            if kind == b"S":
+                failed = False
+                if self._state == "I":
+                    self._bound.clear()
+                self.written.append(wire.ready(self._state))
+            elif not failed:
+                try:
+                    yield from self._handle(kind, body)
+                except SqlError as fault:
+                    self._fail(fault)
+                    failed = kind != b"Q"
+            if kind == b"Q":
+                self.written.append(wire.ready(self._state))
+
+    def _fail(self, fault: SqlError) -> None:
+        self.written.append(wire.error(fault))
+        self._state = "I" if self._state == "I" else "E"
+
+    def _handle(self, kind: bytes, body: bytes) -> Talk[None]:
+        reader = wire.Reader(body)
+        match kind:
+            case b"Q":
+                yield from self._simple(reader.text())
+            case b"P":
+                self._parse(reader)
+            case b"B":
+                yield from self._bind(reader)
+            case b"D":
+                yield from self._describe(reader)
+            case b"E":
+                yield from self._execute(reader)
+            case b"C":
+                held, name = (self._statements if reader.take(1) == b"S" else self._bound), reader.text()
+                held.pop(name, None)
+                self.written.append(wire.CLOSED)
+            case b"H":
+                pass  # all is sent when there is nothing more to read
+            case b"d" | b"c" | b"f":
+                pass  # the rest of a COPY that was refused
+            case _:
+                raise SqlError("08P01", f"a message of kind {kind!r} is not known here")
+
+    def _simple(self, text: str) -> Talk[None]:
+        statements = split(_checked(text))
+        if not statements:
+            self.written.append(wire.EMPTY)
+        for statement in statements:
+            portal = yield from self._run(statement, ())
+            if portal.table is not None:
+                self._columns(portal.table.schema, [False] * portal.table.num_columns)
+            yield from self._rows(portal, [False], 0)
+
+    def _parse(self, reader: wire.Reader) -> None:
+        name, text, oids = reader.text(), _checked(reader.text()), reader.numbers("I")
+        if name and name in self._statements:
+            raise SqlError("42P05", f'prepared statement "{name}" already exists')
+        if len(self._statements) >= STATEMENTS_MAX:
+            raise SqlError("53400", f"{STATEMENTS_MAX} statements are prepared: close some, or DEALLOCATE ALL")
+        statements = split(text)
+        if len(statements) > 1:
+            raise SqlError("42601", "cannot insert multiple commands into a prepared statement")
+        text = "".join(statements)
+        oids += [0] * (parameters(text) - len(oids))
+        self._statements[name] = Statement(text, oids)
+        self.written.append(wire.PARSED)
+
+    def _statement(self, name: str) -> Statement:
+        if name not in self._statements:
+            raise SqlError("26000", f'prepared statement "{name}" does not exist')
+        return self._statements[name]
+
+    def _bind(self, reader: wire.Reader) -> Talk[None]:
+        name, statement = reader.text(), self._statement(reader.text())
+        forms, given, formats = reader.numbers("h"), reader.values(), reader.numbers("h")
+        if len(given) != len(statement.oids):
+            raise SqlError("08P01", f"{len(given)} parameters came, and the statement has {len(statement.oids)}")
+        if len(forms) > 1 and len(forms) != len(given):
+            raise SqlError("08P01", f"{len(forms)} formats came for {len(given)} parameters")
+        forms = forms * len(given) if len(forms) == 1 else forms or [0] * len(given)
+        if len(self._bound) >= PORTALS_MAX:
+            raise SqlError("53400", f"{PORTALS_MAX} portals are open: close some")
+        if any(not oid and value and value[:1] == b"{" for oid, value in zip(statement.oids, given, strict=True)):
+            yield from self._infer(statement)  # it may be an array
+        values = [
+            None if value is None else text_of(oid, bool(form), value)
+            for oid, form, value in zip(statement.oids, forms, given, strict=True)
+        ]
+        self._bound[name] = Bound(statement, _cast(statement, "${}"), values, formats)
+        self.written.append(wire.BOUND)
+
+    def _describe(self, reader: wire.Reader) -> Talk[None]:
+        if reader.take(1) == b"S":
+            statement = self._statement(reader.text())
+            yield from self._infer(statement)
+            self.written.append(wire.parameters(statement.oids))
+            schema = yield from self._schema(statement)
+            statement.schema = schema
+            if schema is None:
+                self.written.append(wire.NO_ROWS)
+            else:
+                self._columns(schema, [False] * len(schema))
+            return
+        bound = self._portal(reader.text())
+        if not bound.text:
+            self.written.append(wire.NO_ROWS)
+            return
+        if _first(bound.text) not in ANSWERS:
+            self.written.append(wire.NO_ROWS)
+            return
+        portal = yield from self._started(bound)
+        assert portal.table is not None, "a statement that gives rows gave none"
+        self._columns(portal.table.schema, _forms(bound.formats, portal.table.num_columns))
+
+    def _infer(self, statement: Statement) -> Talk[None]:
+        if not all(statement.oids):
+            found = yield Infer(statement.text, len(statement.oids))
+            statement.oids = [own or other for own, other in zip(statement.oids, found, strict=True)]
+
+    def _schema(self, statement: Statement) -> Talk[pa.Schema | None]:
+        if _first(statement.text) not in ANSWERS:
+            return None
+        if _first(statement.text) in ("show", "fetch"):
+            table = (yield from self._run(statement.text, ())).table
+            return None if table is None else table.schema
+        return (yield Describe(_cast(statement, "NULL")))
+
+    def _portal(self, name: str) -> Bound:
+        if name in self._bound:
+            return self._bound[name]
+        text = f'FETCH ALL FROM "{name}"'  # a cursor of DECLARE is a portal, too
+        return Bound(Statement(text, []), text, [], portal=self._cursors.find(name))
+
+    def _started(self, bound: Bound) -> Talk[Portal]:
+        """The statement runs when its columns are asked for, or its rows: whichever comes first."""
+        if bound.portal is None:
+            bound.portal = portal = yield from self._run(bound.text, bound.values)
+            told = bound.statement.schema
+            if told is not None and portal.table is not None and portal.table.schema.types != told.types:
+                raise SqlError("0A000", "cached plan must not change result type", "prepare the statement anew")
+        return bound.portal
+
+    def _execute(self, reader: wire.Reader) -> Talk[None]:
+        bound, most = self._portal(reader.text()), reader.number()
+        if not bound.text:
+            self.written.append(wire.EMPTY)
+            return
+        yield from self._rows((yield from self._started(bound)), bound.formats, max(most, 0))
+
+    # ---- answers ----
+
+    def _columns(self, schema: pa.Schema, forms: list[bool]) -> None:
+        self.written.append(wire.columns(schema, forms))
+
+    def _rows(self, portal: Portal, formats: list[int] | list[bool], most: int) -> Talk[None]:
+        """The next rows, at most so many; 0 = all."""
+        if portal.table is None:
+            self.written.append(wire.complete(portal.tag))
+            return
+        part = portal.next(most or portal.left)
+        for some in rows.messages(part, _forms(formats, part.num_columns)):
+            self.written.append(some)
+            yield Sent()
+        if most and portal.left:
+            self.written.append(wire.SUSPENDED)
+            return
+        tag = f"SELECT {part.num_rows}" if portal.tag.startswith("SELECT") else portal.tag
+        self.written.append(wire.complete(tag))
+
+    def _run(self, text: str, values: list[str | None] | tuple[()]) -> Talk[Portal]:
+        """One statement; those about the session itself are answered here."""
+        said = words(text)
+        first = next(said, "")
+        if self._state == "E" and first not in ("rollback", "abort", "commit", "end"):
+            raise SqlError(
+                "25P02", "current transaction is aborted, commands ignored until end of transaction block", "ROLLBACK"
+            )
+        match first:
+            case "begin" | "start":
+                self._state = "T"
+                return Portal("BEGIN")
+            case "commit" | "end" | "rollback" | "abort":
+                return self._end(first, list(said))
+            case "savepoint" | "release" | "unlisten":
+                return Portal(first.upper())
+            case "set":
+                before = self.settings.reported
+                self.settings.set(list(said))
+                self._report(before)
+                return Portal("SET")
+            case "reset" | "discard":
+                before = self.settings.reported
+                name = plain(next(said, "all"))
+                self.settings.reset("all" if first == "discard" else name)
+                if first == "discard" and name == "all":
+                    self._statements.clear()
+                    self._cursors.close("all")
+                self._report(before)
+                return Portal("DISCARD ALL" if first == "discard" else "RESET")
+            case "show":
+                name = " ".join(map(plain, said))
+                return self._show(name) if self.settings.knows(name) else (yield from self._asked(text, values))
+            case "deallocate":
+                names = [plain(word) for word in said if word != "prepare"]
+                if names == ["all"]:
+                    self._statements.clear()
+                elif not names or self._statements.pop(names[0], None) is None:
+                    raise SqlError("26000", f'prepared statement "{"".join(names)}" does not exist')
+                return Portal("DEALLOCATE" + " ALL" * (names == ["all"]))
+            case "declare":
+                name, question = self._cursors.declared(text)
+                self._cursors.open(name, (yield from self._asked(question, values)))
+                return Portal("DECLARE CURSOR")
+            case "fetch" | "move" | "close":
+                return self._cursors.command(first, list(said))
+            case _:
+                return (yield from self._asked(text, values))
+
+    def _asked(self, text: str, values: list[str | None] | tuple[()]) -> Talk[Portal]:
+        answer = yield Ask(text, values, self.settings.timeout_ms)
+        return Portal(answer.tag, answer.table)
+
+    def _end(self, first: str, rest: list[str]) -> Portal:
+        if "to" in rest:  # a savepoint: nothing is written here, so that all is as it was there
+            self._state = "T"
+            return Portal("ROLLBACK")
+        failed, self._state = self._state == "E", "I"
+        self._cursors.end()
+        return Portal("COMMIT" if first in ("commit", "end") and not failed else "ROLLBACK")
+
+    def _report(self, before: dict[str, str]) -> None:
+        now = self.settings.reported
+        self.written += [wire.parameter(name, now[name]) for name in now if now[name] != before[name]]
+
+    def _show(self, name: str) -> Portal:
+        if name.lower() == "all":
+            settings = self.settings.all()
+            names, values = list(settings), list(settings.values())
+            return Portal("SHOW", pa.table({"name": names, "setting": values, "description": [""] * len(names)}))
+        return Portal("SHOW", pa.table({name.replace(" ", "_"): [self.settings.get(name)]}))
+
+
+def _checked(text: str) -> str:
+    if len(text) > STATEMENT_BYTES_MAX:
+        raise SqlError("54000", f"a statement is too long: {STATEMENT_BYTES_MAX} bytes are the most")
+    return text
+
+
+def _first(text: str) -> str:
+    return next(words(text), "")
+
+
+def _forms(formats: list[int] | list[bool], count: int) -> list[bool]:
+    """Whether each column is binary; one form counts for all, none means text."""
+    if len(formats) > 1 and len(formats) != count:
+        raise SqlError("08P01", f"{len(formats)} formats came for {count} columns")
+    return [bool(form) for form in formats] if len(formats) == count else [bool(formats and formats[0])] * count
+
+
+def _cast(statement: Statement, value: str) -> str:
+    """The text, in which each parameter has the type that the client gives it."""
+
+    def parameter(number: int) -> str:
+        oid = statement.oids[number - 1] if 0 < number <= len(statement.oids) else 0
+        kind, said = duck_of(oid), value.format(number)
+        if value == "NULL":
+            kind = kind or TEXT.duck
+        return f"CAST({said} AS {kind})" if kind else said
+
+    return replaced(statement.text, parameter) if statement.oids else statement.text

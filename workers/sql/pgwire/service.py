@@ -1,0 +1,48 @@
+"""The SQL port within its process: opened when the worker says where, closed when the process ends. World file: it
+listens."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from nodedb_node import log
+from nodedb_node.host.ports import keep_alive, listener
+from workers.sidecar.link import Link, Refused
+from workers.sql.lexer import SqlError
+from workers.sql.pgwire.catalog import Catalogs
+from workers.sql.pgwire.dispatch import Asker
+from workers.sql.pgwire.server import Server
+from workers.sql.pgwire.tls import Certificate
+from workers.sql.session import Node, Session
+from workers.sql.wire import Door, Enter, Entered, Listen
+
+
+@asynccontextmanager
+async def served(node: Node, link: Link) -> AsyncIterator[None]:
+    """Clients come meanwhile, if the worker has a port for them."""
+    door: Door | None = await link.call(Listen(), Door | None)
+    if door is None:
+        yield
+        return
+    catalogs, certificate = Catalogs(), Certificate(door.clients)
+
+    async def enter(user: str, database: str, password: str | None, address: str, local: bool) -> Asker | None:
+        try:
+            told: Entered = await link.call(Enter(user, password, address, local), Entered)
+        except Refused as error:
+            raise SqlError("57P03", str(error)) from None
+        if told.refused:
+            raise SqlError(*told.refused)
+        return Asker(told.user, database, Session(node, told.user.encode()), catalogs) if told.user else None
+
+    only = door.clients.tls == "only"
+    server = Server(enter, door.connections_max, door.clients.auth_ms / 1000, certificate.context, only)
+    listening = listener(door.host, door.port)
+    keep_alive(listening, door.clients.keepalive_s)
+    await server.start(listening)
+    log.info("PostgreSQL's clients are served", port=door.port)
+    try:
+        yield
+    finally:
+        server.stop()

@@ -1,0 +1,169 @@
+"""The tables of one SQL process: takes changed rows in, and gives queries the rows of one moment.
+
+Invariant: records are taken in their order, and all that came before a question are in before it is answered.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+import duckdb
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from nodedb_node.native.columns import Batch, ColumnReader
+from nodedb_node.routing.partition import VSHARDS
+from workers.sidecar.link import Refused
+from workers.sql.columns import Columns
+from workers.sql.database import ENGINE
+from workers.sql.snapshot import GONE, Rows, Snapshot
+from workers.sql.table import Table
+from workers.sql.wire import Counted, Figure, Hold, Release
+
+WAITING_BYTES = 1 << 18  # of records, until they are taken in without a question
+MOMENTS_MAX = 256
+UNKNOWN = "TRYAGAIN the table has just been made or dropped: try again in a moment"
+FULL = (
+    "OVERLOAD the tables have no more memory, and do not hold all rows: give them more by [index] memory_bytes_max, or "
+    "drop a table"
+)
+ANEW = "TRYAGAIN the tables are filled anew, as one has gone: try again in a moment"
+PLAIN = {"BIGINT": pa.int64(), "INTEGER": pa.int32(), "SMALLINT": pa.int16(), "DOUBLE": pa.float64()}
+PLAIN |= {"FLOAT": pa.float32()}
+
+
+def arrow_type(kind: str) -> pa.DataType:
+    """Arrow's type for one of duckdb's that columns may have."""
+    if kind.startswith("DECIMAL"):
+        digits, scale = kind[8:-1].split(",")
+        return pa.decimal128(int(digits), int(scale))
+    others = {"VARCHAR": pa.string(), "BOOLEAN": pa.bool_(), "DATE": pa.date32(), "TIMESTAMP": pa.timestamp("us")}
+    return (PLAIN | others).get(kind, pa.timestamp("us", "UTC"))
+
+
+def schema_of(table: Table) -> pa.Schema:
+    return pa.schema([(name, arrow_type(kind)) for name, kind in table.shown])
+
+
+class Held:
+    """One table and its rows."""
+
+    def __init__(self, table: Table, secret: bytes, db: duckdb.DuckDBPyConnection) -> None:
+        self.table, self._db = table, db
+        self.columns, self.reader = Columns(schema_of(table)), ColumnReader(len(table.columns), secret)
+
+    def take(self, place: int, records: bytes) -> None:
+        for batch in self.reader.read(place, records):
+            if batch.changes or batch.emptied >= 0:
+                self.columns.apply(batch, *self._typed(batch))
+
+    def _typed(self, batch: Batch) -> tuple[pa.Table, Any]:
+        """The rows with the table's types, and how many values of each did not fit: they are NULL."""
+        found, refused = list[Any](), np.zeros(batch.rows, np.uint8)
+        for kind, texts in zip(
+            ["VARCHAR", *(column.type for column in self.table.columns)], batch.columns, strict=True
+        ):
+            buffers = [pa.py_buffer(part) for part in texts]
+            column = pa.StringArray.from_buffers(batch.rows, buffers[1], buffers[2], buffers[0])
+            found.append(column if kind == "VARCHAR" else self._cast(column, kind))
+            if found[-1].null_count > column.null_count:
+                refused += pc.and_not(found[-1].is_null(), column.is_null()).to_numpy(zero_copy_only=False)
+        return pa.table(found, schema=self.columns.schema), refused
+
+    def _cast(self, column: Any, kind: str) -> Any:
+        wanted = arrow_type(kind)
+        if kind in PLAIN:
+            with suppress(pa.ArrowInvalid):  # one text is no number: duckdb leaves it out
+                return pc.cast(column, wanted)
+        self._db.register("texts", pa.table({"x": column}))
+        typed = self._db.sql(f"SELECT TRY_CAST(x AS {kind}) AS x FROM texts").to_arrow_table()["x"]
+        self._db.unregister("texts")
+        return pc.cast(typed, wanted).combine_chunks()
+
+
+class Tables:
+    """The tables of one process."""
+
+    def __init__(self, bytes_max: int, secret: bytes, db: duckdb.DuckDBPyConnection, now_ms: Callable[[], int]) -> None:
+        """db: for casts; secret: 16 random bytes."""
+        self._bytes_max, self._secret, self._db, self._now_ms = bytes_max, secret, db, now_ms
+        self._held = dict[int, Held]()  # by place
+        self._waiting, self._waiting_bytes = list[bytes](), 0
+        self._moments = dict[int, Snapshot]()
+        self.full = False  # rows are missing
+        self.stale = False  # and there is room for them now: another shelf should be filled
+
+    def open(self, wanted: dict[int, Table]) -> None:
+        """These are the tables from now on; those that stay keep their rows."""
+        self._take_in()
+        gone = [place for place, held in self._held.items() if held.table != wanted.get(place)]
+        for place in gone:
+            del self._held[place]
+        for place, table in wanted.items():
+            if place not in self._held:
+                self._held[place] = Held(table, self._secret, self._db)
+        self.stale = self.stale or (self.full and bool(gone))
+
+    def take(self, records: bytes) -> None:
+        """Changed rows. They wait for a question, or until they are many: so they cost less."""
+        self._waiting.append(records)
+        self._waiting_bytes += len(records)
+        if self._waiting_bytes > WAITING_BYTES:
+            self._take_in()
+
+    def _take_in(self) -> None:
+        records, self._waiting, self._waiting_bytes = b"".join(self._waiting), [], 0
+        if not records or self.full:
+            return
+        for place, held in self._held.items():
+            held.take(place, records)
+        self.full = sum(held.columns.bytes for held in self._held.values()) > self._bytes_max
+
+    def answer(self, question: Hold | Release, vshards: bytes) -> Counted | list[int] | None:
+        """Raises Refused."""
+        match question:
+            case Hold(moment, tables, keep_ms, engine):
+                counted = self._hold(moment, tables, keep_ms, vshards)
+                return counted if engine == ENGINE else counted.rows
+            case Release(moment):
+                if held := self._moments.pop(moment, None):
+                    held.end()
+                return None
+
+    def _hold(self, moment: int, tables: list[int], keep_ms: int, vshards: bytes) -> Counted:
+        self._take_in()
+        if self.full and tables:
+            raise Refused(ANEW if self.stale else FULL)
+        now_ms = self._now_ms()
+        for old in [number for number, one in self._moments.items() if one.until_ms < now_ms]:
+            self._moments.pop(old).end()
+        if len(self._moments) >= MOMENTS_MAX:
+            raise Refused("OVERLOAD too many queries at once: try again later")
+        served = np.unpackbits(np.frombuffer(vshards, np.uint8), bitorder="little").astype(np.bool_)
+        assert len(served) == VSHARDS
+        numbers = {held.table.number: held for held in self._held.values()}
+        if not set(tables) <= set(numbers):
+            raise Refused(UNKNOWN)
+        found = {n: Rows(numbers[n].table, numbers[n].columns.moment(served, now_ms)) for n in tables}
+        self._moments[moment] = Snapshot(found, vshards, now_ms + keep_ms)
+        rows = [sum(part.size for part in found[number].parts) for number in tables]
+        size = sum(count * numbers[number].columns.row_bytes for number, count in zip(tables, rows, strict=True))
+        return Counted(rows, ENGINE, size)
+
+    def figure(self, table: int) -> Figure:
+        """Raises Refused."""
+        self._take_in()
+        held = next((held for held in self._held.values() if held.table.number == table), None)
+        if held is None:
+            raise Refused(UNKNOWN)
+        return Figure(held.columns.rows, held.columns.refused, held.columns.bytes, self.full)
+
+    def moment(self, number: int) -> Snapshot:
+        """The rows that a query sees; raises Refused."""
+        held = self._moments.get(number)
+        if held is None:
+            raise Refused(GONE)
+        return held
