@@ -90,7 +90,7 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
     "seen-once": Mutation(
         "keys of several groups are read one after the other, and nobody looks whether they have changed meanwhile",
         SPECS,
-        ((SPREAD, "s->unsteady |= memcmp(p->seen, seen, sizeof seen) != 0;", ""),),
+        ((SPREAD, "s->conflict = CONFLICT_READ;", ";"),),
     ),
     "transaction-read-without-a-lease": Mutation(
         "a transaction that only reads answers an error in the place of values when its lease is over",

@@ -208,7 +208,7 @@ static void begin(nd_engine *e, script_job *jobs)
                    .seq = ASK_SCRIPTS << 11,
                    .src = SRC_LOCAL,
                    .resp = jobs->to.resp}; /* of what it says if a watched key has changed */
-    s->apart = true;
+    s->kind = KIND_SCRIPTS;
     bytes_add(&s->reply, (const uint8_t *)"+", 1);
     s->began_ms = jobs->began_ms;
     s->scripts = calloc(1, sizeof *s->scripts);
@@ -257,7 +257,7 @@ void distributed_look(nd_engine *e)
     bool any = false;
     for (uint32_t i = 0; e->coordinator->jobs && i < e->coordinator->cap; i++) {
         const dist_txn *s = e->coordinator->v[i];
-        if (!s || !s->scripts || s->passed || s->answered)
+        if (!s || s->kind != KIND_SCRIPTS || s->phase == PHASE_APPLYING || s->answered)
             continue;
         any = true;
         join(busy, s->scripts->marks);
@@ -476,7 +476,7 @@ void distributed_told(nd_engine *e, dist_txn *s, const uint8_t *p, size_t n)
 void distributed_resign(nd_engine *e, dist_txn *s)
 {
     distributed_batch *j = s->scripts;
-    script_job *job = j->first, *left = s->logged ? j->left : job;
+    script_job *job = j->first, *left = dist_txn_may_commit(s) ? j->left : job;
     j->first = j->left = NULL;
     while (job != left) {
         script_job *next = job->next;

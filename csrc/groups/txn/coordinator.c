@@ -37,7 +37,7 @@ static bool leads_orders(const nd_engine *e)
 }
 
 /* Returns true if it writes whatever it finds: it can be ordered while its claims are under way. */
-static bool goes_at_once(const dist_txn *s) { return s->writes && !s->apart && !s->ask.watches.len; }
+static bool goes_at_once(const dist_txn *s) { return s->writes && !dist_txn_runs_here(s) && !s->ask.watches.len; }
 
 /* Has the vShards claimed, by the leader of group 0. */
 void dist_txn_order(nd_engine *e, dist_txn *s)
@@ -53,7 +53,7 @@ void dist_txn_order(nd_engine *e, dist_txn *s)
     }
     for (uint32_t i = 0; i < s->n; i++)
         vshards[i] = s->parts[i].vshard;
-    s->ordered = true;
+    s->phase = PHASE_LOCKING;
     e->coordinator->due = true;
     nd_sequencer_add(e->coordinator->orders, s->id, vshards, s->n, s->began_ms + e->cfg.deadline_ms * 3 / 4,
                      goes_at_once(s));
@@ -68,16 +68,17 @@ static void on_look(nd_engine *e, dist_txn *s, uint32_t what, participant *p, co
         memcpy(p->seen, seen, sizeof seen);
         participant_results(p, answer + GLANCE_BYTES, n - GLANCE_BYTES);
     }
-    s->unsteady |= memcmp(p->seen, seen, sizeof seen) != 0;
+    if (memcmp(p->seen, seen, sizeof seen) != 0)
+        s->conflict = CONFLICT_READ;
     if (s->left)
         return;
     if (what == ASK_GLANCE && s->n > 1) {
         look(e, s, ASK_CHECK);
-    } else if (!s->unsteady) {
-        (s->apart ? dist_txn_try : participants_join)(e, s);
+    } else if (s->conflict == CONFLICT_NONE) {
+        (dist_txn_runs_here(s) ? dist_txn_try : participants_join)(e, s);
         dist_txn_forget(e, s);
     } else {
-        s->unsteady = false;
+        s->conflict = CONFLICT_NONE;
         if (++s->tries < TRIES)
             look(e, s, ASK_GLANCE);
         else
@@ -255,16 +256,16 @@ static void resign(nd_engine *e)
     coordinator *all = e->coordinator;
     list ordered = {0};
     for (uint32_t i = 0; i < all->cap; i++)
-        if (all->v[i] && all->v[i]->ordered)
+        if (all->v[i] && dist_txn_is_sequenced(all->v[i]))
             list_push(&ordered, all->v[i]->id);
     nd_sequencer_leave(all->orders);
     all->begins = all->looked = all->stale = false;
     all->reigns = (all->reigns + 1) & PART_MASK;
     for (uint32_t i = 0; i < ordered.n; i++) {
         dist_txn *s = dist_txn_find(e, ordered.v[i]);
-        if (s->scripts && !s->answered) {
+        if (s->kind == KIND_SCRIPTS && !s->answered) {
             distributed_resign(e, s);
-        } else if (!s->answered && s->logged) {
+        } else if (!s->answered && dist_txn_may_commit(s)) {
             dist_txn_tell(e, s, e->texts[ND_TEXT_UNKNOWN]);
         } else if (!s->answered) {
             dist_txn_answered(e, s);
@@ -308,7 +309,7 @@ static void go_on_with(nd_engine *e, const nd_tx *tx)
     }
     dist_txn *s = dist_txn_begin(e, &(txn_ask){0}, true, &(dest){.conn = CONN_CALL});
     dist_txn_answered(e, s);
-    s->ordered = true;
+    s->phase = PHASE_LOCKING;
     s->tx = *tx;
     const bool at_once = len && get16(all + 2);
     for (size_t at = 0; at < len;) {
@@ -345,17 +346,17 @@ static void judge(nd_engine *e, dist_txn *s)
 {
     if (e->groups[0].shared && !is_leased(&e->groups[0]))
         return; /* another leader may have ended its claims: it is asked again, or handed on */
-    if (s->scripts && !s->fails) {
+    if (s->kind == KIND_SCRIPTS && s->conflict == CONFLICT_NONE) {
         distributed_judge(e, s);
         return;
     }
-    if (s->fails) {
+    if (s->conflict == CONFLICT_WATCH) {
         e->reply.len = 0;
         e->reply.resp = s->to.resp;
         nd_reply_nil_array(&e->reply);
         deliver(e, &s->to, e->reply.buf, e->reply.len);
         dist_txn_answered(e, s);
-    } else if (s->apart) {
+    } else if (dist_txn_runs_here(s)) {
         dist_txn_try(e, s);
     } else if (!s->writes) {
         participants_join(e, s);
@@ -377,7 +378,7 @@ static void write_order(nd_engine *e, dist_txn *s, const nd_arg *tx)
         all.len += PART_HEADER + one->len;
     }
     const nd_cmdrow *row = e->coordinator->order_row;
-    s->logged = true;
+    s->phase = PHASE_LOGGING;
     participants_ask(e, s, ND_DUE_ORDER, 0, row, ND_ORDERS_VSHARD, (nd_arg[]){row_name(row), *tx, bytes_view(&all)}, 3);
     free(all.p);
 }
@@ -386,12 +387,15 @@ static void do_step(void *ctx, const nd_due_step *step)
 {
     nd_engine *e = ctx;
     dist_txn *s = dist_txn_find(e, step->id);
-    ND_ASSERT(s && s->ordered);
+    ND_ASSERT(s && dist_txn_is_sequenced(s));
     const nd_arg tx = {(const uint8_t *)&step->tx, ND_TX_BYTES}, none = {(const uint8_t *)"", 0};
     const participant *p = s->n ? &s->parts[step->part] : NULL;
     const nd_cmdrow *claim = e->locks->claim_row, *slice = e->locks->slice_row, *settled = e->coordinator->settled_row;
-    if (nd_tx_cmp(&s->tx, &step->tx) != 0)
-        s->fails = s->logged = false;
+    if (nd_tx_cmp(&s->tx, &step->tx) != 0) { /* a new attempt */
+        ND_ASSERT(s->phase != PHASE_APPLYING);
+        s->phase = PHASE_LOCKING;
+        s->conflict = CONFLICT_NONE;
+    }
     s->tx = step->tx;
     switch (step->what) {
     case ND_DUE_CLAIM:
@@ -411,15 +415,17 @@ static void do_step(void *ctx, const nd_due_step *step)
         break;
     case ND_DUE_SLICE:
     case ND_DUE_FREE:
-        e->coordinator->due |= step->what == ND_DUE_SLICE && !s->passed;
-        s->passed |= step->what == ND_DUE_SLICE;
+        if (step->what == ND_DUE_SLICE && s->phase != PHASE_APPLYING) {
+            s->phase = PHASE_APPLYING;
+            e->coordinator->due = true;
+        }
         participants_ask(e, s, step->what, step->part, slice, p->vshard,
                          (nd_arg[]){row_name(slice), tx, step->what == ND_DUE_SLICE ? bytes_view(&p->commands) : none},
                          3);
         break;
     case ND_DUE_RESULT:
         if (!s->answered)
-            (s->apart ? dist_txn_tell_reply : participants_join)(e, s);
+            (dist_txn_runs_here(s) ? dist_txn_tell_reply : participants_join)(e, s);
         break;
     case ND_DUE_SETTLE:
         participants_ask(e, s, step->what, 0, settled, ND_ORDERS_VSHARD, (nd_arg[]){row_name(settled), tx}, 2);
@@ -443,6 +449,32 @@ static bool is_retryable(const uint8_t *p, size_t n)
     return false;
 }
 
+/* Records a participant's reply to nd.claim, and returns what it means to the sequencer. */
+static enum nd_answer on_claim_reply(dist_txn *s, participant *p, const uint8_t *reply, size_t n)
+{
+    const enum lock_reply status = reply[0];
+    if (status != LOCK_HELD && status != LOCK_WATCH_CHANGED && status != LOCK_OVER)
+        return ND_LATER;
+    if (status == LOCK_WATCH_CHANGED)
+        s->conflict = CONFLICT_WATCH;
+    ND_ASSERT(n >= CLAIM_BYTES);
+    p->now_ms = (int64_t)get64(reply + 1);
+    p->version = get64(reply + 9);
+    participant_results(p, reply + CLAIM_BYTES, n - CLAIM_BYTES);
+    return status == LOCK_OVER ? ND_REFUSED : ND_DONE;
+}
+
+/* Records a participant's reply to nd.slice. If an earlier request applied the slice, its results may be lost. */
+static void on_slice_reply(participant *p, const uint8_t *reply, size_t n)
+{
+    if (reply[0] == LOCK_APPLIED) {
+        participant_results(p, reply + 1, n - 1);
+        p->applied = true;
+    } else {
+        p->lost = !p->applied;
+    }
+}
+
 static void on_step(nd_engine *e, dist_txn *s, uint32_t what, uint32_t number, const uint8_t *answer, size_t n)
 {
     participant *p = &s->parts[number];
@@ -464,22 +496,10 @@ static void on_step(nd_engine *e, dist_txn *s, uint32_t what, uint32_t number, c
         e->coordinator->due = true;
         return;
     }
-    if (became == ND_DONE && what == ND_DUE_CLAIM && answer[0] != 'h' && answer[0] != 'w' && answer[0] != 'o')
-        became = ND_LATER;
-    if (became == ND_DONE && what == ND_DUE_CLAIM) {
-        became = answer[0] == 'o' ? ND_REFUSED : ND_DONE;
-        s->fails |= answer[0] == 'w';
-        ND_ASSERT(n >= CLAIM_BYTES);
-        p->now_ms = (int64_t)get64(answer + 1);
-        p->version = get64(answer + 9);
-        participant_results(p, answer + CLAIM_BYTES, n - CLAIM_BYTES);
-    }
-    if (became == ND_DONE && what == ND_DUE_SLICE && answer[0] == 'd') {
-        participant_results(p, answer + 1, n - 1);
-        p->applied = true;
-    } else if (became == ND_DONE && what == ND_DUE_SLICE) {
-        p->lost = !p->applied;
-    }
+    if (became == ND_DONE && what == ND_DUE_CLAIM)
+        became = on_claim_reply(s, p, answer, n);
+    else if (became == ND_DONE && what == ND_DUE_SLICE)
+        on_slice_reply(p, answer, n);
     nd_sequencer_answer(e->coordinator->orders, &step, became, dist_txn_now(e));
     e->coordinator->due = true;
 }
@@ -500,13 +520,13 @@ void coordinator_answer(nd_engine *e, const dest *to, const uint8_t *p, size_t n
         distributed_told(e, s, p, n);
         return;
     }
-    if (!s || (to->seq >> 16) != ((s->ordered ? (uint32_t)s->tx.count : s->tries) & 0xFFFF))
+    if (!s || (to->seq >> 16) != ((dist_txn_is_sequenced(s) ? (uint32_t)s->tx.count : s->tries) & 0xFFFF))
         return; /* nobody waits for it any more */
-    if (what < ASK_GLANCE && s->ordered && number < s->n) {
+    if (what < ASK_GLANCE && dist_txn_is_sequenced(s) && number < s->n) {
         on_step(e, s, what, number, p, n);
         return;
     }
-    if (what < ASK_GLANCE || s->ordered || (what != ASK_ORDERS && !s->parts[number].awaited))
+    if (what < ASK_GLANCE || dist_txn_is_sequenced(s) || (what != ASK_ORDERS && !s->parts[number].awaited))
         return;
     s->left--;
     if (what != ASK_ORDERS)
@@ -536,9 +556,10 @@ void coordinator_peer_died(nd_engine *e, uint32_t worker)
     for (uint32_t i = 0; i < e->coordinator->cap; i++) {
         dist_txn *s = e->coordinator->v[i];
         bool asked = false;
-        for (uint32_t k = 0; s && !s->ordered && k < s->n; k++)
+        for (uint32_t k = 0; s && !dist_txn_is_sequenced(s) && k < s->n; k++)
             asked |= s->parts[k].awaited && s->parts[k].vshard >= first && s->parts[k].vshard <= last;
-        asked |= s && !s->ordered && s->tries == TRIES && worker == nd_page_route(e->page, ND_ORDERS_VSHARD).here - 1u;
+        asked |= s && !dist_txn_is_sequenced(s) && s->tries == TRIES &&
+                 worker == nd_page_route(e->page, ND_ORDERS_VSHARD).here - 1u;
         if (asked) {
             dist_txn_tell(e, s, e->texts[s->writes ? ND_TEXT_UNKNOWN : ND_TEXT_TRYAGAIN]);
             dist_txn_forget(e, s);
@@ -641,7 +662,7 @@ void coordinator_tick(nd_engine *e)
     locks_tick(e);
     for (uint32_t i = 0; i < e->coordinator->cap && e->coordinator->n; i++) {
         dist_txn *s = e->coordinator->v[i];
-        if (s && !s->ordered && dist_txn_now(e) - s->began_ms > 2ull * e->cfg.deadline_ms)
+        if (s && !dist_txn_is_sequenced(s) && dist_txn_now(e) - s->began_ms > 2ull * e->cfg.deadline_ms)
             dist_txn_forget(e, s); /* its client was told so long ago */
     }
 }

@@ -1,10 +1,34 @@
-/* coordinator.h: transactions on keys of several workers, strictly serializable, whatever dies.
+/* coordinator.h: the coordinator of distributed transactions, which stay strictly serializable through any crash.
  *
- * A transaction falls apart into commands on one vShard each. One that only reads is done by its client's worker: it looks at all
- * vShards twice, and what it saw counts if nothing has changed between. After three tries, and when it writes or has watched keys,
- * it goes to the worker that leads group 0. That one claims the vShards, writes the order into the log of its group, and sends the
- * slices (sequencer/sequencer.h says when, groups/txn/locks.h what the vShards do then). The client is answered when all slices are applied.
- * A transaction that is ordered when a worker dies is done when it is back: a client whose results are lost is told UNKNOWN.
+ * A transaction is split into commands on one vShard each; those vShards are its participants. The client's own worker
+ * coordinates a read-only transaction without locks: it reads all vShards twice, and accepts the results if nothing
+ * changed in between. After three failed attempts, and whenever a transaction writes or has watched keys, the leader of
+ * group 0 coordinates it. That worker locks the vShards (nd.claim), writes the commit record, called the order, into
+ * its group's log, and sends each participant its commands, called its slice. sequencer/sequencer.h decides when each
+ * step is due, and locks.h describes the participants' side. The client gets its reply when all slices are applied.
+ *
+ * The phases of a transaction (enum dist_txn_phase in participants.h):
+ *
+ *     submitted
+ *         |
+ *         v
+ *     UNSEQUENCED ----- both reads agree, or the sequencer's worker has replied -----> done
+ *         |
+ *         | it writes, watches, or failed to read three times
+ *         v
+ *     LOCKING --------- nothing to write, CONFLICT_WATCH, an error or the deadline --> done, locks released
+ *       |  ^
+ *       |  | not all locks came in time: the order is revoked, and a new attempt begins
+ *       v  |
+ *     LOGGING           the order is written once all locks are held, or at once if the writes are unconditional
+ *         |
+ *         | the order is committed and all locks are held
+ *         v
+ *     APPLYING -------- all slices are applied: reply, then delete the order --------> done
+ *
+ * A new leader of group 0 finds unfinished orders in the rows and completes them; they enter at LOCKING and skip
+ * LOGGING. When a coordinator loses its leadership, it hands transactions before LOGGING to its successor. Clients of
+ * later ones get UNKNOWN, as do clients whose results were lost in a crash.
  */
 #ifndef ND_GROUPS_TXN_COORDINATOR_H
 #define ND_GROUPS_TXN_COORDINATOR_H

@@ -225,7 +225,7 @@ void locks_shared(nd_engine *e, uint32_t number)
 
 /* ---- claims and slices on their way into the log ---- */
 
-static void answer(nd_engine *e, const dest *to, const char *what) { deliver(e, to, (const uint8_t *)what, 1); }
+static void answer(nd_engine *e, const dest *to, enum lock_reply status) { deliver(e, to, &(uint8_t){status}, 1); }
 
 static bool is_of(const nd_engine *e, const deferred_cmd *k, uint32_t vshard, const nd_tx *tx)
 {
@@ -320,7 +320,7 @@ static void take_slice(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32
     if (g && !is_leased(g)) /* the next leader may have the claim, and this one not know it */
         forward_keep(e, g, e->locks->slice_row, vshard, argv, argc, to);
     else
-        answer(e, to, "o");
+        answer(e, to, LOCK_OVER);
 }
 
 /* ---- commands of a transaction on one vShard ---- */
@@ -498,7 +498,8 @@ static void apply_claim(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint3
     const txn_ask watched = {.watches = watches};
     const bool holds = is_open && watches_hold(e, &watched, held.now_ms), busy = nd_tx_cmp(&held.last, &tx) < 0;
     reply->len = 0;
-    nd_reply_raw(reply, busy ? "b" : !is_open ? "o" : holds ? "h" : "w", 1);
+    const uint8_t status = busy ? LOCK_BUSY : !is_open ? LOCK_OVER : holds ? LOCK_HELD : LOCK_WATCH_CHANGED;
+    nd_reply_raw(reply, &status, 1);
     nd_reply_raw(reply, (uint64_t[2]){(uint64_t)held.now_ms, version(e, vshard)}, 16);
     e->place = e->groups[group_of(e, vshard)].applied + 1; /* that of this entry */
     if (holds)
@@ -514,7 +515,7 @@ static void apply_slice(nd_engine *e, uint32_t vshard, const nd_arg *argv, const
     if (ended < 0)
         e->fatal = ended;
     reply->len = 0;
-    nd_reply_raw(reply, ended ? "d" : "o", 1);
+    nd_reply_raw(reply, &(uint8_t){ended ? LOCK_APPLIED : LOCK_OVER}, 1);
     if (ended > 0)
         run_commands(e, vshard, &commands, &then, true, reply);
     nd_claim held = {0};

@@ -16,6 +16,15 @@
 
 struct deferred_cmd;
 
+/* The first byte of a reply to nd.claim or nd.slice. The values travel between nodes and must not change. */
+enum lock_reply {
+    LOCK_HELD = 'h',          /* claim: the vShard is locked, and the results of the reads follow */
+    LOCK_WATCH_CHANGED = 'w', /* claim: the vShard is locked, but a watched key has changed */
+    LOCK_BUSY = 'b',          /* claim: an earlier transaction still holds the lock; ask again */
+    LOCK_OVER = 'o',          /* both: this transaction's lock was already released, or can no longer be taken */
+    LOCK_APPLIED = 'd'        /* slice: the commands ran and the lock is released; their results follow */
+};
+
 typedef struct claimed { /* a vShard */
     nd_tx tx;
     uint64_t since_us;                                              /* when it was claimed, or asked about last */

@@ -182,17 +182,17 @@ size_t participants_split(nd_engine *e, dist_txn *s)
     command c;
     for (size_t at = 0; next_command(e, &s->ask, &at, &c);) {
         s->needs_space |= (c.row->flags & ND_CMD_DENYOOM) != 0;
-        s->apart |= needs_workspace(&c);
-        s->moves = s->ask.single && s->apart && element_move_is(&c, &s->move);
+        if (needs_workspace(&c))
+            s->kind = s->ask.single && element_move_is(&c, &s->move) ? KIND_ELEMENT_MOVE : KIND_WORKSPACE;
         once |= (c.row->flags & ND_CMD_ONCE) || c.row == e->empty_row;
     }
-    if (s->apart && once)
+    if (dist_txn_runs_here(s) && once)
         snprintf(s->error, sizeof s->error, "%s", WITH_ONCE);
-    if (s->moves) {
+    if (s->kind == KIND_ELEMENT_MOVE) {
         participant_of(s, places, nd_vshard_of_key(&s->move.from));
         participant_of(s, places, nd_vshard_of_key(&s->move.to));
         element_move_ask(e, &s->move, &s->parts[0].reads, &s->parts[1].reads);
-    } else if (s->apart) {
+    } else if (s->kind == KIND_WORKSPACE) {
         for (size_t at = 0; next_command(e, &s->ask, &at, &c);)
             borrowed_add(e, &s->keys, c.row, c.argv, c.argc);
         borrowed_drop_duplicates(&s->keys);
@@ -214,7 +214,7 @@ void participants_ask(nd_engine *e, const dist_txn *s, uint32_t what, uint32_t n
                       uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
     const coordinator *all = e->coordinator;
-    const uint32_t tried = (uint32_t)(s && s->ordered ? s->tx.count : s ? s->tries : 0);
+    const uint32_t tried = (uint32_t)(s && dist_txn_is_sequenced(s) ? s->tx.count : s ? s->tries : 0);
     const bool own = row == all->order_row || row == all->settled_row || row == all->epoch_row;
     const dest to = {.conn = CONN_CALL | (s ? s->id : 0),
                      .gen = e->life,
@@ -276,7 +276,7 @@ bool coordinator_reply(nd_engine *e, const command *c, nd_reply *reply)
     dist_txn *s = e->coordinator->joined;
     if (!nd_cmdrow_has_keys(c->row) && !(c->row->flags & ND_CMD_ONCE))
         return false;
-    if (s->apart) {
+    if (dist_txn_runs_here(s)) {
         workspace_run(e, &e->coordinator->workspace, c->row, c->argv, c->argc, reply);
         return true;
     }
@@ -344,7 +344,7 @@ void dist_txn_try(nd_engine *e, dist_txn *s)
     for (uint32_t i = 0; i < s->n; i++)
         s->parts[i].commands.len = 0;
     e->reply.resp = s->to.resp;
-    if (s->moves) {
+    if (s->kind == KIND_ELEMENT_MOVE) {
         participant *from = &s->parts[0], *to = &s->parts[1];
         element_move_decide(e, &s->move, &from->results, &to->results, &from->commands, &to->commands);
         keep_reply(e, s);

@@ -1,7 +1,8 @@
-/* participants.h: a transaction on keys of several vShards, taken apart: what each vShard is asked, and what the client is told (coordinator.h).
+/* participants.h: the state of one distributed transaction, and its requests to the participating vShards.
  *
- * Questions to others, and to this worker itself, are commands whose answers come back to coordinator_answer: `to.conn` is CONN_CALL and
- * the transaction's id, `to.seq` says what was asked: u16 try, u5 what, u11 part.
+ * coordinator.h describes the protocol and has the state diagram. Requests are internal commands, even those to this
+ * worker. Their replies arrive at coordinator_answer: `to.conn` is CONN_CALL plus the transaction's id, and `to.seq`
+ * identifies the request as u16 attempt, u5 kind, u11 participant.
  */
 #ifndef ND_GROUPS_TXN_PARTICIPANTS_H
 #define ND_GROUPS_TXN_PARTICIPANTS_H
@@ -37,17 +38,40 @@ typedef struct participant { /* the part of one vShard */
 
 typedef struct distributed_batch distributed_batch;
 
+/* How far a transaction has come; see the diagram in coordinator.h. Phases compare in this order. */
+enum dist_txn_phase {
+    PHASE_UNSEQUENCED, /* it reads without locks, or waits for the worker that has the sequencer */
+    PHASE_LOCKING,     /* this worker's sequencer has it */
+    PHASE_LOGGING,     /* its order is on the way into the log, or in it: it may commit without this worker */
+    PHASE_APPLYING     /* its slices are sent, so later transactions on the same vShards may begin */
+};
+
+/* Where its commands run. */
+enum dist_txn_kind {
+    KIND_PER_VSHARD,   /* each command runs at the participants that have its keys */
+    KIND_WORKSPACE,    /* a command needs several vShards at once, so all run here on borrowed values (workspace.h) */
+    KIND_ELEMENT_MOVE, /* it is the single command in `move` (element_move.h) */
+    KIND_SCRIPTS       /* it is the batch in `scripts` (scripts/distributed.h) */
+};
+
+/* What the current attempt has found changed. */
+enum dist_txn_conflict {
+    CONFLICT_NONE,
+    CONFLICT_READ, /* a vShard changed between the two lock-free reads: the attempt is repeated */
+    CONFLICT_WATCH /* a watched key changed: the client gets a null reply */
+};
+
 typedef struct dist_txn {
     uint32_t id;
     dest to;
     txn_ask ask; /* owns its bytes, in one piece behind this */
     nd_tx tx;
-    bool writes, needs_space, answered;
-    bool ordered;  /* e->orders has it */
-    bool logged;   /* its order is under way into the log, or there */
-    bool apart;    /* some command needs several vShards at once: all run here, on the keys' values */
-    bool fails;    /* a watched key has changed */
-    bool unsteady; /* something has changed between two looks */
+    enum dist_txn_phase phase;
+    enum dist_txn_kind kind;
+    enum dist_txn_conflict conflict;
+    bool writes;
+    bool needs_space; /* a command is refused when memory or disk is full */
+    bool answered;    /* the client has its reply, which may happen in any phase */
     uint16_t tries;
     uint32_t n, cap, left; /* parts, and answers that are awaited of them */
     uint64_t began_ms;
@@ -55,13 +79,14 @@ typedef struct dist_txn {
     char error[WORKSPACE_ERROR_BYTES]; /* why it cannot be done; "" = nothing is against it */
     participant *parts;
     borrowed_keys keys;
-    bool moves; /* it is only this: */
     element_move move;
     bytes reply;                       /* of one whose commands ran here */
     struct distributed_batch *scripts; /* it is scripts (scripts/distributed.h) */
-    bool passed;                       /* its slices are on their way: later ones that share a vShard may begin */
 } dist_txn;
 
+static inline bool dist_txn_is_sequenced(const dist_txn *s) { return s->phase != PHASE_UNSEQUENCED; }
+static inline bool dist_txn_may_commit(const dist_txn *s) { return s->phase >= PHASE_LOGGING; }
+static inline bool dist_txn_runs_here(const dist_txn *s) { return s->kind != KIND_PER_VSHARD; }
 static inline uint64_t dist_txn_now(const nd_engine *e) { return e->now_us / 1000; }
 
 /* A new one owns a copy of what is asked; it counts as pending until it is answered. */
