@@ -1,4 +1,4 @@
-/* apply.h: runs commands: reads, and what the log says is committed. */
+/* apply.h: executes commands: reads, and the entries that the log has committed. */
 #ifndef ND_APPLY_H
 #define ND_APPLY_H
 #include "groups/batch.h"

@@ -1,4 +1,6 @@
-/* batch.h: commands that gather for the log, by group: open, sealed, proposed. The entry format is at the top of batch.c. */
+/* batch.h: collects each group's writes into batches, which are open, then sealed, then proposed as one log entry. The
+ * entry format is at the top of batch.c.
+ */
 #ifndef ND_BATCH_H
 #define ND_BATCH_H
 #include "clients/conn.h"

@@ -1,9 +1,9 @@
-/* changes.h: the one place that says which keys have changed, for whoever follows them: watched keys, commands that wait,
- * clients that keep what they read.
+/* changes.h: reports changed keys to everything that tracks them: WATCH, blocked commands and client-side caching.
  *
- * Every write, expiry, flush and installed snapshot is told here once its rows are changed, on leaders and on members. A key may be told
- * without a change, never the other way round. While nobody follows keys a write costs one look at changes_followed, so whoever begins to
- * follow them is named there, and in the two functions that tell.
+ * Every write, expiry, flush and installed snapshot is reported here after its rows have changed, on leaders and
+ * followers alike. A key may be reported without a change, but no change goes unreported. While nothing tracks keys, a
+ * write costs one check of changes_followed. A new kind of tracker must therefore be added there, and to the two
+ * functions that report.
  */
 #ifndef ND_CHANGES_H
 #define ND_CHANGES_H

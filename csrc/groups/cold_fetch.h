@@ -1,8 +1,9 @@
-/* cold_fetch.h: commands that lack parts of series in objects (commands/series/cold.h) wait here until Python has fetched them, and are done
- * again.
+/* cold_fetch.h: parks commands that need series samples from object storage (commands/series/cold.h) until Python has
+ * fetched them, and then retries them.
  *
- * A command that lacked something has changed nothing. What its client sends later for the same key waits behind it. Commands of
- * transactions and scripts do not wait: they get the error, and find the parts when they are sent again.
+ * A command that lacked samples has changed nothing. Later commands of the same client for the same key queue behind
+ * it. Commands in transactions and scripts do not wait: they get an error, and find the samples when the client
+ * retries.
  */
 #ifndef ND_COLD_FETCH_H
 #define ND_COLD_FETCH_H

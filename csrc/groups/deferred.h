@@ -1,4 +1,6 @@
-/* deferred.h: commands that wait at the worker that has their rows, and then go on as if they came now. */
+/* deferred.h: commands that wait at the worker that owns their rows, and are later resubmitted as if they had just
+ * arrived.
+ */
 #ifndef ND_DEFERRED_H
 #define ND_DEFERRED_H
 #include "engine/entry.h"

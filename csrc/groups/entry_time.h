@@ -1,9 +1,9 @@
-/* entry_time.h: when a command runs, and the only chance that it may use.
+/* entry_time.h: the time at which a command runs, and the only source of randomness that it may use.
  *
- * An entry's stamp orders: it rises from each entry of a group to the next, whatever the clock does. Expiry is judged by time, which
- * people set back. As a rule the stamp's milliseconds are the time. While stamps are further ahead of the clock than clocks may
- * differ, an entry begins with the internal command `nd.time ms`, and that is the time of all its commands, on every replica and at
- * every replay.
+ * An entry's stamp gives the order: it increases from each entry of a group to the next, whatever the clock does.
+ * Expiry uses wall-clock time, which an operator can set back. Normally the stamp's milliseconds are that time. While
+ * stamps are ahead of the clock by more than the allowed skew, an entry begins with the internal command `nd.time ms`,
+ * which sets the time for all its commands, on every replica and in every replay.
  */
 #ifndef ND_ENTRY_TIME_H
 #define ND_ENTRY_TIME_H

@@ -1,8 +1,8 @@
-/* evict.h: keys deleted because of maxmemory, as Redis's policies choose them, and writes refused when none may be.
+/* evict.h: enforces maxmemory: evicts keys by Redis's policies, and refuses writes when no key may be evicted.
  *
- * Python says ten times a second how much this worker's rows may take (workers/shard/eviction.py). Above that the worker looks, in the
- * groups that it leads, at a few keys in random places, and deletes those that the policy likes best by commands of the log. When keys
- * were used is counted here in memory, by the hashes of their names: a worker that leads a group anew begins afresh.
+ * Ten times a second, Python sets the memory limit for this worker's rows (workers/shard/eviction.py). Above the limit,
+ * the worker samples a few random keys in the groups that it leads, and deletes the policy's best candidates through
+ * the log. Access history is kept in memory only, by key hash, so a group's new leader starts without any.
  */
 #ifndef ND_EVICT_H
 #define ND_EVICT_H

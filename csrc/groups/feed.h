@@ -1,8 +1,10 @@
-/* feed.h: tells the worker's index processes which rows have changed, as they are now (search/record.h). Each has a feed of its own.
+/* feed.h: the change feed, which sends the current contents of changed rows (search/record.h) to the worker's sidecar
+ * processes. Each engine has its own feed.
  *
- * Keys that an index covers are noted by name when they change, once each; their rows are read when Python takes the next records, and
- * only the fields that indexes have declared leave. An index that is new is filled by a scan of all vShards, and so is a vShard whose
- * rows were dropped or replaced at once. A question to an index waits until all that was noted before is taken, and the scan is over.
+ * When a key that an index covers changes, its name is noted once. Its row is read when Python takes the next records,
+ * and only declared fields are sent. A new index is filled by a scan of all vShards; a vShard whose rows were dropped
+ * or replaced in bulk is scanned again. A query waits until all changes noted before it are taken and the scan has
+ * finished.
  */
 #ifndef ND_FEED_H
 #define ND_FEED_H

@@ -1,9 +1,9 @@
-/* follower_read.h: reads that a member answers which does not lead the group, for clients that take values of a certain age (READONLY).
+/* follower_read.h: reads served by a follower, for clients that accept bounded staleness (READONLY).
  *
- * The member's copy is complete up to the moment when it last asked the leader (raft/closed.h). It asks for all groups of that leader
- * at once, and only while somebody reads so. A vShard that a transaction has claimed may lack its part of it: such reads go to
- * the leader, like all that the copy is too old for. A connection sees its own writes: for it nothing counts from before the last one
- * was answered.
+ * The follower's replica is complete up to the time of its last request to the leader (raft/closed.h). One request
+ * covers all groups of that leader, and requests are sent only while such clients read. A read goes to the leader if
+ * the replica is too old, or if a transaction has locked the vShard, whose writes may not have arrived yet. A
+ * connection reads its own writes: it accepts no state from before the reply to its last write.
  */
 #ifndef ND_FOLLOWER_READ_H
 #define ND_FOLLOWER_READ_H

@@ -1,12 +1,14 @@
-/* forward.h: commands of clients that cannot follow a redirection, for groups that are led on another node, or by nobody now.
+/* forward.h: forwards commands of clients that cannot follow redirects, for groups whose leader is on another node or
+ * not yet elected.
  *
- * The worker that holds a replica keeps such commands, in order, and sends them to the leader's worker over the lane between
- * the two; the answers come back the same way. A command names the term in which its sender knows the leader: who does not
- * lead in that term does nothing with it and says so, then it is sent again, behind none that came later. So a client's
- * commands keep their order, and none is done twice. A command that was sent when the lane ends is answered UNKNOWN if it
- * writes. A group without a leader delays commands until it has one, or until shortly before their deadline.
- * A worker whose lane to the leader is down asks another member to pass the commands on. That one does it only while it has a
- * lane to the leader itself, and gives back what it could not get done.
+ * The worker that holds a replica queues these commands in order and sends them over its lane to the leader's worker;
+ * replies return the same way. Each command carries the term in which the sender knows the leader. A receiver that does
+ * not lead in that term rejects it unexecuted, and it is sent again ahead of all later commands. So a client's commands
+ * keep their order, and none runs twice. A write that is in flight when the lane breaks gets UNKNOWN. Commands for a
+ * group without a leader wait until there is one, or until shortly before their deadline.
+ *
+ * A worker whose lane to the leader is down asks another member to relay the commands. That member relays only while it
+ * has a lane to the leader itself, and returns the commands that it could not deliver.
  */
 #ifndef ND_FORWARD_H
 #define ND_FORWARD_H

@@ -1,9 +1,9 @@
-/* log_tail.h: the newest log entries of a replicated group, in memory: what its members are sent, and what apply runs.
+/* log_tail.h: an in-memory cache of a replicated group's newest log entries, which feeds replication and apply.
  *
- * A group whose replica here has members elsewhere is `shared`. Its entries come from batches of this worker (their bytes
- * stay the batch's until its commands are answered) or from another leader (copied). The tail is one run of indexes up to
- * the end of the group's log; older entries are read from the log's files. Entries are dropped from the oldest on, and only
- * those that are applied here.
+ * A group with members on other nodes is `shared`. Its entries come from this worker's batches (the batch owns the
+ * bytes until its commands have their replies) or from another leader (as copies). The tail is a contiguous range of
+ * indexes up to the end of the group's log; older entries are read from the log files. Entries are dropped oldest
+ * first, and only after they are applied here.
  */
 #ifndef ND_LOG_TAIL_H
 #define ND_LOG_TAIL_H

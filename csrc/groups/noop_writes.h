@@ -1,11 +1,13 @@
-/* noop_writes.h: writes that change nothing are answered without the log: SADD of a member that is there, SET NX on a lock that is held.
+/* noop_writes.h: replies to writes that change nothing without logging them, such as SADD of an existing member or SET
+ * NX of an existing key.
  *
- * The leader runs the command on the held store (store.h). If it comes to its end without having tried to change a row, its reply is
- * the answer, under the rules of a read: what is applied counts, the connection's own earlier writes come first, and a replicated
- * group needs its lease. If it tried, nothing has happened, and the log takes it. No replica hears of what was answered so.
+ * The leader runs the command while the store is held, which blocks changes (store.h). If the command finishes without
+ * trying to change a row, its reply is sent under the rules for reads: it sees applied state, the connection's own
+ * earlier writes come first, and a replicated group needs its lease. Replicas never see such a command. If it does try
+ * to change a row, nothing has happened yet, and it goes to the log as usual.
  *
- * Commands that do change something are hardly ever run twice for this: each one that changed nothing, in the log or out of it, is a
- * credit of one try to those that are like it, and a try that fails uses one up.
+ * Credits keep effective writes from running twice: each command that changed nothing, logged or not, earns similar
+ * commands one attempt, and a failed attempt spends one.
  */
 #ifndef ND_NOOP_WRITES_H
 #define ND_NOOP_WRITES_H

@@ -1,9 +1,11 @@
-/* raft_bundle.h: the bodies in which members send each other what raft/fast_path.h runs: many groups' appends and answers at once.
+/* raft_bundle.h: the wire format of Raft's fast path (raft/fast_path.h): the appends and replies of many groups in one
+ * message body.
  *
- *   u32 messages · u32 0 · the messages, as nd_fast_path_msg stands in memory · the entries of its appends, one append after the other,
- *   each entry as u32 bytes, u32 kind, payload (log_tail.h)
+ *   u32 number of messages, u32 0
+ *   the messages, laid out as nd_fast_path_msg
+ *   the entries of the appends, in order, each as u32 bytes, u32 kind, payload (log_tail.h)
  *
- * Integers are little-endian. A peer's bundle is checked before anything of it is believed.
+ * Integers are little-endian. A peer's bundle is validated before any part of it is used.
  */
 #ifndef ND_RAFT_BUNDLE_H
 #define ND_RAFT_BUNDLE_H

@@ -1,4 +1,5 @@
-/* search_documents.h: what the documents hold that search has found, read in one pass over this worker's rows. */
+/* search_documents.h: reads the contents of the documents that a search has found, in one pass over this worker's rows.
+ */
 #ifndef ND_SEARCH_DOCUMENTS_H
 #define ND_SEARCH_DOCUMENTS_H
 #include "engine/engine.h"

@@ -1,7 +1,8 @@
-/* state_hash.h: what replicas of a group compare: the hash of all its rows, and the log index that they stand for.
+/* state_hash.h: the hash of all rows of a group at a given log index, which replicas compare to detect divergence.
  *
- * Replicas apply at different moments, so hashes are kept at indexes that all of them pass: each multiple of ND_HASH_EVERY,
- * the newest few. The rows' own hashes are kept by the store (store/rowhash.h), so one of a group costs a sum over its vShards.
+ * Replicas apply entries at different times, so hashes are recorded at indexes that all of them pass: the latest few
+ * multiples of ND_HASH_EVERY. The store maintains the row hashes (store/rowhash.h), so a group's hash is only a sum
+ * over its vShards.
  */
 #ifndef ND_STATE_HASH_H
 #define ND_STATE_HASH_H

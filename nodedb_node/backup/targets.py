@@ -1,7 +1,7 @@
-"""Where backups are written to and read from: a directory, or a tar stream. World file.
+"""Where backups are written to and read from: a directory or a tar stream. World file.
 
-Invariant: a directory has its name only when everything in it is synced; until then it is called NAME.partial, and what
-fails leaves nothing behind. Members come out in the order in which they went in.
+Invariant: a directory gets its final name only after all its contents are synced. Until then it is called NAME.partial,
+and a failure leaves nothing behind. Members are read in the order in which they were written.
 """
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
-"""Finds the other nodes where they are not at the addresses that the list of members has. World file: the lane of
-this process, the clock, the local network.
+"""Discovers nodes that are no longer at the addresses in the member list. World file: this process's lane, the clock
+and the local network.
 
-Every node tells those that it reaches where it is, and where it has heard of others. A node that misses another dials
-places where any node ever was and those that operators named, and says on the local network where it is itself. Lanes
-are dialled by what was heard; the list of members follows once a majority can write.
+Every node tells the nodes that it can reach its own address and those it has heard of. A node that misses a peer tries
+every address that any node ever had and those that operators gave, and announces itself on the local network. Lanes
+connect to the discovered addresses; the member list is updated once a majority can write.
 
-Invariant: nobody is believed but by certificate, and one address is dialled at a time, a second apart: nodes that are
-down for good cost no more than that.
+Invariant: a peer is trusted only by its certificate. Addresses are tried one at a time, a second apart, which bounds
+the cost of nodes that are permanently down.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""Where the nodes of a cluster are now, as far as they could tell each other. Pure.
+"""The current addresses of a cluster's nodes, as far as they have been able to tell each other. Pure.
 
-The list of members says it too, but changes only by a majority: nodes that all have new addresses must find each
-other before. So what a node says of itself counts before the list does, which follows.
+The member list has addresses too, but changing it takes a majority, and nodes that all have new addresses must find
+each other first. So a node's own announcement takes precedence, and the list follows.
 
-Invariant: a place is a hint of where to dial. The node that answers there is known by its certificate alone, so a wrong
-one costs a dial in vain; the newest word of a node wins.
+Invariant: an address is only a hint. The node that replies there is identified by its certificate alone, so a wrong
+address costs one failed connection. A node's newest announcement wins.
 """
 
 from __future__ import annotations

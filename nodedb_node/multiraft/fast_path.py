@@ -1,8 +1,8 @@
-"""The choice of who runs a group just now: Raft in Python, or, for its usual work, csrc/raft/fast_path.h.
+"""Decides whether a group is run by Raft in Python, or by the fast path in C (csrc/raft/fast_path.h).
 
-Invariant: a group is run by one of them at any time, and whoever takes a machine out of Rafts finds it complete and may
-change it: what C did meanwhile has come back first. C is given a group only where nothing waits that C knows nothing of
-(`_is_steady` says what that is), and decides nothing that raft would decide otherwise. Pure.
+Invariant: exactly one of them runs a group at any time. A state machine taken from Rafts is up to date and may be
+changed, because the fast path's progress is copied back first. The fast path gets a group only when nothing is pending
+that it cannot handle (see `_is_steady`), and never decides differently from Raft. Pure.
 """
 
 from collections import deque

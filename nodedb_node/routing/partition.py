@@ -1,9 +1,9 @@
-"""Which vShards make a group and which worker runs it, as arithmetic.
+"""The arithmetic that assigns vShards to groups, and groups to workers.
 
-Invariant: groups are contiguous runs of vShards and workers contiguous runs of groups, so that a worker's place in the
-key space is one range and splitting a group never moves a key to another worker. The number of groups is a power of
-two, fixed when a data directory is made. The vShards that a group owns after moves are state of its own log, not of
-this file.
+Invariant: a group is a contiguous range of vShards, and a worker has a contiguous range of groups. So a worker covers
+one range of the key space, and splitting a group never moves a key to another worker. The number of groups is a power
+of two, fixed when the data directory is created. The vShards that a group owns after moves are recorded in its own log,
+not here.
 """
 
 from nodedb_node.ids import Group, VShard, Worker

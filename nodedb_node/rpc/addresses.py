@@ -1,6 +1,6 @@
-"""The places of nodes, as control processes tell them to each other (Type.PLACES, and in announcements). Pure.
+"""The messages in which control processes exchange node addresses (Type.PLACES, and announcements). Pure.
 
-Fields are named on the wire: a newer node may say more than an older one reads, and an older one less.
+Fields are named on the wire, so newer and older nodes can add or omit some.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Objects that no series needs any more: they stay for backups that name them, and then go.
+"""Deletes objects that no series references any more, after a grace period for backups that may still need them.
 
-Invariant: an object goes only after each look, from the first one at which nobody needed it, has found the same. What
-was found is kept beside the objects, so that it outlives leaders.
+Invariant: an object is deleted only if every check since it was first found unreferenced has found the same. The
+findings are stored next to the objects, so they survive a change of leader.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""The arguments that commands take, as COMMAND DOCS tells them: clients complete and explain commands from that. Pure.
+"""The syntax of each command for COMMAND DOCS, which clients use for completion and help. Pure.
 
-A line is the command, the order of its time, and its arguments: `name`, a string; `name:i` and other kinds below;
-WORD as it stands, and a sign in quotes; `WORD=name`, an argument behind a word; [a], optional; (a|b), one of them; {a
-b}, all of them together; a*, several; WORD=a+*, several, each behind the word. A number behind `:k` says which of the
-command's key specifications finds the key. A test compares all of them with Redis's own answer.
+A line has the command, its time complexity and its arguments. `name` is a string, and `name:i` one of the other types
+below. WORD is a literal keyword, as is a quoted symbol. `WORD=name` is an argument after a keyword. [a] is optional,
+(a|b) a choice, and {a b} a block. a* repeats, and WORD=a+* repeats together with its keyword. A number after `:k`
+selects the key specification that finds the key. A test compares all lines with Redis's own reply.
 """
 
 import re

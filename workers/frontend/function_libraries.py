@@ -1,6 +1,6 @@
-"""Libraries of functions as all nodes share them, and what a worker makes of them. Pure but for the worker's engine.
+"""The function libraries that all nodes share, and how a worker loads them. Pure, apart from the worker's engine.
 
-Invariant: no two functions have the same name, whatever its capital letters.
+Invariant: function names are unique, ignoring case.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Clients that came by HTTP: control hands over a socket for each, which then speaks the Redis protocol. World file:
-sockets.
+"""Clients that arrive over HTTP. Control hands over one socket for each, which then speaks the Redis protocol.
+World file: sockets.
 
-Invariant: a visitor is let in by the same rules as other clients, and its commands are those of its user. Any worker
-may take it: keys are found wherever they are.
+Invariant: such a client is authenticated by the same rules as any other, and has its user's permissions. Any worker can
+serve it, because commands are routed to their keys.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""The ports of a worker that clients come through: listening sockets, and what TLS ports show. World file.
+"""A worker's listening sockets for clients, and the certificates of its TLS ports. World file.
 
-Invariant: ports are the Boot's; a port speaks TLS or plain text, never both. Certificates and lists are looked at once
-a second and read again when a file changed; connections keep what they began with, unless a new list revokes them;
-files that cannot be used leave everything as it was.
+Invariant: the ports come from Boot, and each speaks either TLS or plain text. Certificates and revocation lists are
+checked once a second and reloaded when a file has changed. Open connections keep their certificates unless a new list
+revokes them. Unusable files change nothing.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
-"""Settings that CONFIG SET changes while the node runs, and what to do about the others. Pure.
+"""The settings that CONFIG SET can change at run time, and advice for those that it cannot. Pure.
 
-Values are numbers; they hold in all workers until the node stops.
+Values are numbers. They apply to all workers until the node stops.
 """
 
 from collections.abc import Mapping

@@ -1,9 +1,7 @@
-"""One worker's part of commands that concern all clients of the node, whichever worker was asked: lists, ends and
-pauses of connections, live settings, slow commands. World file: it asks sockets for their peers' addresses, and the
-clock.
+"""One worker's share of node-wide administrative commands: listing, killing and pausing connections, live settings and
+the slow log. World file: it reads the clock and the peer addresses of sockets.
 
-Invariant: a question is answered at once and by what this worker knows; the one that asked puts the workers' answers
-together.
+Invariant: a request gets its reply immediately, from this worker's own state. The requesting worker merges the replies.
 """
 
 import itertools

@@ -1,6 +1,6 @@
-"""The questions that a node's workers ask each other for commands that concern all clients of the node. Data only.
+"""The requests that a node's workers send each other for commands that concern the whole node. Data only.
 
-A question is a msgpack map with its kind; the answer is msgpack too, of the type that stands beside the question.
+A request is a tagged msgpack map. The reply is msgpack too; each request's docstring gives its type.
 """
 
 from typing import Union

@@ -1,4 +1,4 @@
-"""The answers of INFO and CONFIG GET, by Redis's names, from a worker's figures. Pure."""
+"""Builds the replies of INFO and CONFIG GET from a worker's metrics, with Redis's field names. Pure."""
 
 import platform
 from collections.abc import Mapping

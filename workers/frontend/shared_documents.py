@@ -1,8 +1,8 @@
-"""The declarations of clients for all nodes, indexes and functions: documents of vShard 0 (csrc/commands/state.h) that
-all workers of all nodes have.
+"""Distributes cluster-wide declarations, such as indexes and functions, to every worker. They are stored as documents
+in vShard 0 (csrc/commands/state.h).
 
-Invariant: a client that is told that something was declared finds it at every worker of the node. A worker that starts
-anew asks worker 0 first. Worker 0 also hears of what clients of other nodes have declared. World file: it waits.
+Invariant: once a declaration is acknowledged, every worker of the node has it. A restarted worker first fetches the
+documents from worker 0, which also learns of declarations made on other nodes. World file: it waits.
 """
 
 from __future__ import annotations

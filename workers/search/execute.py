@@ -1,6 +1,6 @@
-"""FT.SEARCH: asks all index processes, puts their answers together, and reads the documents that won.
+"""Executes FT.SEARCH: queries all index processes, merges their results, and reads the best documents.
 
-Invariant: the answer is whole or an error. Documents that have gone since they were found are left out.
+Invariant: the reply is complete, or an error. Documents that were deleted after they matched are left out.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""FT.EXPLAIN: a query as text, as the parts that it has been taken for. Pure."""
+"""FT.EXPLAIN, which prints the parse tree of a query. Pure."""
 
 from __future__ import annotations
 

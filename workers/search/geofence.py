@@ -1,7 +1,7 @@
-"""Looks at changed rows before their index takes them, for the shapes in them and the fences around them. Pure.
+"""Inspects changed rows before they are indexed, to extract their shapes and detect geofence crossings. Pure.
 
-Invariant: a fence knows who is inside at every worker that has the rows. So whoever leads them next goes on from there,
-and a row that is only read anew, as at a start, crosses nothing.
+Invariant: every worker with a replica of the rows knows which documents are inside a fence. So a new leader continues
+from that state, and a row that is merely read again, as at a start, crosses nothing.
 """
 
 from __future__ import annotations

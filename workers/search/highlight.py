@@ -1,4 +1,4 @@
-"""HIGHLIGHT and SUMMARIZE: shows in a document's texts what a query has found. Pure."""
+"""HIGHLIGHT and SUMMARIZE, which mark a query's matches in the text of a document. Pure."""
 
 from __future__ import annotations
 

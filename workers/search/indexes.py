@@ -1,7 +1,7 @@
-"""The indexes of one process, and its part of every query. Pure: the clock is an argument.
+"""The indexes that one process holds, and its part of every query. Pure: the clock is an argument.
 
-Invariant: an index is here from the moment when the worker names it, so changed rows never meet another one in its
-place.
+Invariant: an index exists here as soon as the worker announces it, so changed rows never reach an earlier index with
+the same slot number.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""FT.PROFILE: how many documents each part of a query finds on all nodes by itself, and how long that takes.
+"""FT.PROFILE: how many documents each part of a query matches across all nodes, and how long it takes.
 
-Pure: the clock is an argument. Each part is asked for alone, behind the query itself.
+Each part is run separately, after the query itself. Pure: the clock is an argument.
 """
 
 from __future__ import annotations

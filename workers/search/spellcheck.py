@@ -1,4 +1,4 @@
-"""FT.SPELLCHECK: words of a query that no document has, and what was perhaps meant. Pure."""
+"""FT.SPELLCHECK, which suggests corrections for query terms that occur in no document. Pure."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The place of each vShard in its group's log at one moment of all keys, which backups of a cluster end at.
+"""Finds each vShard's log index at one consistent point across all keys, where a backup of a cluster ends.
 
-It is a transaction that reads all vShards: the order of transactions has it before or after each other one, so none is
-in the backup by half. Pure but for the call.
+The barrier is a transaction that reads all vShards. The sequencer orders it before or after every other transaction, so
+a backup never contains half of one. Pure, apart from the call.
 """
 
 import struct

@@ -1,8 +1,9 @@
-"""Worker 0's part in the documents that the cluster shares: tells control what the replica here holds, and takes
-control's replacements to the leader of vShard 0.
+"""Worker 0's role in the documents that the cluster shares. It reports the local replica's documents to control, and
+forwards control's updates to the leader of vShard 0.
 
-Invariant: control hears of a replacement's end after it heard of the document that it made, and of each end once. What
-cannot be decided within the clients' deadline ends with the reason. World file: tasks of the event loop.
+Invariant: control learns the outcome of each update exactly once, and only after it has received the resulting
+document. An update that is undecided at the clients' deadline fails with the reason. World file: tasks of the event
+loop.
 """
 
 from __future__ import annotations

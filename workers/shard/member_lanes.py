@@ -1,8 +1,8 @@
-"""The worker's lanes to the other members of its groups: frames of Raft out and in, and when its deadlines are due.
+"""The worker's lanes to the other members of its groups: sends and receives Raft frames, and runs Raft's timers.
 
-Invariant: what arrives is queued and stepped in a turn of its own, all of it at once, so that one append and one frame
-answer it; the lane's code never meets an exception of Raft's. A member is known by its number here and by (node id,
-process) on the lane, which the lane has authenticated. World file: the event loop.
+Invariant: incoming frames are queued and processed together in a separate turn, so one append and one frame reply to
+all of them, and Raft's exceptions never reach the lane's code. A member is identified by its number here, and on the
+lane by its authenticated (node id, process). World file: the event loop.
 """
 
 from __future__ import annotations

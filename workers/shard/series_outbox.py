@@ -1,7 +1,7 @@
-"""Debts of series to series of other vShards, by their rules: carried to whoever leads these, and then forgotten.
+"""Delivers the pending updates of compaction rules to target series in other vShards, and then clears them.
 
-csrc/commands/series/outbox.h says how it is noted. Invariant: a note is deleted only after the target's leader has
-answered. World file: the loop.
+csrc/commands/series/outbox.h describes how they are recorded. Invariant: a record is deleted only after the target's
+leader has replied. World file: the event loop.
 """
 
 import asyncio

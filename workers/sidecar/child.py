@@ -1,4 +1,6 @@
-"""The beginning of a process beside a worker, which it ends with. World file: descriptors, signals and the loop."""
+"""The start-up code inside a sidecar process, which exits with its worker. World file: descriptors, signals and the
+event loop.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Packages that the processes beside workers need beyond those of the whole node, and what clients are told where one
-is missing."""
+"""The optional packages that sidecar processes need, and the error that clients get when one is missing."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""A process beside the worker that follows some of its rows, for search or for SQL: it is started, told what changes,
-and asked.
+"""Manages one sidecar process: starts and restarts it, sends it changed rows, and holds requests until it is up to
+date.
 
-Invariant: a question leaves behind all changes that were noted before it came, and only once all that it is about has
-been filled. So whoever got an answer to a write finds it. World file: it starts a process.
+Invariant: a request is sent after all changes that were noted before it arrived, and only once the indexes or tables
+that it reads are filled. So a query sees every acknowledged write. World file: it starts a process.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""The figures of what a process beside the worker follows, in the worker's nd_metrics. World file: it waits."""
+"""Polls a sidecar for the metrics of its indexes or tables, and writes them into the worker's nd_metrics. World file:
+it waits.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A process beside the worker begins: its cores, what it is told, and the stream to it. World file: it starts one."""
+"""Starts a sidecar process, with its cores, its configuration and a stream to it. World file: it starts a process."""
 
 from __future__ import annotations
 

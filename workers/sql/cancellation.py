@@ -1,7 +1,8 @@
-"""How the loop ends what duckdb does in a thread. World file: a process that cannot end it ends itself.
+"""Cancels, from the event loop, a duckdb query that runs in a thread. World file: the process exits if that fails.
 
-Invariant: what was stopped has ended some seconds later, whatever it is. duckdb forgets an interrupt that comes before
-it begins, and looks for none within a long function: so it is told again, and at last a new process serves all others.
+Invariant: a cancelled query has ended within seconds. duckdb ignores an interrupt that comes before the query starts,
+and does not check for one inside a long function. So the interrupt is repeated, and as a last resort the process is
+replaced.
 """
 
 from __future__ import annotations

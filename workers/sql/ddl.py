@@ -1,4 +1,4 @@
-"""CREATE TABLE and DROP TABLE, as workers read them. Pure."""
+"""Parses CREATE TABLE and DROP TABLE, in the worker. Pure."""
 
 from __future__ import annotations
 

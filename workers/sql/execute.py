@@ -1,5 +1,5 @@
-"""Queries run by duckdb. Those that can be split are worked on where the rows are; all others run as they were typed:
-duckdb asks each table for columns and filtered rows, and these come from all processes that have some.
+"""Executes queries with duckdb. A query that can be split runs where the rows are. Any other runs unchanged in this
+process, and its table scans fetch the needed columns and filtered rows from all processes.
 
 World file: queries run in threads.
 """

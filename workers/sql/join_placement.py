@@ -1,7 +1,7 @@
-"""Where the rows of a join meet: each input stays where it is, is broadcast to all processes, or is shuffled, so that
-each process gets the rows whose keys have certain hashes. Pure.
+"""Decides where the rows of a join meet. Each input stays in place, is broadcast to all processes, or is shuffled by
+the hash of its keys. Pure.
 
-Invariant: when every process joins what it has by such a plan, each row of the whole join is made exactly once.
+Invariant: when every process joins its rows by such a plan, each row of the full join is produced exactly once.
 """
 
 from __future__ import annotations

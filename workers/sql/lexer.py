@@ -1,6 +1,6 @@
-"""SQL text in pieces, as far as the node has to know before duckdb reads it. Pure.
+"""Tokenizes SQL text, as far as the node needs before duckdb parses it. Pure.
 
-Invariant: the time that it takes grows as the text does, not faster: a comment without an end has all that follows.
+Invariant: the time is linear in the length of the text. An unterminated comment extends to the end.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
-"""The expressions of a SELECT in one form: each column but those of USING names its table, and each function answers
-the same in all processes. Anything else raises NotUnderstood. Pure.
+"""Normalizes the expressions of a SELECT: every column except those of USING is qualified by its table, and every
+function gives the same result in all processes. Anything else raises NotUnderstood. Pure.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""A SELECT in two halves: what each process makes of its share of the rows, and what becomes of all that.
+"""Splits a SELECT into a fragment that each process runs on its own rows, and a query that merges the results.
 
-duckdb reads and writes the text, and its own aggregates give their states and take those of others. So the halves mean
-what the whole does. What is not understood here is not split. Pure: the database is asked about texts, not for rows.
+duckdb parses and prints the SQL, and its own aggregates export and combine their partial states, so the two halves mean
+the same as the original. A query that this module does not understand is not split. Pure: the database is used only for
+parsing, never for rows.
 """
 
 from __future__ import annotations

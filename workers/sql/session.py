@@ -1,8 +1,8 @@
-"""SQL as one client has it: its statements, its settings, and what it may see. The command SQL and the PostgreSQL
-protocol both answer by this.
+"""One client's SQL session: its statements, settings and visible tables. Both the SQL command and the PostgreSQL
+protocol use it.
 
-Invariant: an answer is whole, of one moment at each process, and knows every write that was answered before it was
-asked for; or there is an SqlError. World file: queries run in threads.
+Invariant: a result is complete, reads one snapshot per process, and includes every write that was acknowledged before
+the query began. Otherwise SqlError is raised. World file: queries run in threads.
 """
 
 from __future__ import annotations

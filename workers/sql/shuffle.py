@@ -1,8 +1,8 @@
-"""The rows of one process in buckets by the hashes of their keys, one for each process of a join.
+"""Partitions one process's rows by the hash of their join keys, into one bucket for each process of a join.
 
-Invariant: equal keys are in the same bucket in all processes, which have the same duckdb. A row whose key is NULL meets
-no other, and stays. World file: keys are computed in threads of their own, which wait for nobody; fragments, which wait
-for them, could fill all threads of theirs.
+Invariant: equal keys fall into the same bucket in all processes, since they run the same duckdb. A row with a NULL key
+matches nothing and stays local. World file: keys are computed in a separate thread pool that never waits, because
+fragments that wait for them could occupy every thread of a shared one.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""The rows of one process that one query sees, and how they travel to others: as streams of Arrow, in pieces.
+"""The snapshot of one process's rows that a query reads, and its transfer to other processes as chunked Arrow streams.
 
-Invariant: what a query sees never changes, whatever is written meanwhile.
+Invariant: a snapshot never changes, whatever is written meanwhile.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""Statements as duckdb's trees, which duckdb itself reads from a text and writes as one. Pure: the database is asked
-about texts, not for rows."""
+"""Statements as duckdb syntax trees, which duckdb itself parses and prints. Pure: the database is used only for
+parsing, never for rows.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The tables of one SQL process: takes changed rows in, and gives queries the rows of one moment.
+"""The tables that one SQL process holds. It applies changed rows, and gives each query a snapshot.
 
-Invariant: records are taken in their order, and all that came before a question are in before it is answered.
+Invariant: records are applied in order, and all that arrived before a request are applied before its reply.
 """
 
 from __future__ import annotations

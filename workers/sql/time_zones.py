@@ -1,7 +1,7 @@
-"""Conditions such as `ts > now() - INTERVAL 1 HOUR`, so that they bound the samples that are read. Pure.
+"""Rewrites conditions such as `ts > now() - INTERVAL 1 HOUR` so that they limit which samples are read. Pure.
 
-duckdb compares a time without a zone and one with a zone by converting the column, and then hands the condition to no
-scan. All times are in UTC here, so the value may be converted instead.
+To compare a timestamp with a zoned one, duckdb converts the column, and then cannot push the condition down to the
+scan. All times are in UTC here, so the value can be converted instead.
 """
 
 from __future__ import annotations

@@ -1,11 +1,12 @@
-/* distributed.h: scripts whose keys lie on several workers, or in several groups of a cluster.
+/* distributed.h: scripts whose keys belong to several workers, or to several groups of a cluster.
  *
- * They run at the worker that leads the orders, on copies of their keys' values (key_cache.h), while all vShards of these keys are claimed
- * (txn/coordinator.h). Those that share vShards run together, one after the other, as one transaction: while one is under way, later ones gather
- * for the next. So the log's rounds are paid once for all of them.
+ * They run at the sequencer's worker, on cached copies of their keys' values (key_cache.h), while the vShards of all
+ * these keys are locked (txn/coordinator.h). Scripts that share vShards run in sequence as one transaction. While it is
+ * in flight, later scripts are collected for the next one, so a whole batch pays for the log's round trips once.
  *
- * A script that touches keys that it does not name runs only to tell them: their vShards are claimed too, and all run again. Scripts
- * that cannot be done together, for whatever reason, are done one by one: then only the script that is to blame gets the error.
+ * If a script touches undeclared keys, its run only serves to discover them: their vShards are locked too, and the
+ * batch runs again. If a batch fails for any reason, its scripts are retried one by one, so that only the script at
+ * fault gets the error.
  */
 #ifndef ND_GROUPS_SCRIPTS_DISTRIBUTED_H
 #define ND_GROUPS_SCRIPTS_DISTRIBUTED_H

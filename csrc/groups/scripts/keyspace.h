@@ -1,9 +1,10 @@
-/* keyspace.h: KEYS, SCAN and DBSIZE in scripts, where other workers or nodes have some of the keys.
+/* keyspace.h: KEYS, SCAN and DBSIZE in scripts, when other workers or nodes own some of the keys.
  *
- * A script runs in one worker and within one turn, so it cannot wait for the others. They are asked before it runs: a run on copies
- * that takes nothing for true (key_cache.h) tells which lists of keys it wants. Python makes each as it answers KEYS, and the script gets
- * them with its arguments. So they are of a moment before the script, and it has to call these commands by name, with patterns that
- * do not depend on what it reads. SCAN gives all keys at once.
+ * A script runs in one worker within one turn, so it cannot wait for others. The key lists are therefore fetched in
+ * advance. A dry run on the key cache (key_cache.h) reveals which lists the script needs; Python builds each as it does
+ * for KEYS, and the script receives them with its arguments. So the lists date from just before the script, and the
+ * script must call these commands by name, with patterns that do not depend on what it reads. SCAN returns all keys at
+ * once.
  */
 #ifndef ND_GROUPS_SCRIPTS_KEYSPACE_H
 #define ND_GROUPS_SCRIPTS_KEYSPACE_H

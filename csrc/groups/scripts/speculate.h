@@ -1,21 +1,22 @@
-/* speculate.h: a script runs before the log has anything of it, and the log gets its effects.
+/* speculate.h: runs a script speculatively before anything is logged, and logs only its effects.
  *
- * A script is a transaction whose commands are found by running it. When the next append is put together, and nothing of the
- * script's groups is in flight, the rows are what the script would find once all before it is committed. So it runs then, on the rows
- * themselves; the writes that changed something become the transaction's commands; and before the append leaves, the rows are put
- * back (nd_store_try, store.h). The log, replicas and a replay see ordinary commands. The answer waits for the commit, like any other.
+ * A script is a transaction whose commands are discovered by running it. When the next append is assembled and nothing
+ * is in flight in the script's groups, the rows are exactly what the script would see after all earlier commits. So it
+ * runs then, on the real rows. The writes that changed something become the transaction's commands, and the rows are
+ * rolled back before the append is sent (nd_store_try, store.h). The log, replicas and replays see ordinary commands.
+ * The reply waits for the commit.
  *
- * Each effect runs in the trial with the stamp, seed and number that the log will give it, so the client is told what will be. Reads
- * see the same time.
+ * During the speculative run each effect gets the stamp, seed and number that the log will give it, so the reply
+ * matches what is later applied. Reads see the same time.
  *
- * Where its keys are. A script runs at the worker that has, and leads, the first of its keys. One that names none is tried where it
- * arrives: if the first key that it touches is another's, it stops there and is sent to that one. If several workers have its keys, or
- * it writes in groups that commit at different times, it runs on copies of their values (distributed.h). A group in which something is in
- * flight, or is written by a plain transaction of the same append, ends the trial: the script waits for it, and so does whatever comes
- * later for that group (txn.h).
+ * A script runs at the worker that leads its first key. One that declares no keys starts where it arrives; if the first
+ * key that it touches belongs to another worker, it stops and is sent there. If its keys belong to several workers, or
+ * it writes to groups that commit independently, it runs on copies of the values (distributed.h). The run is abandoned
+ * when it reaches a group that has something in flight, or that a plain transaction in the same append writes. The
+ * script then waits for that group, as do later commands for it (txn/txn.h).
  *
- * A script that changed nothing when it ran last is tried at once, on the held store: if it ends without a change, it is answered as a
- * read is.
+ * A script whose last run changed nothing is first tried immediately, while the store is held. If it again changes
+ * nothing, it gets its reply like a read.
  */
 #ifndef ND_GROUPS_SCRIPTS_SPECULATE_H
 #define ND_GROUPS_SCRIPTS_SPECULATE_H

@@ -1,7 +1,8 @@
-/* element_move.h: commands on two keys in different vShards that need no whole values: LMOVE, RPOPLPUSH, SMOVE and those that wait, which move a
- * single element, and rules between time series (series_rules.h).
+/* element_move.h: commands on two keys in different vShards that do not need whole values: LMOVE, RPOPLPUSH, SMOVE and
+ * the blocking variants, which move one element, and rules between time series (series_rules.h).
  *
- * Queues move elements all the time, with lists of any length. So only the element is looked at, and each key gets a command of its own.
+ * Queues move elements constantly, between lists of any length. So only the element is read, and each key gets its own
+ * command.
  */
 #ifndef ND_GROUPS_TXN_ELEMENT_MOVE_H
 #define ND_GROUPS_TXN_ELEMENT_MOVE_H

@@ -1,4 +1,4 @@
-/* groupset.h: a set of groups: those that a transaction needs, and those that one before it waits for. */
+/* groupset.h: a set of groups, such as those that a transaction needs or those that an earlier one waits for. */
 #ifndef ND_GROUPS_TXN_GROUPSET_H
 #define ND_GROUPS_TXN_GROUPSET_H
 #include "base/nd.h"

@@ -1,12 +1,13 @@
-/* locks.h: vShards that transactions over several groups have claimed (coordinator.h), as the worker that has their rows sees them.
+/* locks.h: the vShard locks of distributed transactions (coordinator.h), at the worker that owns the rows.
  *
- * From the claim's way into the log until its slice is applied nobody else reads or writes the vShard: what comes for its keys is
- * kept here, in order, and goes on afterwards. So does the next claim. FLUSHALL waits until nothing in the group is claimed, and
- * later claims of the group wait behind it. The rows say which claims are open (commands/claim.h): they are looked at after a start.
- * The leader of the orders is asked about a claim that stays open.
+ * A lock is called a claim, after the command nd.claim that takes it. From the time a claim is submitted to the log
+ * until the transaction's slice is applied, nothing else reads or writes the vShard. Commands for its keys, and the
+ * next claim, are queued here in order and resume afterwards. FLUSHALL waits until no vShard of the group is locked,
+ * and later claims in the group wait behind it. Open claims are stored with the rows (commands/claim.h) and reloaded
+ * after a start. If a claim stays open, the coordinator is asked for the transaction's outcome.
  *
- * In a cluster the group's leader does all this. The claims in the rows count from its first entry on, and for as long as it leads in
- * that term; what waits when it leads no more goes to the next leader.
+ * In a cluster, the group's leader does all this. It honours the stored claims from its first entry on, for as long as
+ * it leads in that term. Commands that still wait when it steps down go to the next leader.
  */
 #ifndef ND_GROUPS_TXN_LOCKS_H
 #define ND_GROUPS_TXN_LOCKS_H

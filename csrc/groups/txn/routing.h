@@ -1,5 +1,5 @@
-/* routing.h: where a transaction's keys are, and who can do it: this worker, another node's, or all that lead its groups together
- * (coordinator.h). For txn.c.
+/* routing.h: finds where a transaction's keys are, and decides who runs it: this worker, a worker on another node, or
+ * the leaders of all its groups together (coordinator.h). Used by txn.c.
  */
 #ifndef ND_GROUPS_TXN_ROUTING_H
 #define ND_GROUPS_TXN_ROUTING_H

@@ -1,6 +1,8 @@
-/* series_rules.h: rules between time series in different vShards: how they are made and ended, and what they owe.
+/* series_rules.h: compaction rules between time series in different vShards: creating and deleting them, and listing
+ * the updates that their targets have yet to receive.
  *
- * TS.CREATERULE and TS.DELETERULE look at both series and give each a command of its own, like a move (element_move.h).
+ * TS.CREATERULE and TS.DELETERULE read both series and give each its own command, like an element move
+ * (element_move.h).
  */
 #ifndef ND_GROUPS_TXN_SERIES_RULES_H
 #define ND_GROUPS_TXN_SERIES_RULES_H

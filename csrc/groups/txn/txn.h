@@ -1,18 +1,23 @@
-/* txn.h: transactions: commands that are done together or not at all, with nothing of others between them.
+/* txn.h: transactions within one worker: commands that run atomically and in isolation.
  *
- * MULTI … EXEC is one, and so is a single command whose keys lie in several vShards (MSET, DEL, MGET …). Each command keeps to one
- * vShard or falls apart by key, so that the log can carry each group's part as an entry of its own, and a replay can do them in any
- * order. One that only reads runs at once. One that writes waits for the next append and stands there before all else; when that is
- * committed its commands run in their order, and the reply is made.
+ * MULTI … EXEC is a transaction, and so is a single command whose keys are in several vShards (MSET, DEL, MGET …). Each
+ * command either stays within one vShard or is split by key, so the log can carry each group's part as its own entry,
+ * and a replay can apply the parts in any order. A read-only transaction runs immediately. One that writes goes first
+ * in the next append; when that commits, its commands run in order and the reply is built.
  *
- * Why it is whole. While this worker's groups are all alone (nobody else is a member), the parts of all groups are in one append,
- * which is on the disk as a whole or not at all, and is committed by that. Otherwise the groups' entries commit at different
- * times, and a transaction with keys of several takes claims (coordinator.h); until all nodes know those it may write in one group only.
- * Why its watched keys are right. The transaction finds what was applied when the append is put together: nothing is in flight
- * in those groups, and only other transactions stand before it; if one of them writes the same vShards, it waits for another append.
- * Why nobody waits for ever. While a transaction waits for a group, later ones that need the group wait behind it, and so do the
- * group's other writes (txns_hold): what is in flight ends, and nothing new begins. Other groups go on.
- * A group that is led elsewhere: the transaction of a client that cannot be redirected goes to its leader, whole
+ * Atomicity: while none of this worker's groups is replicated, all parts are in one append, which reaches the disk
+ * entirely or not at all and commits by doing so. Replicated groups commit independently, so a transaction over several
+ * of them takes locks (coordinator.h). Until all nodes support that, it may write to only one group.
+ *
+ * Watched keys: the transaction sees the applied state at the time the append is assembled. Nothing is in flight in its
+ * groups, and only other transactions precede it. If one of those writes to the same vShards, it waits for another
+ * append.
+ *
+ * Progress: while a transaction waits for a group, later transactions that need the group queue behind it, and so do
+ * the group's other writes (txns_hold). So what is in flight drains, and nothing new starts. Other groups are
+ * unaffected.
+ *
+ * If the group's leader is on another node and the client cannot be redirected, the whole transaction is forwarded
  * (forward.h).
  */
 #ifndef ND_GROUPS_TXN_TXN_H

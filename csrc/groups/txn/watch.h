@@ -1,8 +1,9 @@
-/* watch.h: whether keys that clients watch have changed, kept by the worker that owns them.
+/* watch.h: WATCH: tracks whether watched keys have changed, at the worker that owns them.
  *
- * From the first WATCH of a key on its changes are numbered; a mark is the number at that time. A mark holds as long as no write has
- * changed the key since. Nothing is kept per client: who goes away leaves nothing to clean up. When too many keys are numbered all are
- * forgotten, and marks made before hold no more: their transactions are done again, as after a change.
+ * From the first WATCH of a key, its changes are numbered. A mark is the number at the time of a WATCH, and stays valid
+ * until a write changes the key. There is no state per client, so a disconnect needs no cleanup. When too many keys are
+ * tracked, all are forgotten and earlier marks become invalid: their transactions fail as if the keys had changed, and
+ * clients retry them.
  */
 #ifndef ND_GROUPS_TXN_WATCH_H
 #define ND_GROUPS_TXN_WATCH_H

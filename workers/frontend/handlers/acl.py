@@ -1,7 +1,7 @@
-"""Handlers of ACL: users, their rules, what clients were refused. World file: random passwords, the age of entries.
+"""The ACL command: users, their rules, and the log of denials. World file: random passwords and the age of log entries.
 
-Invariant: a change is answered when it is durable and in effect in every worker. Words and errors are Redis 7.0's;
-where an answer follows from the command set it is made from the command table.
+Invariant: a change gets its reply once it is durable and in effect in every worker. Keywords and errors are those of
+Redis 7.0; replies that depend on the command set are built from the command table.
 """
 
 import secrets

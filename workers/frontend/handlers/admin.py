@@ -1,6 +1,6 @@
-"""Handlers of what operators ask of a running node: INFO, CONFIG SET, SLOWLOG, LATENCY, SHUTDOWN.
+"""Commands for operators: INFO, CONFIG SET, SLOWLOG, LATENCY and SHUTDOWN.
 
-They cover all workers of the node; INFO on a worker's own port that worker alone.
+They cover all workers of the node, except that INFO on a worker's own port covers only that worker.
 """
 
 from nodedb_node.errors import Kind

@@ -1,6 +1,6 @@
-"""Handlers of commands that say who the client is: AUTH and HELLO.
+"""AUTH and HELLO, which authenticate a client.
 
-Invariant: a refused password leaves the connection as it was. Pure but for what the context does.
+Invariant: a rejected password leaves the connection unchanged. Pure, apart from what the context does.
 """
 
 from collections.abc import Awaitable, Callable

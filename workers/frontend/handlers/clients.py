@@ -1,6 +1,6 @@
-"""Handlers of commands about other connections: CLIENT LIST, KILL, PAUSE, UNPAUSE, UNBLOCK; and REPLY.
+"""Commands about other connections: CLIENT LIST, KILL, PAUSE, UNPAUSE and UNBLOCK, and also CLIENT REPLY.
 
-Each asks all workers of the node. Invariant: a client that ends itself gets its answer first.
+Each sends a request to all workers of the node. Invariant: a client that kills itself gets its reply first.
 """
 
 from nodedb_node.errors import Kind

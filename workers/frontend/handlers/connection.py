@@ -1,4 +1,4 @@
-"""Handlers of commands about the connection: CLIENT, SELECT, RESET, QUIT, READONLY."""
+"""Commands about the client's own connection: CLIENT, SELECT, RESET, QUIT and READONLY."""
 
 from collections.abc import Callable
 

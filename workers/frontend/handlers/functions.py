@@ -1,4 +1,4 @@
-"""Handlers of FUNCTION; csrc/turn/eval.c runs the functions. What is wrong with a library is raised as ReplyError."""
+"""The FUNCTION command; csrc/turn/eval.c runs the functions. An invalid library raises ReplyError."""
 
 from nodedb_node.native.kernels import glob
 from workers import resp

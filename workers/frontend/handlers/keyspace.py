@@ -1,8 +1,8 @@
-"""Handlers of commands about all keys: DBSIZE, KEYS, SCAN, RANDOMKEY, FLUSHALL, and of a slot's keys.
+"""Commands over all keys, or all keys of a slot: DBSIZE, KEYS, SCAN, RANDOMKEY, FLUSHALL and others.
 
-On the shared port they cover the database, on a worker's port the groups that this worker leads. Each is composed of
-internal commands about one group. Whoever leads the group runs them, here or on another node, in its own order of reads
-and writes, so the whole is of no single moment. Invariant: an error of one part is the answer of the whole. World file.
+On the shared port they cover the database; on a worker's port, the groups that this worker leads. Each is made of one
+internal command per group, which the group's leader runs in order with its other reads and writes, here or on another
+node. So the result is not a point-in-time snapshot. Invariant: if one part fails, its error is the reply. World file.
 """
 
 import asyncio

@@ -1,8 +1,7 @@
-"""Commands on keys of several groups of a cluster: MGET, JSON.MGET, EXISTS, TOUCH, DEL and UNLINK on the shared port.
+"""MGET, JSON.MGET, EXISTS, TOUCH, DEL and UNLINK on the shared port, for keys in several groups of a cluster.
 
-Each vShard's keys are asked for by themselves and the replies are put together, so the whole is of no single moment.
-Invariant: an error of one part is the answer of the whole; what other parts have deleted stays deleted. World file: it
-waits for the parts.
+Each vShard gets its own request and the replies are merged, so the command is not atomic. Invariant: if one part fails,
+its error is the reply; keys that other parts deleted stay deleted. World file: it waits for the parts.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
-"""Handlers of SCRIPT, and of what a script needs before it can run: its text, and lists of keys.
+"""The SCRIPT command, and the fetching of what a script needs before it can run: its source, and key lists.
 
-A script is kept by the workers that were given it. Invariant: after SCRIPT LOAD or EVAL the hash works on every
+A script is cached by the workers that received it. Invariant: after SCRIPT LOAD or EVAL its hash works on every
 connection to the node, and after SCRIPT FLUSH on none.
 """
 

@@ -1,6 +1,7 @@
-"""Handlers of FT.*: declarations are a document that all nodes share, questions go to the index process.
+"""The FT.* commands. Declarations go to the catalog that all nodes share, and queries to the index process.
 
-World file: it waits."""
+World file: it waits.
+"""
 
 import asyncio
 

@@ -1,6 +1,6 @@
-"""FT.SYN…, FT.DICT…, FT.CONFIG and FT.ALIASLIST: what clients teach and set for search, on all nodes.
+"""FT.SYN…, FT.DICT…, FT.CONFIG and FT.ALIASLIST: synonyms, dictionaries and search settings, shared by all nodes.
 
-Index processes hear of it as they hear of indexes, before the client does.
+A change reaches the index processes the same way as a new index does, before the client gets its reply.
 """
 
 from __future__ import annotations

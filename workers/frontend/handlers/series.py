@@ -1,8 +1,8 @@
-"""Handlers of questions about all time series with some labels: TS.QUERYINDEX, TS.MGET, TS.MRANGE and their like.
+"""Queries over all time series that match some labels: TS.QUERYINDEX, TS.MGET, TS.MRANGE and related commands.
 
-Each group's leader answers for its series (csrc/commands/series/cmd_series_find.c), so the whole is of no single
-moment. Here the parts are sorted by key and joined; samples are only looked at where series are grouped. Invariant:
-nobody gets a sample of a key that the user may not read.
+Each group's leader replies for its series (csrc/commands/series/cmd_series_find.c), so the result is not a
+point-in-time snapshot. This module sorts the parts by key and merges them; it decodes samples only to group series.
+Invariant: a user never gets samples of a key that they may not read.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Handlers of commands about the server: COMMAND, CONFIG GET, CLUSTER, TIME, WAIT. World file: TIME."""
+"""Commands about the server: COMMAND, CONFIG GET, CLUSTER, TIME and WAIT. World file: TIME reads the clock."""
 
 import time
 from collections.abc import Callable, Sequence

@@ -1,7 +1,7 @@
-"""SORT and SORT_RO whose patterns name keys of other vShards: values are fetched, and the order is made here.
+"""SORT and SORT_RO with patterns that name keys in other vShards: the values are fetched and sorted here.
 
-What lies in the vShard of the sorted key is csrc/commands/cmd_sort.c's. Elements and values are of no single moment;
-STORE puts the result there at once. World file: it waits for the parts.
+csrc/commands/cmd_sort.c handles sorts that stay within the sorted key's vShard. Elements and values are not read
+atomically, but STORE writes the result atomically. World file: it waits for the parts.
 """
 
 import asyncio

@@ -1,5 +1,6 @@
-"""The command SQL, and who may see which tables: declarations are in a document that all nodes share, statements go to
-the SQL process. World file: it waits."""
+"""The SQL command, and access control for tables. Declarations go to the catalog that all nodes share, and statements
+to the SQL process. World file: it waits.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Handlers of SYNC and REPLCONF: all keys and functions as a file that Redis loads, for `redis-cli --rdb`.
+"""SYNC and REPLCONF: all keys and functions as an RDB file, for `redis-cli --rdb`.
 
-The file is made while it is sent, of parts that whoever leads a group gives (csrc/commands/rdb/cmd_records.c). Each key
-is whole, but the file is of no single moment. Nothing follows behind it: a Redis that wants to be a replica is refused.
-World file: it waits for parts and for the client.
+The file is streamed, from pieces that each group's leader supplies (csrc/commands/rdb/cmd_records.c). Each key is
+consistent, but the file is not a point-in-time snapshot. No replication stream follows, so a Redis server that tries to
+become a replica is refused. World file: it waits for pieces and for the client.
 """
 
 import asyncio

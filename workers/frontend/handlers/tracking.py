@@ -1,6 +1,7 @@
-"""Handlers of CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO: clients that keep what they read.
+"""Client-side caching: CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO.
 
-Invariant: a refused command leaves the connection as it was. csrc/channels/tracking.h says what is told, and when.
+Invariant: a rejected command leaves the connection unchanged. csrc/channels/tracking.h describes which invalidations
+are sent, and when.
 """
 
 from dataclasses import dataclass, field

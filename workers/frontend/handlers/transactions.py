@@ -1,9 +1,9 @@
-"""EXEC of a transaction in which some commands are Python's.
+"""EXEC of a transaction that contains commands implemented in Python.
 
-The others are one transaction of the engine. These are answered before it or after it, each where the transaction has
-most of what Redis would have shown it: one that only reads is answered before, unless a write stands before it, or a
-command that changes what it tells, as CONFIG SET before CONFIG GET. A transaction whose watched keys have changed does
-nothing of them. Invariant: there is a reply for each command, in order.
+The other commands run as one transaction in C. Each Python command runs before or after that, whichever comes closer to
+what Redis would show it. A read-only one runs before, unless it follows a write or a command that affects its reply, as
+CONFIG SET affects CONFIG GET. If a watched key has changed, none of them takes effect. Invariant: every command gets a
+reply, in order.
 """
 
 import struct

@@ -1,1 +1,1 @@
-"""The PostgreSQL protocol: its clients ask SQL of the node's tables."""
+"""The PostgreSQL wire protocol, through which PostgreSQL clients query the node's tables."""

@@ -1,8 +1,8 @@
-"""Clients that come in through the SQL port are judged by the worker, which has the users. World file: passwords are
-compared in a thread.
+"""Authenticates clients of the SQL port. This runs in the worker, which has the users. World file: passwords are
+verified in a thread.
 
-Invariant: the rules are those of the Redis protocol: wrong passwords count for the same limit, protected mode holds,
-and a user without password needs none.
+Invariant: the rules are those of the Redis protocol. Wrong passwords count towards the same limit, protected mode
+applies, and a user without a password needs none.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""PostgreSQL's catalog for clients that look around, answered by a small duckdb which has its tables and functions.
-World file: databases in memory, used by threads.
+"""PostgreSQL's system catalog for clients that inspect the schema, emulated by a small duckdb database. World file:
+in-memory databases, used from threads.
 
-Invariant: a catalog names the tables that its user may read, and no others. What clients send is read in PostgreSQL's
-dialect and written in duckdb's; it reaches no file and no other data.
+Invariant: a catalog lists exactly the tables that its user may read. Queries are translated from PostgreSQL's dialect
+to duckdb's, and can reach no file and no other data.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The tables and functions of PostgreSQL's catalog that clients ask for, as duckdb is told of them. Data only.
+"""The definitions, for duckdb, of the PostgreSQL catalog tables and functions that clients use. Data only.
 
-Their columns are those of version 15. A letter behind a column's name is its type: i = number, o = number of a thing,
-b = yes or no, a = list of texts, n = list of numbers, f = fraction; text needs none.
+The columns are those of PostgreSQL 15. A letter after a column's name gives its type: i = integer, o = object id, b =
+boolean, a = array of text, n = array of integers, f = float. Text needs no letter.
 """
 
 KINDS = {

@@ -1,6 +1,6 @@
-"""Answers that clients read piece by piece: portals, and the cursors of DECLARE. Pure.
+"""Results that clients fetch incrementally: portals, and cursors made by DECLARE. Pure.
 
-Invariant: a cursor ends with its transaction, but for one that was declared WITH HOLD.
+Invariant: a cursor ends with its transaction, unless it was declared WITH HOLD.
 """
 
 from __future__ import annotations

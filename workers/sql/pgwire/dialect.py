@@ -1,6 +1,6 @@
-"""Questions about PostgreSQL's catalog, read in its dialect and written in duckdb's. Pure.
+"""Translates queries on the system catalog from PostgreSQL's dialect to duckdb's. Pure.
 
-Invariant: a question is either about the catalog, or about no table, or not for it.
+Invariant: a query reads only the catalog, reads no table at all, or is not handled here.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Where a client's question goes: to the catalog, or to the tables. World file: the catalog works in threads.
+"""Sends a client's query either to the system catalog or to the tables. World file: the catalog runs in threads.
 
-Invariant: a question never mixes the two, as each knows only its own rows.
+Invariant: a query never mixes the two, because each has only its own rows.
 """
 
 from __future__ import annotations

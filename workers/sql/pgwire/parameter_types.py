@@ -1,6 +1,6 @@
-"""The types of parameters, for clients that ask the node for them before they say any value. Pure.
+"""Infers the types of parameters, for clients that ask for them before they bind values. Pure.
 
-A parameter has the type of what it stands beside: a column that it is compared with, a cast, LIMIT. All else is text.
+A parameter takes its type from its context: a column that it is compared with, a cast, or LIMIT. Otherwise it is text.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""One client's side of the PostgreSQL protocol: bytes in, bytes and questions out. Pure.
+"""The protocol state machine of one PostgreSQL connection: bytes go in, and bytes and requests come out. Pure.
 
-Invariant: each message is answered in its order, and after an error all is skipped up to the next Sync. A password is
-asked for only where nobody between the client and the node can read it.
+Invariant: messages get their replies in order, and after an error everything up to the next Sync is skipped. A password
+is requested only on a connection that cannot be eavesdropped on.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The questions of one client's protocol to the world around it. Data only."""
+"""The requests that a connection's state machine makes to the server around it. Data only."""
 
 from __future__ import annotations
 

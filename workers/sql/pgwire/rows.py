@@ -1,7 +1,7 @@
-"""Rows of answers, as DataRow messages: each column is made at once, and the columns are joined in C. Pure.
+"""Encodes result rows as DataRow messages: each column is converted as a whole, and C interleaves the columns. Pure.
 
-Invariant: each value has the form that the client asked for, and which the type of its column has. What Arrow cannot
-write as PostgreSQL does (numeric in binary form, intervals, arrays, JSON) is written value by value.
+Invariant: each value has the format that the client requested for its column's type. Values that Arrow cannot format as
+PostgreSQL does (binary numeric, intervals, arrays, JSON) are converted one by one.
 """
 
 from __future__ import annotations

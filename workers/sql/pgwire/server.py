@@ -1,7 +1,7 @@
-"""The port for PostgreSQL's clients: connections, TLS, and who may come in. World file.
+"""The server for PostgreSQL clients: connections, TLS and admission. World file.
 
-Invariant: each client has one task; a client that has gone ends its question. What a client sends while it waits for an
-answer is bounded, and so is what it has not read.
+Invariant: each client has one task, and a disconnect cancels its query. Both the input that arrives during a query and
+the unread output are bounded.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""The SQL port within its process: opened when the worker says where, closed when the process ends. World file: it
-listens."""
+"""Opens the SQL port in the SQL process at the address that the worker gives, and closes it when the process ends.
+World file: it listens.
+"""
 
 from __future__ import annotations
 

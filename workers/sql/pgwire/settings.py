@@ -1,7 +1,7 @@
-"""The settings of one client, as SET and SHOW have them. Pure.
+"""The settings of one connection, for SET and SHOW. Pure.
 
-Invariant: a setting that would change answers is refused where the node cannot follow it; all others are kept, shown,
-and mean nothing here.
+Invariant: a setting that would change results is refused unless the node can honour it. All others are stored and
+shown, but have no effect.
 """
 
 from __future__ import annotations

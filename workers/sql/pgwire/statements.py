@@ -1,6 +1,6 @@
-"""The text of questions: where a statement ends, its first words, and the places of its parameters. Pure.
+"""Scans query text for the ends of statements, their leading keywords and their parameters. Pure.
 
-Invariant: what stands in strings, quoted names and comments is not looked at.
+Invariant: the contents of strings, quoted names and comments are ignored.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The certificate that PostgreSQL's clients are shown: that of [clients]. World file: it reads files.
+"""The TLS certificate of the SQL port, which is the one configured in [clients]. World file: it reads files.
 
-Invariant: files are looked at again when a client comes, at most once a second; connections keep what they began with,
-and files that cannot be used leave everything as it was.
+Invariant: the files are checked when a client connects, at most once a second. Open connections keep their certificate,
+and unusable files change nothing.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Types of values, as PostgreSQL's clients know them, beside those of duckdb and Arrow. Pure.
+"""Maps the types of duckdb and Arrow to those of PostgreSQL. Pure.
 
-Invariant: a type that PostgreSQL lacks is shown as one that holds all its values.
+Invariant: a type that PostgreSQL lacks is shown as one that can hold all its values.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Values of parameters, in the text that duckdb casts to their types. Pure."""
+"""Converts parameter values to text that duckdb casts to their types. Pure."""
 
 from __future__ import annotations
 

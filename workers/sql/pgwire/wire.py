@@ -1,4 +1,4 @@
-"""Messages of the PostgreSQL protocol, version 3: how they begin, and those that the node sends. Pure."""
+"""Message framing of the PostgreSQL protocol, version 3, and the messages that the node sends. Pure."""
 
 from __future__ import annotations
 
