@@ -1,4 +1,4 @@
-# Three nodes on Kubernetes, one database: docs/operations.md#on-kubernetes says how they are started for the first time.
+# Three nodes on Kubernetes, one database: docs/deploy.md#kubernetes explains the first start.
 apiVersion: v1
 kind: Service
 metadata: {name: nodes}  # a name for each pod, nodedb-0.nodes and so on, which stays when its address changes

@@ -205,7 +205,7 @@ def test_functions_are_short() -> None:
 
 
 def test_the_walk_of_a_write_names_functions_where_they_are() -> None:
-    walk = (ROOT / "docs/write-path.md").read_text() + (ROOT / "ARCHITECTURE.md").read_text()
+    walk = (ROOT / "docs/internals/write-path.md").read_text() + (ROOT / "ARCHITECTURE.md").read_text()
     named = re.findall(r"`([A-Za-z_.]+)`(?: and `([A-Za-z_.]+)`)?\s\(([a-z_/]+\.(?:py|c))\)", walk)
     assert len(named) > 40
     for first, second, file in named:
@@ -367,15 +367,15 @@ def test_documents_exist(name: str) -> None:
 
 
 def test_the_map_is_that_of_the_land() -> None:
-    """ARCHITECTURE.md names every package, and no file that is not there; file-formats.md every format described."""
+    """ARCHITECTURE.md names every package, and no file that is not there; formats/README.md every format."""
     text = (ROOT / "ARCHITECTURE.md").read_text()
     packages = {path.parent for path in modules().values() if path.parent.parent.parent == ROOT}
     assert [path.name for path in sorted(packages) if not re.search(rf"[/ ,]{path.name}/", text)] == []
     roots = ("", "nodedb_node/", "workers/", "docs/", "nodedb_node/transport/")
     named = sorted(set(re.findall(r"\b[\w/-]*\w\.(?:py|h|c|md)\b", text)))
     assert [name for name in named if not any((ROOT / root / name).exists() for root in roots)] == []
-    formats = (ROOT / "docs/file-formats.md").read_text()
-    assert [path.name for path in (ROOT / "docs/formats").glob("*.md") if path.name not in formats] == []
+    formats = (ROOT / "docs/internals/formats/README.md").read_text()
+    assert [path.name for path in (ROOT / "docs/internals/formats").glob("[a-z]*.md") if path.name not in formats] == []
 
 
 def test_the_list_of_tests_names_what_is_there() -> None:

@@ -1,4 +1,4 @@
-/* ring.c: one ring; see ring.h for the contract and docs/formats/shm.md for the bytes. */
+/* ring.c: one ring; see ring.h for the contract and docs/internals/formats/shm.md for the bytes. */
 #include "base/ring.h"
 
 #include <errno.h>

@@ -1,7 +1,7 @@
 /* shm.h: the one block of memory that all processes of a node share, and who may write which part of it.
  *
  * The supervisor creates it before it starts anything (nd_shm_create: a memfd sealed against a change of size), every
- * process inherits the descriptor over exec and maps it (nd_shm_map). Layout, byte by byte: docs/formats/shm.md. In
+ * process inherits the descriptor over exec and maps it (nd_shm_map). Layout, byte by byte: docs/internals/formats/shm.md. In
  * short: header, process table, nd_metrics per process, routing page (page.h), one ring for each ordered pair of
  * processes (ring.h).
  *

@@ -1,4 +1,4 @@
-/* score.h: scores of sorted sets as eight bytes that sort as the numbers do (docs/formats/collections.md). Never NaN. */
+/* score.h: scores of sorted sets as eight bytes that sort as the numbers do (docs/internals/formats/collections.md). Never NaN. */
 #ifndef ND_SCORE_H
 #define ND_SCORE_H
 #include <string.h>

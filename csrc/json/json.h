@@ -1,4 +1,4 @@
-/* json.h: JSON values as bytes, in the form in which the row of a document holds them (docs/formats/json.md).
+/* json.h: JSON values as bytes, in the form in which the row of a document holds them (docs/internals/formats/json.md).
  *
  * A value begins with its kind. Scalars and strings are as short as they can be, so that equal values have equal bytes, on every
  * replica. Arrays and objects say how many bytes they hold: a path steps over whatever it does not want, and a change moves bytes

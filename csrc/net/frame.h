@@ -2,7 +2,7 @@
  *
  * Pure: reads the bytes it is given and writes into the buffer it is given, allocates nothing, keeps nothing. All
  * integers are little-endian. Decoded fields are offsets into the caller's bytes, which the caller keeps; nothing
- * beyond `len` is read, whatever the bytes say. docs/formats/lanes.md has the tables, tests/rpc the golden bytes.
+ * beyond `len` is read, whatever the bytes say. docs/internals/formats/lanes.md has the tables, tests/rpc the golden bytes.
  *
  * A frame:  0 u32 body bytes · 4 u16 type · 6 u8 flags · 7 u8 class · 8 u64 id · 16 u32 deadline, remaining ms · 20 body
  * An entry: 0 u32 payload bytes · 4 u16 kind · 6 u16 zero · 8 u64 index · 16 u64 term · 24 payload

@@ -2,7 +2,7 @@
  *
  * A part is consecutive blocks of one series (samples.h), each as {i64 time of its first sample, u16 length, bytes}. In the series a
  * reference takes the place of its first block, and says all that can be told without the part. Its end is none that a block has. The
- * bytes are in docs/formats/series.md.
+ * bytes are in docs/internals/formats/series.md.
  */
 #ifndef ND_COLDPART_H
 #define ND_COLDPART_H

@@ -2,7 +2,7 @@
  *
  * A block is the codes of its samples and then, in 3 or 28 bytes, how it ends. The time of the first one is known beside it. An open
  * block ends with the state from which the next sample is coded. The contents of a block follow from its samples and their number
- * alone, so replicas hold the same. The bytes are in docs/formats/series.md.
+ * alone, so replicas hold the same. The bytes are in docs/internals/formats/series.md.
  */
 #ifndef ND_SAMPLES_H
 #define ND_SAMPLES_H

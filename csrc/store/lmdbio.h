@@ -1,6 +1,6 @@
 /* lmdbio.h: the LMDB environment of one store: rows and meta rows as bytes, transactions, growth of the map.
  *
- * The byte tables are in docs/formats/store.md. Two threads use it: the loop thread reads through one renewed read transaction
+ * The byte tables are in docs/internals/formats/store.md. Two threads use it: the loop thread reads through one renewed read transaction
  * (and writes in installs), the checkpoint thread writes. map_lock is held while the loop reads and while the map is moved;
  * write_lock for the length of a write transaction. Pointers from a read end with nd_lmdb_read_end.
  * Return codes: 0, 1 or -errno. -ENOSPC: the disk is full, the transaction left no trace. -EOVERFLOW: the map was too small, the

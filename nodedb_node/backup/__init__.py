@@ -1,2 +1,1 @@
-"""Backups of a node, taken beside it while it runs, and what is made of them again. docs/formats/backup.md has the
-bytes."""
+"""Online backup, verification and restore. docs/internals/formats/backup.md describes the format."""

@@ -29,7 +29,7 @@ class LogDamaged(StartError):
         super().__init__(
             Exit.DATA,
             f"{file}: offset {offset}: {what}; restore the data directory from a backup, or see what is readable with "
-            "`nodedb-node wal verify DIR` and how to go on without the rest in docs/formats/wal.md, section Repair",
+            "`nodedb-node wal verify DIR` and docs/runbook.md, Repair a damaged log",
         )
         self.file = file
         self.offset = offset

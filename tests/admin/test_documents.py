@@ -63,7 +63,7 @@ def test_an_alert_is_sound(alert: alerts.Alert) -> None:
 
 @pytest.mark.parametrize("alert", alerts.ALERTS, ids=lambda alert: alert.name)
 def test_an_alert_is_explained(alert: alerts.Alert) -> None:
-    assert f"### {alert.name}\n" in (DOCS / "operations.md").read_text()
+    assert f"### {alert.name}\n" in (DOCS / "runbook.md").read_text()
 
 
 def test_alert_names_are_unique() -> None:
@@ -93,22 +93,22 @@ def proven() -> set[str]:
 
 
 def test_every_fault_has_a_test_and_one_id() -> None:
-    ids = re.findall(r"^\| ([A-Z]\d+[a-z]?) \|", (DOCS / "faults.md").read_text(), re.MULTILINE)
+    ids = re.findall(r"^\| ([A-Z]\d+[a-z]?) \|", (DOCS / "internals/faults.md").read_text(), re.MULTILINE)
     assert len(ids) > 50 and len(set(ids)) == len(ids)
     assert set(ids) ^ {one for one in proven() if not one.startswith("M")} == set()
 
 
 def test_every_part_is_listed_and_what_works_has_a_test() -> None:
-    works, _, planned = (DOCS / "modules.md").read_text().partition("## Not yet")
+    works, _, planned = (DOCS / "internals/modules.md").read_text().partition("## Not yet")
     here, later = (re.findall(r"^\| (\d+) \|", part, re.MULTILINE) for part in (works, planned))
     assert sorted(int(row) for row in here + later) == list(range(1, 47))
     assert {f"M{row}" for row in here} ^ {one for one in proven() if one.startswith("M")} == set()
 
 
 def test_the_table_of_errors_is_that_of_the_code() -> None:
-    """What operations.md tells to send again is what errors.py calls retryable."""
-    text = (DOCS / "operations.md").read_text().partition("## What clients are told")[2].partition("\n## ")[0]
-    rows = re.findall(r"^\| `-([A-Z]+)[^|]*\|[^|]*\| (yes|no)", text, re.MULTILINE)
-    told = {word: again == "yes" for word, again in rows}
+    """errors.md tells clients to retry exactly the errors that errors.py calls retryable."""
+    text = (DOCS / "errors.md").read_text().partition("## Errors that clients receive")[2].partition("\n## ")[0]
+    rows = re.findall(r"^\| `-([A-Z]+)[^|]*\|[^|]*\| (Yes|No)", text, re.MULTILINE)
+    told = {word: again == "Yes" for word, again in rows}
     table = {kind.name: kind in RETRYABLE for kind in Kind if kind.value.startswith(kind.name)}
     assert told == {name: again for name, again in table.items() if name != "NOPROTO"}

@@ -184,7 +184,7 @@ def test_a_voter_that_does_not_know_that_it_is_none_any_more_has_a_lost_vote(cha
 
 # Proves: R2
 def test_two_voters_of_which_one_is_in_quarantine_have_no_leader_and_say_so() -> None:
-    """docs/faults.md, R2: the whole one cannot be elected without the other's vote, which it must not give."""
+    """Fault R2: the whole one cannot be elected without the other's vote, which it must not give."""
     group = Group(2)
     group.elect(1)
     group.propose(1, "a")
@@ -226,7 +226,7 @@ def test_two_in_quarantine_do_not_wait_for_each_other() -> None:
 
 # Proves: R4
 def test_a_lost_voter_does_not_keep_a_quarantine_open() -> None:
-    """docs/faults.md, R4: {1 .. 5} without 5 for good, 4 in quarantine; 1, 2 and 3 serve."""
+    """docs/internals/faults.md, R4: {1 .. 5} without 5 for good, 4 in quarantine; 1, 2 and 3 serve."""
     group = Group(5)
     group.elect(1)
     group.crash(5)

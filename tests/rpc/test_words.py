@@ -169,7 +169,7 @@ def test_any_bytes_are_a_bulk_body_or_bad(raw: bytes) -> None:
 
 
 def test_every_type_of_message_is_described() -> None:
-    lanes = (Path(__file__).resolve().parents[2] / "docs/formats/lanes.md").read_text()
+    lanes = (Path(__file__).resolve().parents[2] / "docs/internals/formats/lanes.md").read_text()
     table = lanes[lanes.index("## Types") : lanes.index("## Statuses")]
     described = {
         int(number) for row in re.findall(r"^\| ([\d, ]+) \|", table, re.MULTILINE) for number in row.split(",")

@@ -1,7 +1,7 @@
 """docs/alerts.yml: Prometheus alert rules over the metric registry.
 
 Invariant: an expression names metrics only through the registry, so a rule over a metric that was renamed or removed is
-an error here; each alert has a paragraph of its own name in docs/operations.md. Thresholds are starting points.
+an error here; each alert has a paragraph of its own name in docs/runbook.md. Thresholds are starting points.
 """
 
 from typing import NamedTuple
@@ -150,7 +150,7 @@ def document() -> str:
         lines += [f"        for: {alert.minutes}m"] if alert.minutes else []
         lines += [f"        labels: {{ severity: {alert.severity} }}", "        annotations:"]
         lines += [f"          summary: {_quoted(alert.summary)}"]
-        lines += [f"          runbook: docs/operations.md#{alert.name.lower()}"]
+        lines += [f"          runbook: docs/runbook.md#{alert.name.lower()}"]
     return "\n".join(lines) + "\n"
 
 

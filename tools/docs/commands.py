@@ -62,7 +62,7 @@ def _missing() -> str:
         lines.append(f"| {', '.join(name.replace('|', ' ').upper() for name in found)} | {why} |\n")
     assert not left, f"say why {left} are not here"
     head = "| commands of Redis 7.0.15 | why |\n|---|---|\n"
-    return f"\n## What is not here\n\n{head}{''.join(lines)}"
+    return f"\n## Unsupported commands\n\n{head}{''.join(lines)}"
 
 
 def _only_container(row: Row) -> bool:

@@ -17,7 +17,7 @@ Histograms have bounds that are powers of two (of microseconds, milliseconds, by
 a value counted below a bound was below it, and a quantile is exact to a factor of two. `{core}` is a worker's number,
 `{process}` is `control` or `worker-N`, `{loop}` a loop of the control process.
 
-Alert rules over these names are in [alerts.yml](alerts.yml), what to do about them in [operations.md](operations.md).
+Alert rules over these names are in [alerts.yml](alerts.yml), what to do about them in [runbook.md](runbook.md).
 """
 
 PARTS = (

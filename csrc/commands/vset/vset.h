@@ -1,7 +1,7 @@
 /* vset.h: vector sets: members with a vector each, and attributes that queries filter by.
  *
  * A set is a collection of its own type. The value of a member has a head, its vector of length 1 in the form that the first VADD chose, and the
- * text of its attributes (docs/formats/collections.md). All members have the same form, so any of them tells what the set is like. Stored bytes
+ * text of its attributes (docs/internals/formats/collections.md). All members have the same form, so any of them tells what the set is like. Stored bytes
  * follow from the command alone.
  */
 #ifndef ND_COMMANDS_VSET_VSET_H
