@@ -319,11 +319,12 @@ int nd_engine_call(nd_engine *e, uint32_t token, uint32_t worker, uint32_t vshar
                                     .peer = (uint16_t)(here ? 0 : worker + 1),
                                     .write = (row->flags & ND_CMD_WRITE) != 0,
                                     .start_ms = (uint32_t)(now_us / 1000)};
+    const bool for_client = !(row->flags & ND_CMD_INTERNAL) && nd_cmdrow_has_keys(row); /* as the parts of SORT are */
     dest to = {.conn = CONN_CALL | token,
                .gen = e->life,
                .src = SRC_LOCAL,
                .resp = (uint8_t)resp,
-               .patient = (row->flags & (ND_CMD_LEADER | ND_CMD_SPLIT | ND_CMD_TXN)) != 0};
+               .patient = for_client || (row->flags & (ND_CMD_LEADER | ND_CMD_SPLIT | ND_CMD_TXN))};
     if (here)
         submit(e, row, vshard, argv, argc, &to, NULL);
     else

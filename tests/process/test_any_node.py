@@ -45,6 +45,17 @@ def test_random_commands_at_all_nodes_in_turn(cluster: Local) -> None:
             assert found is None, f"python -m tests.clients.hunt --nodes 3 --seed {seed}: {found[1]}"
 
 
+def test_sort_finds_the_keys_of_its_patterns_at_any_node(cluster: Local) -> None:
+    for node in cluster.numbers:
+        with redis.Redis(port=cluster.port(node)) as client:
+            client.delete("sort:ids")
+            for i in range(20):
+                client.pipeline(transaction=False).rpush("sort:ids", i).hset(f"sort:{i}", "rank", -i).execute()
+            assert client.sort("sort:ids", by="sort:*->rank", store="sort:result") == 20
+            assert client.lrange("sort:result", 0, 1) == [b"19", b"18"]
+            client.delete("sort:ids", "sort:result", *(f"sort:{i}" for i in range(20)))
+
+
 def searches(client: redis.Redis, index: str = "idx") -> bool:
     try:
         return client.execute_command("FT.SEARCH", index, "*") == [0]
