@@ -19,7 +19,7 @@ from tools.torturing.options import parse
 from tools.torturing.plan import Plan
 from tools.torturing.session import Session
 from tools.torturing.shrink import shrink
-from tools.torturing.subject import DISRUPTIONS, Subject, end_all
+from tools.torturing.subject import Subject, end_all
 from tools.torturing.witness import witnesses
 
 LINES_SHOWN = 60
@@ -50,15 +50,13 @@ class Run:
         """Raises a Finding."""
         options, counts = self._options, self._session.counts
         deadline: float = time.monotonic() + options.seconds
-        disruptions = list(DISRUPTIONS[options.nodes])
-        random.Random(options.seed).shuffle(disruptions)
 
         def has_time(_: object = None) -> bool:
             return time.monotonic() < deadline
 
         while has_time():
             self._round += 1
-            planned = Plan(options.seed, self._round, disruptions).events()
+            planned = Plan(options.seed, self._round, options.nodes).events()
             try:
                 self._play(itertools.chain(itertools.takewhile(has_time, planned), [Audit()]))
             except Inconclusive as why:

@@ -1,5 +1,6 @@
 """Compares all keys of the node with the witnesses': names, types, expiry times, lengths, ranks and contents."""
 
+import re
 import time
 from collections.abc import Iterator
 
@@ -13,6 +14,8 @@ from tools.torturing.witness import Witnesses
 
 CHUNK = 100  # commands of a pipeline
 RULE_S = 60.0  # how long the target of a rule between slots may lag
+OWN_BYTES_MAX = 65_536  # what an empty node keeps beside its keys, such as the last lock of each vShard
+_DATASET = re.compile(rb"used_memory_dataset:(\d+)")
 # The key takes the place of the asterisk.
 READS = {
     b"string": (b"GET *",),
@@ -91,3 +94,20 @@ def _await_rule(client: Client, witnesses: Witnesses, reads: list[Command], db: 
         if all(agree(Ran(command, db, ours), theirs) for command, ours, theirs in pairs):
             return
         time.sleep(0.05)
+
+
+def drain(client: Client, witnesses: Witnesses, empty_bytes: int, patience_s: float) -> None:
+    """Delete all keys. Pages that were leaked, or bytes that were miscounted, then remain in what maxmemory counts."""
+    for db in DATABASES:
+        deletes = [(b"DEL", key) for key in witnesses.keys(db)]
+        client.ask(deletes, db)
+        witnesses.ask(deletes, db)
+    deadline = time.monotonic() + patience_s
+    while (left := data_bytes(client) - empty_bytes) > OWN_BYTES_MAX:
+        if time.monotonic() > deadline:
+            raise Finding("bytes are left over", f"used_memory_dataset has grown by {left}, and there is no key")
+        time.sleep(0.05)
+
+
+def data_bytes(client: Client) -> int:
+    return int(_DATASET.findall(client.call(b"INFO", b"memory"))[0])

@@ -8,7 +8,7 @@ import random
 
 from tests.clients import differential, differential_streams, differential_types
 from tools.torturing.events import Command
-from tools.torturing.keys import keys_of
+from tools.torturing.keys import PLACEHOLDER, keys_of
 
 HUGE_OFFSETS = (b"1342177", b"1677721")  # make values of 16 MiB
 WHOLE = b"8000"  # more members than a collection gets, so that a random draw or a scan returns all
@@ -45,6 +45,8 @@ def _adapted(drawn: Command, rng: random.Random) -> Command:
         drawn = _replaced(drawn, {b"~": b"="})
     elif name.startswith(b"PF"):
         drawn = _replaced(drawn, {b"{t}hash1": b"{t}hll3"})
+        if name == b"PFADD":  # the second node has other names for keys, which would count as other elements
+            drawn = (*drawn[:2], *(word for word in drawn[2:] if not word.startswith(PLACEHOLDER)))
     return _replaced(drawn, LARGE_KEYS) if rng.random() < 0.1 else drawn
 
 

@@ -1,14 +1,17 @@
 """A client of the node that sends steps as a pipeline and reports what the node ran."""
 
+import contextlib
 import time
+from collections import deque
 from collections.abc import Sequence
 
 from tools.torturing import ways
-from tools.torturing.events import Command, Finding, Step, Way, spell
+from tools.torturing.events import Command, Finding, Inconclusive, Step, Way, spell
 from tools.torturing.link import Link, encode
 from tools.torturing.ways import Ran, Retry
 
 RETRY_PAUSE_S = 0.05
+KEPT = 20
 
 
 class Client:
@@ -18,7 +21,8 @@ class Client:
         self._port, self._patience_s = port, patience_s
         self._link: Link | None = None
         self._db = 0
-        self._sent: list[tuple[Step, int]] = []  # with the number of requests of each
+        self._sent: list[tuple[Step, list[Command]]] = []
+        self.kept: deque[tuple[Command, bytes]] = deque(maxlen=KEPT)  # the last ONCE requests, with their replies
 
     def close(self) -> None:
         if self._link:
@@ -28,7 +32,7 @@ class Client:
     def send(self, steps: Sequence[Step], db: int) -> None:
         """Start a pipeline; `receive` must follow."""
         requests = [ways.requests(step, db) for step in steps]
-        self._sent = [(step, len(some)) for step, some in zip(steps, requests, strict=True)]
+        self._sent = list(zip(steps, requests, strict=True))
         try:
             if not self._link:
                 self._link, self._db = Link(self._port, self._patience_s), 0
@@ -58,9 +62,12 @@ class Client:
         assert self._link
         ran: list[Ran] = []
         refused, why = [], ""
-        for step, count in self._sent:
+        for step, requests in self._sent:
             try:
-                ran += ways.outcome(step, self._db, [self._link.reply() for _ in range(count)])
+                done = ways.outcome(step, self._db, replies := [self._link.reply() for _ in requests])
+                if done and step.way is Way.ONCE:
+                    self.kept.append((requests[0], replies[0]))
+                ran += done
             except Retry as retry:
                 refused.append(step)
                 why = str(retry)
@@ -69,6 +76,17 @@ class Client:
                 lines = [f"{error!r}, {step.way.value}", *map(spell, step.commands)]
                 raise Finding(kind, "\n  ".join(lines), step.commands[0]) from error
         return ran, refused, why
+
+    def answered(self) -> list[Step]:
+        """In place of `receive` when the node has ended: the steps that it confirmed before."""
+        assert self._link
+        found = []
+        with contextlib.suppress(OSError):
+            for step, requests in self._sent:
+                with contextlib.suppress(Retry, Inconclusive):
+                    if ways.outcome(step, self._db, [self._link.reply() for _ in requests]):
+                        found.append(step)
+        return found
 
     def ask(self, commands: Sequence[Command], db: int = 0) -> list[bytes]:
         """The replies to commands whose order does not matter."""

@@ -46,7 +46,15 @@ def _succeed(client: Client, command: Command) -> bytes:
     return reply
 
 
-def audit_derived(client: Client, witnesses: Witnesses, mark: bytes, indexes: bool, tables: bool) -> None:
+def differences(client: Client, witnesses: Witnesses, mark: bytes, indexes: bool, tables: bool) -> Finding | None:
+    try:
+        _audit(client, witnesses, mark, indexes, tables)
+    except Finding as finding:
+        return finding
+    return None
+
+
+def _audit(client: Client, witnesses: Witnesses, mark: bytes, indexes: bool, tables: bool) -> None:
     types = {key: kind for key, kind in types_of(witnesses, 0).items() if key.startswith(keys.PREFIX)}
     expected = {b"hashes": _hashes(witnesses, types), b"documents": _documents(witnesses, types)}
     for name, rows in expected.items():

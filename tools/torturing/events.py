@@ -68,9 +68,14 @@ class Disruption(msgspec.Struct, frozen=True, tag=True):
 
     name: str
     salt: int
+    in_flight: tuple[Step, ...] = ()  # sent just before; each first sets a new key, which tells later whether it ran
 
 
-Event = Batch | Expiry | Declare | Audit | Disruption
+class Drain(msgspec.Struct, frozen=True, tag=True):
+    """All keys are deleted one by one, after which the node must count no bytes of data."""
+
+
+Event = Batch | Expiry | Declare | Audit | Drain | Disruption
 
 
 class Finding(Exception):
@@ -103,14 +108,20 @@ def spell(command: Command, words_max: int = 16) -> str:
 def describe(events: list[Event]) -> Iterator[str]:
     """Lines for people."""
     for event in events:
-        if not isinstance(event, Batch):
+        if isinstance(event, Batch):
+            yield from _describe_steps(f"pipeline in database {event.db}", event.steps)
+            yield from _describe_steps("beside it, the rival", event.rival)
+        elif isinstance(event, Disruption):
+            yield from _describe_steps("in flight", event.in_flight)
+            yield f"disruption: {event.name}"
+        else:
             yield repr(event)
-            continue
-        for who, steps in ((f"pipeline in database {event.db}", event.steps), ("beside it, the rival", event.rival)):
-            if steps:
-                yield f"{who}:"
-            for step in steps:
-                if step.way is not Way.PLAIN:
-                    yield f"  {step.way.value} (variant {step.salt}):"
-                indent = "  " if step.way is Way.PLAIN else "    "
-                yield from (indent + spell(command) for command in step.commands)
+
+
+def _describe_steps(title: str, steps: tuple[Step, ...]) -> Iterator[str]:
+    if steps:
+        yield f"{title}:"
+    for step in steps:
+        if step.way is not Way.PLAIN:
+            yield f"  {step.way.value} (variant {step.salt}):"
+        yield from (("  " if step.way is Way.PLAIN else "    ") + spell(command) for command in step.commands)

@@ -5,10 +5,23 @@ batch mostly share a family of keys and a type, so that neighbours depend on eac
 """
 
 import random
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 from tools.torturing import bulk, classic, extended, keys
-from tools.torturing.events import DATABASES, Audit, Batch, Command, Declare, Disruption, Event, Expiry, Step, Way
+from tools.torturing.events import (
+    DATABASES,
+    Audit,
+    Batch,
+    Command,
+    Declare,
+    Disruption,
+    Drain,
+    Event,
+    Expiry,
+    Step,
+    Way,
+)
+from tools.torturing.subject import DISRUPTIONS, TOTAL
 from tools.torturing.ways import only_reads, writes
 
 PHASES = 3
@@ -39,12 +52,19 @@ def _single(command: Command, once: bool) -> Way:
     return Way.ONCE if once and writes(command) else Way.PLAIN
 
 
+def _needs_no_reply(command: Command) -> bool:
+    """Whether the witness can repeat the command without knowing the node's reply."""
+    return command[0].upper() != b"SPOP"
+
+
 class Plan:
     """The events of one round."""
 
-    def __init__(self, seed: int, number: int, disruptions: Sequence[str]) -> None:
+    def __init__(self, seed: int, number: int, nodes: int) -> None:
         self._rng = random.Random(f"{seed} {number}")
-        self._families, self._disruptions = keys.families(number), disruptions
+        self._families, self._nodes = keys.families(number), nodes
+        self._disruptions = random.Random(seed).sample(list(DISRUPTIONS[nodes]), len(DISRUPTIONS[nodes]))
+        self._once = False  # whether commands may be sent behind ONCE
         self._bulk = bulk.Bulk(self._rng)
         self._extended = extended.Extended(self._rng, self._bulk)
         self._number = number
@@ -53,8 +73,13 @@ class Plan:
 
     def events(self) -> Iterator[Event]:
         rng = self._rng
-        yield self._rules()
         yield Declare(tables=False)
+        # The node counts bytes exactly only until it restarts, and the replies that ONCE keeps would count too.
+        yield self._rules()
+        yield from (self._batch() for _ in range(BATCHES))
+        yield Drain()
+        self._once = True
+        yield self._rules()
         tables_from = rng.randrange(PHASES + 1)  # SQL processes are slow to start, so not every phase has them
         for phase in range(PHASES):
             if phase == tables_from:
@@ -63,8 +88,9 @@ class Plan:
                 yield from self._traffic()
                 yield Audit()
             yield from (self._batch() for _ in range(10))  # the disruption meets a checkpoint under way
-            turn = (self._number * PHASES + phase) % len(self._disruptions)
-            yield Disruption(self._disruptions[turn], rng.getrandbits(30))
+            name = self._disruptions[(self._number * PHASES + phase) % len(self._disruptions)]
+            in_flight = self._in_flight(phase) if name in TOTAL[self._nodes] else ()
+            yield Disruption(name, rng.getrandbits(30), in_flight)
             yield Audit()
 
     def _traffic(self) -> Iterator[Event]:
@@ -75,6 +101,15 @@ class Plan:
                 yield Audit(keys=False)
             if rng.random() < 0.05:
                 yield self._expiry()
+
+    def _in_flight(self, phase: int) -> tuple[Step, ...]:
+        rng, steps = self._rng, []
+        for number in range(20):
+            mark = (b"SET", b"%sran%d.%d" % (self._families.classic[0], phase, number), b"1")
+            commands = [one for _ in range(3) for one in self._commands() if _needs_no_reply(one)]
+            way = rng.choice((Way.MULTI, Way.SCRIPT, Way.SCRIPT_IN_MULTI))
+            steps.append(Step(way, (mark, *commands, (b"PING",)), rng.getrandbits(16)))
+        return tuple(steps)
 
     def _rules(self) -> Batch:
         made = [keys.placed(command, self._families.rules) for command in self._extended.rules()]
@@ -111,13 +146,15 @@ class Plan:
     def _steps(self, way: Way, db: int) -> list[Step]:
         rng, salt = self._rng, self._rng.getrandbits(16)
         if way in (Way.PLAIN, Way.ONCE):  # FLUSHDB would delete the replies that ONCE keeps in other databases
-            return [Step(_single(one, way is Way.ONCE and db == 0), (one,), salt) for one in self._commands()]
+            return [
+                Step(_single(one, way is Way.ONCE and self._once and db == 0), (one,), salt) for one in self._commands()
+            ]
         wanted = rng.choice(STEP_COMMANDS)
         commands = [one for _ in range(wanted) for one in self._commands()]
         if way is Way.READ_SCRIPT:
             commands = [one for one in commands if only_reads(one)]
-        elif way is Way.FAILING_SCRIPT:  # its replies are lost, and the witness needs those of SPOP
-            commands = [one for one in commands if one[0].upper() != b"SPOP"]
+        elif way is Way.FAILING_SCRIPT:
+            commands = [one for one in commands if _needs_no_reply(one)]
         return [Step(way, tuple(commands), salt)] if commands else []
 
     def _commands(self) -> list[Command]:

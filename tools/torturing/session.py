@@ -6,12 +6,14 @@ from collections import Counter
 from typing import assert_never
 
 from tools.torturing import derived, keys, ways
-from tools.torturing.audit import audit_keys
+from tools.torturing.audit import audit_keys, data_bytes, drain
 from tools.torturing.client import Client
-from tools.torturing.events import Audit, Batch, Command, Declare, Disruption, Event, Expiry, Finding
+from tools.torturing.events import Audit, Batch, Command, Declare, Disruption, Drain, Event, Expiry, Finding, spell
 from tools.torturing.replies import compare
 from tools.torturing.subject import REPLY_S, Subject
 from tools.torturing.witness import Witnesses
+
+IN_FLIGHT_S = 0.02  # the longest time between sending steps and the signal
 
 
 class Session:
@@ -23,6 +25,8 @@ class Session:
         self.patience_s = REPLY_S
         self._clients: list[Client] = []  # one at each node, and then the rival's
         self._mark = b""
+        self._empty_bytes = 0
+        self._field_expired = False  # since indexes and tables were last compared
         self._indexes = self._tables = False
 
     def begin_round(self, number: int) -> None:
@@ -35,6 +39,7 @@ class Session:
         for command in ((b"FLUSHALL",), (b"FUNCTION", b"LOAD", b"REPLACE", ways.LIBRARY)):
             if (reply := self._clients[0].call(*command)).startswith(b"-"):
                 raise Finding("unexpected reply", f"{command[0]!r} got {reply!r}")
+        self._empty_bytes = data_bytes(self._clients[0])
 
     def _connect(self) -> None:
         self.close()
@@ -57,10 +62,9 @@ class Session:
             case Audit():
                 self._audit(event)
             case Disruption():
-                self.subject.inspect()
-                self.subject.disrupt(event.name, random.Random(event.salt))
-                self._connect()
-                self.counts["disruptions"] += 1
+                self._disrupt(event)
+            case Drain():
+                drain(self._clients[0], self._witnesses, self._empty_bytes, self.patience_s)
             case _:
                 assert_never(event)
 
@@ -84,7 +88,7 @@ class Session:
         else:
             fields = (b"FIELDS", b"1", field)
             soon, past = (b"HPEXPIRE", key, b"2", *fields), (b"HPEXPIREAT", key, b"1", *fields)
-            probe = (b"HEXISTS", key, field)
+            probe, self._field_expired = (b"HEXISTS", key, field), True
         client.call(*soon)
         self._witnesses.ask([past], 0)
         deadline = time.monotonic() + self.patience_s
@@ -93,10 +97,39 @@ class Session:
                 raise Finding("no expiry", repr(expiry), probe)
             time.sleep(0.002)
 
+    def _disrupt(self, disruption: Disruption) -> None:
+        rng, client, steps = random.Random(disruption.salt), self._clients[0], disruption.in_flight
+        kept = [pair for one in self._clients for pair in one.kept]
+
+        def send() -> None:
+            client.send(steps, 0)
+            time.sleep(rng.uniform(0, IN_FLIGHT_S))
+
+        self.subject.inspect()
+        self.subject.disrupt(disruption.name, rng, send)
+        answered = client.answered() if steps else []
+        self._connect()
+        self.counts["disruptions"] += 1
+        client = self._clients[0]
+        for step in steps:
+            if client.call(b"EXISTS", step.commands[0][1]) == b":1\r\n":
+                self._witnesses.repeat(ways.unanswered(step, 0))
+            elif step in answered:
+                raise Finding("an answered write is lost", spell(step.commands[0]))
+        for request, first in kept:
+            if (again := client.call(*request)) != first and not again.startswith(b"-EXPIRED"):
+                raise Finding("ONCE forgot its reply", f"{spell(request)} got {first[:200]!r}, then {again[:200]!r}")
+
     def _audit(self, audit: Audit) -> None:
         client = self._clients[self.counts["audits"] % len(self._clients)]
         if audit.keys:
             audit_keys(client, self._witnesses, self._mark)
             self.counts["audits"] += 1
-        derived.audit_derived(client, self._witnesses, self._mark, self._indexes, self._tables)
+        # Indexes and tables show an expired field until the node has deleted it.
+        deadline = time.monotonic() + (self.patience_s if self._field_expired else 0)
+        while finding := derived.differences(client, self._witnesses, self._mark, self._indexes, self._tables):
+            if time.monotonic() > deadline:
+                raise finding
+            time.sleep(0.1)
+        self._field_expired = False
         self.subject.read_logs()

@@ -31,14 +31,20 @@ def _guesses(events: list[Event], culprit: Command) -> Iterator[list[Event]]:
     """Candidates that are quick to run come first."""
     quick = [event for event in events[:-1] if isinstance(event, Batch)] + events[-1:]
     yield events[-1:]
-    if wanted := set(keys_of(culprit)):
-        yield _only_steps(quick, lambda step: any(wanted.intersection(command) for command in step.commands))
+    for key in keys_of(culprit)[:1]:
+        for part in (key, key[: key.rfind(b"~")]):  # the key, and then its family
+            yield _only_steps(quick, part)
     yield quick
     yield events
 
 
-def _only_steps(events: list[Event], keep: Callable[[Step], bool]) -> list[Event]:
-    return _rewritten(events, lambda step: step.commands if keep(step) else ())
+def _only_steps(events: list[Event], part: bytes) -> list[Event]:
+    """The steps that name a key with this part, which includes the rival's keys beside it."""
+
+    def remaining(step: Step) -> tuple[Command, ...]:
+        return step.commands if any(part in key for one in step.commands for key in keys_of(one)) else ()
+
+    return _rewritten(events, remaining)
 
 
 def _without_events(events: list[Event], gone: range) -> list[Event]:

@@ -68,22 +68,21 @@ def wait_whole(cluster: Local) -> None:
     wait_for(lambda: not lacking(), lambda: "; ".join(lacking()), time.monotonic() + START_S)
 
 
-def end(cluster: Local, node: int, number: int) -> None:
-    """Send SIGTERM to the node's supervisor, or SIGKILL to all its processes, and wait until they are gone."""
-    pids = cluster.pids(node)
-    for pid in pids if number == signal.SIGKILL else pids[:1]:
+def end(cluster: Local, number: int, *nodes: int) -> None:
+    """Send SIGTERM to the nodes' supervisors, or SIGKILL to all their processes, and wait until they are gone."""
+    pids = [pid for node in nodes for pid in cluster.pids(node)]
+    for pid in pids if number == signal.SIGKILL else filter(None, map(cluster.pid, nodes)):
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, number)
 
     def gone() -> bool:
-        return not any(map(alive, pids)) and not cluster.pid(node)
+        return not any(map(alive, pids)) and not any(map(cluster.pid, nodes))
 
-    wait_for(gone, lambda: f"node {node} does not end", time.monotonic() + START_S)
+    wait_for(gone, lambda: "a node does not end", time.monotonic() + START_S)
 
 
 def end_all(cluster: Local) -> None:
-    for node in cluster.numbers:
-        end(cluster, node, signal.SIGKILL)
+    end(cluster, signal.SIGKILL, *cluster.numbers)
 
 
 class Subject:
@@ -93,6 +92,7 @@ class Subject:
         self.cluster = Local(str(directory), nodes, workers, free_ports(100 * nodes) - 100, "mtls")
         self.counts: Counter[str] = Counter()  # of COUNTED, over all starts
         self._workers = workers
+        self._just_before: Callable[[], None] = lambda: None
         self._seen: dict[tuple[int, str], int] = {}  # the last value of each metric of each running node
 
     def create(self, rng: random.Random) -> None:
@@ -104,8 +104,9 @@ class Subject:
         self._seen.clear()
         self._start(rng)
 
-    def disrupt(self, name: str, rng: random.Random) -> None:
-        """Returns when all nodes serve again."""
+    def disrupt(self, name: str, rng: random.Random, just_before: Callable[[], None]) -> None:
+        """Returns when all nodes serve again. `just_before` is called before a signal ends all processes."""
+        self._just_before = just_before if name in TOTAL[self.cluster.nodes] else lambda: None
         try:
             DISRUPTIONS[self.cluster.nodes][name](self, rng)
             self._start(rng)
@@ -116,21 +117,21 @@ class Subject:
         self.cluster.settings = PATIENT | tiny_limits(rng)
         start_all(self.cluster)
 
-    def _end(self, node: int, number: int) -> None:
+    def _end(self, number: int, *nodes: int) -> None:
         self.count()
-        end(self.cluster, node, number)
+        self._just_before()
+        end(self.cluster, number, *nodes)
         self.read_logs()  # the next start replaces the log
-        self._seen = {key: value for key, value in self._seen.items() if key[0] != node}
+        self._seen = {key: value for key, value in self._seen.items() if key[0] not in nodes}
 
     def kill(self, rng: random.Random) -> None:
-        self._end(rng.choice(self.cluster.numbers), signal.SIGKILL)
+        self._end(signal.SIGKILL, rng.choice(self.cluster.numbers))
 
     def kill_all(self, rng: random.Random) -> None:
-        for node in self.cluster.numbers:
-            self._end(node, signal.SIGKILL)
+        self._end(signal.SIGKILL, *self.cluster.numbers)
 
     def stop(self, rng: random.Random) -> None:
-        self._end(rng.choice(self.cluster.numbers), signal.SIGTERM)
+        self._end(signal.SIGTERM, rng.choice(self.cluster.numbers))
 
     def kill_worker(self, rng: random.Random) -> None:
         node, name = rng.choice(self.cluster.numbers), f"worker-{rng.randrange(self.cluster.workers)}"
@@ -146,7 +147,7 @@ class Subject:
 
     def resize(self, rng: random.Random) -> None:
         """Change to another number of workers, or back to the one that was asked for."""
-        self._end(1, rng.choice((signal.SIGKILL, signal.SIGTERM)))
+        self._end(rng.choice((signal.SIGKILL, signal.SIGTERM)), 1)
         others = [count for count in (1, 2, 3) if count != self._workers]
         self.cluster.workers = rng.choice(others) if self.cluster.workers == self._workers else self._workers
 
@@ -154,7 +155,7 @@ class Subject:
         """Replace the node by a backup that was taken while it ran."""
         backup, data = str(Path(self.cluster.directory) / "backup"), str(self.cluster.data_dir(1))
         run_verb("backup", backup, "--data-dir", data, "--rate", "0")
-        self._end(1, signal.SIGKILL)
+        self._end(signal.SIGKILL, 1)
         shutil.rmtree(data)
         run_verb("restore", backup, "--data-dir", data)
         shutil.rmtree(backup)
@@ -162,7 +163,7 @@ class Subject:
 
     def wipe(self, rng: random.Random) -> None:
         node = rng.choice(self.cluster.numbers)
-        self._end(node, signal.SIGKILL)
+        self._end(signal.SIGKILL, node)
         self.cluster.wipe(node)
 
     def transfer(self, rng: random.Random) -> None:
@@ -230,3 +231,5 @@ DISRUPTIONS: dict[int, dict[str, Callable[[Subject, random.Random], None]]] = {
         "kill-all": Subject.kill_all,
     },
 }
+# After these no process is left that could still run a step that was in flight.
+TOTAL = {1: ("kill", "resize", "stop"), 3: ("kill-all",)}

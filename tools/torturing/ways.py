@@ -129,10 +129,15 @@ def outcome(step: Step, db: int, replies: list[bytes]) -> list[Ran]:
     if step.way in (Way.MULTI, Way.WATCHED, Way.ABORTED, Way.SCRIPT_IN_MULTI):
         return _transaction(step, db, replies)
     if step.way is Way.FAILING_SCRIPT and last[0] == ERROR and any(words in last for words in FAILED):
-        return _paired(step, db, None, range(0))
+        return unanswered(step, db)
     if step.way in (Way.FAILING_SCRIPT, Way.UNDONE_SCRIPT) or last[0] != ARRAY:
         raise _unexpected(step, replies)
     return _paired(step, db, elements(last), range(len(step.commands)))
+
+
+def unanswered(step: Step, db: int) -> list[Ran]:
+    """The commands of a step that ran, but whose replies the client did not get."""
+    return _paired(step, db, None, range(0))
 
 
 def _raise_if_undecided(reply: bytes) -> None:
