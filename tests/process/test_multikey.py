@@ -195,3 +195,12 @@ def test_scripts_of_a_pipeline_keep_their_order_while_another_client_locks_their
     finally:
         done.set()
         thread.join()
+
+
+def test_slow_distributed_scripts_of_a_pipeline_keep_their_order(client):
+    """More scripts than one batch takes, of which the first ones use up the time of their batch."""
+    pipe = client.pipeline(transaction=False)
+    for n in range(300):
+        text = "for _ = 1, ARGV[1] do end return redis.call('rpush', KEYS[1], 1)"
+        pipe.eval(text, 1 + len(OTHERS), "order", *OTHERS, 3_000_000 if n < 4 else 1)
+    assert pipe.execute() == list(range(1, 301))

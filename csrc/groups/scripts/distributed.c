@@ -257,7 +257,9 @@ void distributed_look(nd_engine *e)
     bool any = false;
     for (uint32_t i = 0; e->coordinator->jobs && i < e->coordinator->cap; i++) {
         const dist_txn *s = e->coordinator->v[i];
-        if (!s || s->kind != KIND_SCRIPTS || s->phase == PHASE_APPLYING || s->answered)
+        if (!s || s->kind != KIND_SCRIPTS || s->answered)
+            continue;
+        if (s->phase == PHASE_APPLYING && !s->scripts->left) /* else later scripts would overtake those that are left */
             continue;
         any = true;
         join(busy, s->scripts->marks);
