@@ -67,6 +67,7 @@ class Local:
     base_port: int
     peers: str
     settings: dict[str, str] = field(default_factory=dict)
+    checkout: str = str(ROOT)  # whose code the nodes run
 
     # ---- where things are ----
 
@@ -217,7 +218,7 @@ class Local:
         ours |= {f"NODEDB_CLIENTS_{name}": str(port) for name, port in tls.items()}
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("NODEDB_")}
         sql = {"NODEDB_SQL_PORT": str(self.port(node, 5))} if "NODEDB_SQL_PORT" in self.settings else {}
-        return inherited | ours | self.settings | sql | {"PYTHONPATH": str(ROOT)}
+        return inherited | ours | self.settings | sql | {"PYTHONPATH": self.checkout}
 
     def wait_serves(self, node: int, deadline: float) -> None:
         """Until all processes of the node serve."""

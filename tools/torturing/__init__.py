@@ -6,5 +6,6 @@ session.py    runs events on the node (subject.py) and on the witnesses (witness
 ways.py       sends commands alone, in MULTI or in scripts, and takes the replies apart
 replies.py    decides whether two replies agree
 audit.py      compares all keys; derived.py compares indexes and tables with them
-shrink.py     reduces a failed round
+run.py        plays rounds, and has shrink.py reduce one that fails
+mutant.py     builds a copy of the checkout with a fault of mutations.py
 """

@@ -1,153 +1,76 @@
-"""Runs rounds until the time is up, reports, and shrinks a failure."""
+"""What the command line asks for: a run, a replay, or runs against faults that were put back."""
 
 import argparse
-import contextlib
-import itertools
-import random
 import shutil
 import signal
 import sys
 import tempfile
-import time
-from collections.abc import Iterable
 from pathlib import Path
 
 from tools.cluster import Failed
-from tools.torturing import events
-from tools.torturing.events import Audit, Event, Finding, Inconclusive
+from tools.torturing.events import Finding, Inconclusive
+from tools.torturing.mutant import Mutant
+from tools.torturing.mutations import MUTATIONS
 from tools.torturing.options import parse
-from tools.torturing.plan import Plan
-from tools.torturing.session import Session
-from tools.torturing.shrink import shrink
-from tools.torturing.subject import Subject, end_all
-from tools.torturing.witness import witnesses
+from tools.torturing.run import started
 
-LINES_SHOWN = 60
-SHRINK_PATIENCE_S = 10.0
-FIGURES = ("commands", "checkpoints", "cold reads", "evictions", "audits", "disruptions", "inconclusive rounds")
+NEEDED = ("checkpoints", "cold reads", "audits")
 
 
-class Run:
-    """One call of the tool."""
-
-    def __init__(self, options: argparse.Namespace, session: Session, directory: Path) -> None:
-        self._options, self._session, self._directory = options, session, directory
-        self._round = 0
-        self._done: list[Event] = []  # of the current round, including the event that runs
-
-    def _play(self, some: Iterable[Event]) -> None:
-        self._done = []
+def torture(options: argparse.Namespace, directory: Path) -> bool:
+    """Returns whether all was well."""
+    print(f"tools/torture --seed {options.seed} --nodes {options.nodes} --workers {options.workers}", flush=True)
+    with started(options, directory) as run:
         try:
-            self._session.begin_round(self._round)
-            for event in some:
-                self._done.append(event)
-                self._session.run(event)
-        except Inconclusive:
-            self._session.subject.settle()  # a worker that fails says -UNKNOWN too
-            raise
-
-    def torture(self) -> None:
-        """Raises a Finding."""
-        options, counts = self._options, self._session.counts
-        deadline: float = time.monotonic() + options.seconds
-
-        def has_time(_: object = None) -> bool:
-            return time.monotonic() < deadline
-
-        while has_time():
-            self._round += 1
-            planned = Plan(options.seed, self._round, options.nodes).events()
-            try:
-                self._play(itertools.chain(itertools.takewhile(has_time, planned), [Audit()]))
-            except Inconclusive as why:
-                print(f"round {self._round} is inconclusive: {why}", flush=True)
-                counts["inconclusive rounds"] += 1
-        self._session.subject.inspect()
-
-    def replay(self, file: Path) -> None:
-        self._round, saved = events.load(file.read_bytes())
-        self._play(saved)
-
-    def figures(self) -> dict[str, int]:
-        self._session.subject.count()
-        counts = self._session.counts + self._session.subject.counts
-        return {name: counts[name] for name in FIGURES}
-
-    def explain(self, finding: Finding) -> None:
-        """Print and save the failed round, and then the smallest part of it that fails in the same way."""
-        subject, failed = self._session.subject, self._done
-        print(f"FAILED in round {self._round}, event {len(failed)}: {finding}", *subject.alarms()[:5], sep="\n")
-        (self._directory / "round").write_bytes(events.save(self._round, failed))
-        end_all(subject.cluster)
-        Path(subject.cluster.directory).rename(self._directory / "failed")
-        print(f"the nodes' data and logs are in {self._directory}/failed; --replay {self._directory}/round", flush=True)
-        deadline = time.monotonic() + self._options.shrink_seconds
-        self._session.patience_s = SHRINK_PATIENCE_S
-        smallest = shrink(
-            failed, finding.command, lambda some: self._attempt(some, finding), lambda: time.monotonic() < deadline
-        )
-        if smallest is None:
-            print("not shrunk: the failure did not come again in time")
-            return
-        (self._directory / "shrunk").write_bytes(events.save(self._round, smallest))
-        lines = list(events.describe(smallest))
-        print(f"shrunk to {len(lines)} lines; --replay {self._directory}/shrunk", *lines[-LINES_SHOWN:], sep="\n")
-
-    def _attempt(self, some: list[Event], wanted: Finding) -> list[Event] | None:
-        subject = self._session.subject
-        try:
-            if not subject.cluster.pid(1) or subject.alarms():
-                subject.create(random.Random(self._options.seed))
-            self._play(some)
+            if options.replay:
+                run.replay(Path(options.replay))
+            else:
+                run.torture()
         except Finding as finding:
-            if not self._done:  # an earlier attempt has damaged the node
-                end_all(subject.cluster)
-            return self._done if finding.kind == wanted.kind and self._done else None
-        except (Inconclusive, Failed):
-            return None
-        return None
-
-
-def judge(options: argparse.Namespace, run: Run) -> bool:
-    """Whether all was well."""
-    began, finding = time.monotonic(), None
-    try:
-        run.replay(Path(options.replay)) if options.replay else run.torture()
-    except Finding as found:
-        finding = found
-    except Inconclusive as why:
-        print(f"the replay is inconclusive: {why}")
-    figures = run.figures()
-    counted = ", ".join(f"{count} {name}" for name, count in figures.items())
-    print(f"seed {options.seed}: {time.monotonic() - began:.0f} s, {counted}", flush=True)
-    if finding:
-        run.explain(finding)
-        return False
-    missing = [] if options.replay else [name for name in ("checkpoints", "cold reads", "audits") if not figures[name]]
+            print(run.summary())
+            run.explain(finding)
+            return False
+        print(run.summary())
+        missing = (
+            [] if options.replay else [name for name, count in run.counts().items() if name in NEEDED and not count]
+        )
     if missing:
         print(f"FAILED: the run proves little, as it had no {' and no '.join(missing)}")
     return not missing
 
 
+def put_back(options: argparse.Namespace, directory: Path) -> bool:
+    """Returns whether each fault was found within --seconds."""
+    names = list(MUTATIONS) if options.put_back == "all" else options.put_back.split(",")
+    if not set(names) <= set(MUTATIONS):
+        raise Failed(f"--put-back takes all, or some of {','.join(MUTATIONS)}")
+    mutant, missed = Mutant(directory / "checkout"), []
+    for name in names:
+        mutation = MUTATIONS[name]
+        mutant.build(mutation)
+        options.nodes, options.workers = mutation.nodes, mutation.workers
+        with started(options, directory, mutant.root) as run:
+            try:
+                run.torture()
+                print(f"{name}: MISSED that {mutation.what}; {run.summary()}", flush=True)
+                missed.append(name)
+            except Finding as finding:
+                print(f"{name}: found; {run.summary()}\n  {str(finding)[:400]}", flush=True)
+    return not missed
+
+
 def main() -> int:
     options = parse()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("tools/torture: terminated"))  # the nodes end with the tool
-    print(f"tools/torture --seed {options.seed} --nodes {options.nodes} --workers {options.workers}", flush=True)
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("tools/torture: terminated"))  # the servers end with the tool
     directory = Path(tempfile.mkdtemp(prefix="torture-"))
     try:
-        with contextlib.ExitStack() as stack:
-            stack.callback(shutil.rmtree, directory / "witness", ignore_errors=True)
-            both = stack.enter_context(witnesses(directory / "witness"))
-            subject = Subject(directory / "nodes", options.nodes, options.workers)
-            stack.callback(end_all, subject.cluster)
-            subject.create(random.Random(options.seed))
-            session = stack.enter_context(contextlib.closing(Session(subject, both)))
-            passed = judge(options, Run(options, session, directory))
-    except Failed as error:
-        print(f"FAILED: {error}; see {directory}")
+        return int(not (put_back if options.put_back else torture)(options, directory))
+    except (Failed, Inconclusive, OSError) as error:
+        print(f"FAILED: {error}")
         return 1
-    shutil.rmtree(directory if passed else directory / "nodes", ignore_errors=True)
-    return int(not passed)
+    finally:
+        for part in ("witness", "nodes", "checkout") if (directory / "failed").exists() else ("",):
+            shutil.rmtree(directory / part, ignore_errors=True)
 
 
 if __name__ == "__main__":

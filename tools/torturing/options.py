@@ -3,6 +3,7 @@
     tools/torture --minutes 5 --workers 2
     tools/torture --minutes 5 --nodes 3
     tools/torture --replay FILE              run a saved failure again
+    tools/torture --put-back all             prove that it finds former faults (tools/torturing/mutations.py)
 
 The witnesses are Redis and, for what Redis lacks, a second node that is left in peace. The node gets commands alone, in
 pipelines, in MULTI, behind ONCE, and in scripts that read, write or fail, while a second client contends for the same
@@ -10,8 +11,9 @@ vShards. It has tiny limits, and its fresh and freed memory is filled with junk.
 given another number of workers or restored from a backup; a cluster loses or wipes a member. All keys are compared
 before and after that, and search indexes and SQL tables are compared with the keys.
 
-Exit code 1: something differed, or the run saw no checkpoint or no cold read. A failure is shrunk and saved, and the
-nodes' directory is kept. A seed repeats the commands, but not their timing.
+Exit code 1: something differed, or the run saw no checkpoint or no cold read; with --put-back, a fault was missed. A
+failure is shrunk and saved, and the nodes' directory is kept. A seed repeats the commands, but not their timing. The
+directories are made in $TMPDIR.
 """
 
 # This file imports only the standard library: tools/torture runs it for --help before anything is set up.
@@ -31,6 +33,7 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--nodes", type=int, default=1, choices=(1, 3))
     parser.add_argument("--shrink-seconds", type=float, default=120, help="how long to shrink (default: 120)")
     parser.add_argument("--replay", metavar="FILE", help="run the events in this file instead of random ones")
+    parser.add_argument("--put-back", metavar="NAME", help="look for a fault of mutations.py, or for all, in a copy")
     options = parser.parse_args()
     if options.minutes is not None:
         options.seconds = 60 * options.minutes

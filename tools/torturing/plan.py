@@ -89,6 +89,8 @@ class Plan:
                 yield Audit()
             yield from (self._batch() for _ in range(10))  # the disruption meets a checkpoint under way
             name = self._disruptions[(self._number * PHASES + phase) % len(self._disruptions)]
+            if name == "resize":
+                yield self._large_reply()
             in_flight = self._in_flight(phase) if name in TOTAL[self._nodes] else ()
             yield Disruption(name, rng.getrandbits(30), in_flight)
             yield Audit()
@@ -101,6 +103,12 @@ class Plan:
                 yield Audit(keys=False)
             if rng.random() < 0.05:
                 yield self._expiry()
+
+    def _large_reply(self) -> Batch:
+        """ONCE keeps a reply that is larger than any value, in a row that then has to move."""
+        key, fields = self._families.extended + b"parts", (b"a", b"b", b"c")
+        steps = [Step(Way.PLAIN, ((b"HSET", key, field, field * (6 << 20)),)) for field in fields]
+        return Batch((*steps, Step(Way.ONCE, ((b"HGETDEL", key, b"FIELDS", b"3", *fields),))))
 
     def _in_flight(self, phase: int) -> tuple[Step, ...]:
         rng, steps = self._rng, []

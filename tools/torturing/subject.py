@@ -18,7 +18,7 @@ from nodedb_node.admin.orders import Done, Transfer
 from nodedb_node.cli.ask import Asked
 from nodedb_node.errors import Exit, StartError
 from tools.bench.servers import free_ports
-from tools.cluster import HOST, Failed, Local, alive, run_verb, wait_for
+from tools.cluster import HOST, ROOT, Failed, Local, alive, run_verb, wait_for
 from tools.tiny import tiny_limits
 from tools.torturing.events import Finding
 
@@ -88,8 +88,8 @@ def end_all(cluster: Local) -> None:
 class Subject:
     """One node or three, with tiny limits that change at each start."""
 
-    def __init__(self, directory: Path, nodes: int, workers: int) -> None:
-        self.cluster = Local(str(directory), nodes, workers, free_ports(100 * nodes) - 100, "mtls")
+    def __init__(self, directory: Path, nodes: int, workers: int, checkout: Path = ROOT) -> None:
+        self.cluster = Local(str(directory), nodes, workers, free_ports(100 * nodes) - 100, "mtls", {}, str(checkout))
         self.counts: Counter[str] = Counter()  # of COUNTED, over all starts
         self._workers = workers
         self._just_before: Callable[[], None] = lambda: None

@@ -5,6 +5,7 @@ disrupted.
 """
 
 import contextlib
+import shutil
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -110,6 +111,7 @@ def _as_popped(ran: Ran, removed: bytes) -> bytes:
 
 @contextlib.contextmanager
 def witnesses(directory: Path) -> Iterator[Witnesses]:
+    shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir()
     peer = Local(str(directory), 1, 1, free_ports(100) - 100, "mtls", PATIENT | AT_PEACE)
     with reference.redis_server(*REDIS_OPTIONS) as redis_port:

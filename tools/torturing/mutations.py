@@ -1,0 +1,109 @@
+"""Faults that once damaged answered writes, as edits that put each one back: `tools/torture --put-back all`.
+
+Where the faulty code is gone, the edit gives today's code the same effect.
+"""
+
+from typing import NamedTuple
+
+
+class Mutation(NamedTuple):
+    what: str
+    edits: tuple[tuple[str, str, str], ...]  # file, old text, new text
+    nodes: int = 1
+    workers: int = 1
+
+
+STORE, PAGES, MULTIKEY = "csrc/store/store.c", "csrc/store/store_pages.c", "csrc/groups/scripts/multikey.c"
+SPECULATE = "csrc/groups/scripts/speculate.c"
+
+LEND_TO_FIRST_VSHARD = """        for (uint32_t i = 0; i < keys.n; i++) {
+            const uint32_t home = nd_vshard_of_key(&argv[nd_cmdrow_key(row, argv, argc, 0)]);
+            if (keys.v[i].vshard != home) {
+                part(e, home, &values, (nd_arg[]){text("set"), keys.v[i].name, text("")}, 3);
+                part(e, home, &values, (nd_arg[]){text("del"), keys.v[i].name}, 2);
+            }
+        }
+"""
+
+MUTATIONS = {
+    "checkpoint-counts": Mutation(
+        "the copy of a page that a checkpoint has frozen lacks the count that is about to change",
+        ((PAGES, "lo + (cut < add ? cut : add));", "lo);"),),
+    ),
+    "tombstone-owns-pages": Mutation(
+        "the uninitialised bytes of a tombstone are taken for an owner of pages",
+        (
+            (PAGES, " || !nd_rec_live(r))\n        return false;", ")\n        return false;"),
+            ("csrc/store/memtable.h", "ND_ASSERT(!(r->flags & ND_REC_TOMB));", ""),
+            ("csrc/store/coll.c", "if (len != OWNER_BYTES) {", "if (false) {"),
+        ),
+    ),
+    "script-undoes-writes": Mutation(
+        "a script that reads keys of several slots leaves the undo log on",
+        ((SPECULATE, "if (vshard == ND_VSHARD_ANY) {", "if (vshard == ND_VSHARD_ANY) {\n nd_store_try(e->store);"),),
+    ),
+    "series-renamed": Mutation(
+        "a series and the index of labels give their pages the same names",
+        (("csrc/store/tree.c", "return !failed(h, rc) && rc == 1;", "return !failed(h, rc) && false;"),),
+    ),
+    "large-first-element": Mutation(
+        "offsets in a leaf have 16 bits",
+        (
+            (
+                "csrc/store/coll.c",
+                "short_offset(w, at, to - from) : at;",
+                "short_offset(w, at, to - from) : at % 65536;",
+            ),
+        ),
+    ),
+    "scripts-overtake": Mutation(
+        "while a script waits for a lock, later scripts of its pipeline run",
+        (("csrc/groups/txn/txn.c", "const bool pipelined = ", "const bool pipelined = locked == ND_VSHARD_NONE && "),),
+    ),
+    "group-read-forgotten": Mutation(
+        "XREADGROUP counts as changing no key",
+        (("workers/commands/streams.py", "streams=True, changed=True", "streams=True"),),
+    ),
+    "index-after-script": Mutation(
+        "indexes see a borrowed key being deleted",
+        ((MULTIKEY, "        run_encoded(e, &writes,", LEND_TO_FIRST_VSHARD + "        run_encoded(e, &writes,"),),
+    ),
+    "sort-half-answer": Mutation(
+        "SORT gives an error after the header of an array",
+        (
+            (
+                "csrc/commands/cmd_sort.c",
+                "if (!cmd_reach(c, key))",
+                "if (!cmd_reach(c, key) && (cmd_reply_array(c, 2), 1))",
+            ),
+        ),
+    ),
+    "bytes-drift": Mutation(
+        "a value that is overwritten in place keeps its old size in the count of bytes",
+        ((STORE, "        nd_count_bytes(s, v, (uint64_t)row->len - r->vlen);\n", ""),),
+    ),
+    "multi-keyless-script": Mutation(
+        "a transaction follows its script that names no key to another leader",
+        ((SPECULATE, "    const nd_vm_run how = {", "    t->named = c->keys_n != 0;\n    const nd_vm_run how = {"),),
+        nodes=3,
+    ),
+    "rule-in-script": Mutation(
+        "a script over several workers gets series without their rules",
+        (("csrc/commands/rdb/cmd_dump.c", "rdb_series_write(&value, &s, true,", "rdb_series_write(&value, &s, false,"),),
+        workers=2,
+    ),
+    "script-ends-rule": Mutation(
+        "a script renames a series to another slot, and its rule ends",
+        (
+            (
+                MULTIKEY,
+                "workspace_request(e, &keys->v[i], &reads);",
+                "workspace_request(e, &(borrowed_key){.name = keys->v[i].name, .vshard = keys->v[i].vshard}, &reads);",
+            ),
+        ),
+    ),
+    "once-large-answer": Mutation(
+        "a row of more than 17 MiB cannot move to another worker",
+        (("csrc/store/store_move.c", " || row->type == 0)", " || row->len > ND_ENTRY_BYTES_MAX || row->type == 0)"),),
+    ),
+}
