@@ -183,7 +183,7 @@ static bool finds_keys(nd_engine *e, const txn_ask *asked)
 /* Submits a script, or a transaction that has to run as scripts do. False: it is something else. */
 static bool submit_script(nd_engine *e, const txn_ask *asked, const dest *to)
 {
-    command c;
+    command c = {0};
     if (!finds_keys(e, asked))
         return false;
     next_command(e, asked, &(size_t){0}, &c);

@@ -515,7 +515,8 @@ static void apply_slice(nd_engine *e, uint32_t vshard, const nd_arg *argv, const
     if (ended < 0)
         e->fatal = ended;
     reply->len = 0;
-    nd_reply_raw(reply, &(uint8_t){ended ? LOCK_APPLIED : LOCK_OVER}, 1);
+    const uint8_t status = ended ? LOCK_APPLIED : LOCK_OVER;
+    nd_reply_raw(reply, &status, 1);
     if (ended > 0)
         run_commands(e, vshard, &commands, &then, true, reply);
     nd_claim held = {0};
