@@ -116,7 +116,9 @@ def test_a_restart_finds_the_checked_prefix(tmp_path: Path, spool: Spool, source
     incoming.close(remove=False)
     with open(path, "r+b") as file:  # chunk 3 rots
         file.seek(MANIFEST_BYTES + 3 * (SLOT.size + CHUNK) + 100)
-        file.write(b"?")
+        old = file.read(1)[0]
+        file.seek(-1, os.SEEK_CUR)
+        file.write(bytes([old ^ 0xFF]))
     found = Incoming.restore(str(path))
     assert found is not None
     again, chunks = found
