@@ -17,6 +17,8 @@ from redis.exceptions import LockError
 from tests.process.node import Node
 from tests.process.scene import new_node
 
+pytestmark = pytest.mark.process
+
 CLIENT_SECONDS_MAX = 60
 WORKERS = 2
 

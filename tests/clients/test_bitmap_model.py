@@ -39,6 +39,7 @@ def forward(length: int, start: int, end: int) -> range:
     return range(0) if start < 0 and end < 0 and start > end else clipped(length, start, end)
 
 
+@pytest.mark.slow
 @given(VALUES, ENDS, ENDS)
 @settings(max_examples=300, deadline=None)
 def test_getrange(harness: Harness, value: bytes, start: int, end: int) -> None:

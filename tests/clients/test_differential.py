@@ -47,6 +47,7 @@ def compare(harness: Harness, redis: reference.Connection, commands: list[Comman
         assert equal(sent, got, expected), f"{sent}\nours   {got!r}\ntheirs {expected!r}\nbefore {commands[:i][-5:]}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("resp", [2, 3])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_random_commands(harness: Harness, redis: reference.Connection, seed: str, resp: int) -> None:

@@ -58,6 +58,7 @@ def ask(storage: Storage, *words: object) -> Any:
     return decode(iter(storage.run(*(str(word).encode() for word in words)).split(b"\r\n")))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", ["1", "2", "run"])
 def test_a_series_with_cold_parts_is_as_the_model_has_it(storage: Storage, seed: str) -> None:
     rng, model, cooled = random.Random(chosen(seed)), dict[int, float](), 0

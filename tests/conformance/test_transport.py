@@ -58,6 +58,7 @@ def test_simulated(check: Callable[[Stage], None]) -> None:
 AUTHORITY = Authority()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("carriers", CARRIERS)
 @pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__.removeprefix("check_"))
 def test_quic(check: Callable[[Stage], None], carriers: str) -> None:

@@ -52,6 +52,7 @@ def test_a_worker_that_takes_long_is_not_waited_for(stage: Stage) -> None:
     assert not let_workers_start(stage.boot, memory(stage), lambda: None, 0.05)
 
 
+@pytest.mark.slow
 def test_no_wait_on_a_core_of_its_own(stage: Stage) -> None:
     begin_again(stage, 1)
     pinned = msgspec.structs.replace(stage.boot, pins=[[0], [1], [2]])

@@ -21,6 +21,7 @@ SEED = int(os.environ.get("NODEDB_TEST_SEED", "0")) or random.SystemRandom().ran
 STEPS = 12_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", specs.names())
 @pytest.mark.parametrize("seed", [7, SEED], ids=["fixed", "random"])
 def test_a_run_of_every_spec(name: str, seed: int) -> None:
@@ -33,6 +34,7 @@ def test_a_run_of_every_spec(name: str, seed: int) -> None:
     assert not result.undecided
 
 
+@pytest.mark.slow
 def test_two_hash_seeds_give_one_digest() -> None:
     """The canary: text is hashed differently in each process, and nothing may depend on it."""
     lines = []
@@ -46,12 +48,14 @@ def test_two_hash_seeds_give_one_digest() -> None:
     assert lines[0].startswith("trace digest: ")
 
 
+@pytest.mark.slow
 def test_one_seed_gives_one_digest_and_another_seed_another() -> None:
     spec = varied(specs.load("mixed"), 3)
     digests = [run(spec, seed, 3_000).digest for seed in (3, 3, 4)]
     assert digests[0] == digests[1] != digests[2]
 
 
+@pytest.mark.slow
 def test_a_fault_that_never_happens_fails_the_run() -> None:
     spec = specs.load("network")
     rare = specs.FaultShape("power_cut_all", every_ms=(10_000_000, 10_000_001))
@@ -64,6 +68,7 @@ def spec_fields(spec: specs.Spec) -> dict[str, object]:
     return {name: getattr(spec, name) for name in spec.__struct_fields__}
 
 
+@pytest.mark.slow
 def test_time_that_stands_still_is_noticed() -> None:
     world = World(1)
 
@@ -75,6 +80,7 @@ def test_time_that_stands_still_is_noticed() -> None:
         world.run(1, 1)
 
 
+@pytest.mark.slow
 def test_reads_without_a_lease_are_found_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """The checkers can fail: a leader that believes its lease for ever answers stale reads."""
     endless = 1 << 62
@@ -85,6 +91,7 @@ def test_reads_without_a_lease_are_found_out(monkeypatch: pytest.MonkeyPatch) ->
 CAUGHT = ("ack-before-disk", "vote-for-older-log", "new-majority-only", "lease-too-long", "writes-pass-claims")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CAUGHT)
 def test_a_classic_bug_put_back_is_caught(name: str) -> None:
     """All of them: `python -m tests.sim --mutations all`."""
@@ -99,10 +106,12 @@ def test_every_mutation_fits_the_code() -> None:
             assert edited(name, mutation)
 
 
+@pytest.mark.slow
 def test_marks_are_found_in_the_source() -> None:
     assert {"raft-truncate", "multi-lane-silent", "raft-drop-ack-of-old-term"} <= marks_in_source()
 
 
+@pytest.mark.slow
 def test_a_finding_is_shrunk_to_itself_not_to_another(monkeypatch: pytest.MonkeyPatch) -> None:
     """Less of the faults may break something else first; that is no shorter way to the finding."""
     spec = varied(specs.load("mixed"), 3)
@@ -123,6 +132,7 @@ def test_a_finding_is_shrunk_to_itself_not_to_another(monkeypatch: pytest.Monkey
     assert len(left_out) == len(spec.fault) + len(spec.crash) - 2 and not {needed, other} & set(left_out)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("one", "other", "same"),
     [

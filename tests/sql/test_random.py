@@ -13,6 +13,7 @@ from workers.sql import execute, series, snapshot
 from workers.sql.database import named
 
 
+@pytest.mark.slow
 def test_random_statements_answer_what_duckdb_does_on_all_rows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot, "PIECE_BYTES", 4000)
     monkeypatch.setattr(series, "PAGE_SAMPLES", 50)

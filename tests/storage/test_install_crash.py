@@ -90,6 +90,7 @@ def die(where: Path, step: int) -> bool:
     return done.returncode == 9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", [0, 2, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 1000])
 def test_the_next_start_has_the_group_before_or_behind_the_snapshot(arrived: Any, step: int) -> None:
     where, expected = arrived

@@ -253,6 +253,7 @@ def test_a_vshard_that_a_checkpoint_is_merging_is_waited_for(tmp_path: Path) -> 
         made.close()
 
 
+@pytest.mark.slow
 def test_no_step_of_an_install_waits_for_a_checkpoint(tmp_path: Path, spool: Spool) -> None:
     """Heartbeats of all groups would wait with it; and one that began just before the last step failed the install."""
     other = GROUP + 1

@@ -24,6 +24,8 @@ from nodedb_node.transport.interface import Accepted, Answer, Message, PeerUp
 from tests.conformance.transport import CONTROL, Sink, Source, bodies, echo, pattern, up
 from tests.transport.kit import DATAGRAM_MIN, NODES, Authority, QuicStage
 
+pytestmark = pytest.mark.slow
+
 ALICE, BOB = NODES[:2]
 AUTHORITY = Authority()
 CLONE_NEWNET = 0x40000000

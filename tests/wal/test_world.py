@@ -18,6 +18,8 @@ from nodedb_node.storage.directory import LogDirectory
 from tests.conformance.test_wal import held, propose
 from tests.process.loopfs import LoopFilesystem, unavailable
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parent.parent.parent
 MIB = 1024 * 1024
 

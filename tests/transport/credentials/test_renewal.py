@@ -460,6 +460,7 @@ def cutting(steps: Steps) -> Callable[[str, str, bytes], None]:
 
 
 # Proves: T7
+@pytest.mark.slow
 def test_a_life_that_is_cut_at_any_step_is_taken_up_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     whole = MemoryStore()
     monkeypatch.setattr(files, "replace_file", cutting(whole.steps))
