@@ -205,7 +205,7 @@ def test_functions_are_short() -> None:
 
 
 def test_the_walk_of_a_write_names_functions_where_they_are() -> None:
-    walk = (ROOT / "docs/internals/write-path.md").read_text() + (ROOT / "ARCHITECTURE.md").read_text()
+    walk = "".join(path.read_text() for path in [ROOT / "ARCHITECTURE.md", *(ROOT / "docs/internals").glob("*.md")])
     named = re.findall(r"`([A-Za-z_.]+)`(?: and `([A-Za-z_.]+)`)?\s\(([a-z_/]+\.(?:py|c))\)", walk)
     assert len(named) > 40
     for first, second, file in named:
@@ -385,10 +385,23 @@ def test_the_list_of_tests_names_what_is_there() -> None:
     assert len(named) > 60 and gone == []
 
 
+def anchors(page: Path) -> set[str]:
+    """The link targets that GitHub makes of a page's headings."""
+    headings = re.findall(r"^#+ (.*)", page.read_text(), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
 def test_links_between_documents_work() -> None:
     bad = []
     for path in [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), ROOT / "tests/README.md"]:
-        for target in re.findall(r"\]\(([^)#:\s]+)(?:#[^)]*)?\)", path.read_text()):
-            if not (path.parent / target).exists():
-                bad.append(f"{place(path)}: {target}")
+        for target, anchor in re.findall(r"\]\(([^)#:\s]*)(?:#([^)]*))?\)", path.read_text()):
+            page = path.parent / target if target else path
+            if not page.exists() or (anchor and anchor not in anchors(page)):
+                bad.append(f"{place(path)}: {target}#{anchor}")
     assert not bad
+
+
+def test_the_internals_name_files_that_exist() -> None:
+    text = "".join(path.read_text() for path in (ROOT / "docs/internals").rglob("*.md"))
+    named = set(re.findall(r"\b(?:csrc|nodedb_node|workers|tests|tools)/[\w/]+\.(?:py|c|h)\b", text))
+    assert len(named) > 100 and [name for name in sorted(named) if not (ROOT / name).exists()] == []

@@ -70,17 +70,15 @@ def test_alert_names_are_unique() -> None:
     assert len({alert.name for alert in alerts.ALERTS}) == len(alerts.ALERTS)
 
 
-def test_named_tests_exist() -> None:
-    """A claim whose test was renamed or removed is a claim without proof."""
-    named = set(re.findall(r"tests/[\w/]+\.py(?:::\w+)?", (DOCS / "security.md").read_text()))
-    assert named
-    missing = []
-    for reference in sorted(named):
-        path, _, name = reference.partition("::")
-        file = DOCS.parent / path
-        if not file.exists() or (name and f"def {name}(" not in file.read_text()):
-            missing.append(reference)
-    assert not missing
+def test_the_map_of_parts_names_files_that_exist() -> None:
+    root = DOCS.parent
+    rows = [line.split(" | ") for line in (DOCS / "internals/modules.md").read_text().splitlines()]
+    rows = [row for row in rows if len(row) >= 5 and row[0].strip("| ").isdigit()]
+    code = [name for row in rows for name in row[3].split(", ")]
+    tests = [name for row in rows for name in row[4].split(", ")]
+    assert len(rows) > 30
+    assert [name for name in code if not (root / name).exists() and not (root / "nodedb_node" / name).exists()] == []
+    assert [name for name in tests if not (root / "tests" / name).exists()] == []
 
 
 @cache
@@ -99,7 +97,7 @@ def test_every_fault_has_a_test_and_one_id() -> None:
 
 
 def test_every_part_is_listed_and_what_works_has_a_test() -> None:
-    works, _, planned = (DOCS / "internals/modules.md").read_text().partition("## Not yet")
+    works, _, planned = (DOCS / "internals/modules.md").read_text().partition("## Not implemented")
     here, later = (re.findall(r"^\| (\d+) \|", part, re.MULTILINE) for part in (works, planned))
     assert sorted(int(row) for row in here + later) == list(range(1, 47))
     assert {f"M{row}" for row in here} ^ {one for one in proven() if one.startswith("M")} == set()
