@@ -13,7 +13,11 @@ MAGICS = b"REDIS", b"VALKEY"
 HEAD_BYTES = 9
 CRC_BYTES = 8
 DATABASES = 16
-MODULE = 7  # the type of modules' values; those of JSON are known
+MODULE = 7  # the type of modules' values; only those of JSON can be imported
+JSON_MODULE = "ReJSON-RL"
+ARRAY = 28  # the type of Redis 8.8's arrays
+MODULE_LETTERS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
+MODULE_TYPES = {"TSDB-TYPE": "a time series of RedisTimeSeries", "vectorset": "a vector set of Redis"}
 CRC_SINCE = 5  # versions before have none
 SUM_STEP = 1 << 26
 
@@ -30,7 +34,6 @@ class Mark:
     FREQUENCY = 0xF9
     IDLE = 0xF8
     MODULE = 0xF7
-    EARLY_FUNCTIONS = 0xF6
     FUNCTIONS = 0xF5
     SLOT = 0xF4
 
@@ -50,6 +53,24 @@ class Entry(NamedTuple):
     expire_ms: int  # 0 = never
 
 
+class Unsupported(NamedTuple):
+    """A key that no node can take."""
+
+    db: int
+    key: bytes
+    why: str
+
+    def __str__(self) -> str:
+        name = self.key[:80].decode(errors="backslashreplace")
+        return f"key {name!r} of database {self.db}: {self.why}"
+
+
+class ModuleData(NamedTuple):
+    """Data that a module keeps outside of keys, such as the definitions of RediSearch's indexes."""
+
+    module: str
+
+
 class Contents(NamedTuple):
     """The version of a dump, and the counts of what it holds."""
 
@@ -57,6 +78,9 @@ class Contents(NamedTuple):
     keys: int
     streams: int
     libraries: int  # of functions
+    unsupported: int
+    first_unsupported: Unsupported | None
+    modules: list[str]  # that have data outside of keys
 
 
 def version_of(data: bytes) -> int:
@@ -73,11 +97,11 @@ def version_of(data: bytes) -> int:
     return version
 
 
-def entries(data: Bytes) -> Iterator[Entry | bytes]:
+def entries(data: Bytes) -> Iterator[Entry | Unsupported | ModuleData | bytes]:
     """All keys in their order, and the text of each library of functions; ends behind the mark of the end."""
-    db, expire_ms, at, key = 0, 0, HEAD_BYTES, b""
+    db, expire_ms, at = 0, 0, HEAD_BYTES
     while True:
-        begin, kind = at, -1
+        begin = at
         try:
             kind, at = data.byte(at), at + 1
             match kind:
@@ -103,48 +127,89 @@ def entries(data: Bytes) -> Iterator[Entry | bytes]:
                 case Mark.FUNCTIONS:
                     library, at = data.string(at)
                     yield library
-                case Mark.EARLY_FUNCTIONS | Mark.MODULE:
-                    raise DumpError(f"at byte {begin}: data of a module, which this node does not have")
+                case Mark.MODULE:
+                    module, at = _skip_module(data, at)
+                    yield ModuleData(module)
                 case _:
-                    if kind_of(kind) == 0:
+                    if kind_of(kind) == 0 and kind != ARRAY:
                         raise DumpError(f"at byte {begin}: a value of type {kind}, which is not known here")
                     key, start = data.string(at)
-                    at = data.skip(kind, start)
-                    yield Entry(db, key, kind, start, at, expire_ms)
+                    at, why = _measure(data, kind, start)
+                    if db >= DATABASES:
+                        why = f"the node has only the databases 0 to {DATABASES - 1}"
+                    yield Unsupported(db, key, why) if why else Entry(db, key, kind, start, at, expire_ms)
                     expire_ms = 0
         except Malformed:
-            if kind == MODULE:
-                raise DumpError(f"at byte {begin}: a value of a module that this node does not have") from None
             raise DumpError(
                 f"the file is damaged or cut short: no whole value at byte {begin} of {data.size}"
             ) from None
 
 
+def _measure(data: Bytes, kind: int, at: int) -> tuple[int, str]:
+    """Where a value ends, and why it cannot be imported; "" if it can."""
+    if kind == ARRAY:
+        return _skip_array(data, at), "it is an array, a type that the node does not have"
+    if kind == MODULE:
+        module, end = _skip_module(data, at)
+        if module != JSON_MODULE:
+            what = MODULE_TYPES.get(module, f"a value of the module type {module}")
+            return end, f"it is {what}, whose format the node cannot read"
+    end = data.skip(kind, at)
+    if kind_of(kind) == KIND_STRING and end - at > VALUE_BYTES_MAX:
+        return end, f"its value is larger than {VALUE_BYTES_MAX >> 20} MiB"
+    return end, ""
+
+
+def _skip_module(data: Bytes, at: int) -> tuple[str, int]:
+    """The name of a module's type, and where its data ends. Each part begins with a number that says what it is."""
+    number, at = data.length(at)
+    name = "".join(MODULE_LETTERS[number >> shift & 63] for shift in range(58, 9, -6))
+    while True:
+        part, at = data.length(at)
+        match part:
+            case 0:
+                return name, at
+            case 1 | 2:  # an integer
+                at = data.length(at)[1]
+            case 3 | 4:  # a float or a double
+                at += 4 if part == 3 else 8
+            case 5:
+                at = data.skip(0, at)
+            case _:
+                raise Malformed
+
+
+def _skip_array(data: Bytes, at: int) -> int:
+    """An array has a count, perhaps the index of the next insertion, and an index, a tag and a value per element."""
+    count, at = data.length(at)
+    has_cursor, at = data.length(at)
+    if has_cursor:
+        at = data.length(at)[1]
+    for _ in range(count):
+        tag, at = data.length(data.length(at)[1])
+        at = at + 8 if tag in (1, 2) else data.skip(0, at)  # an integer or a double; else a string
+    return at
+
+
 def check(data: Bytes) -> Contents:
-    """Read everything once; DumpError unless all of it is there and known."""
+    """Reads everything once. Raises DumpError unless the file is whole."""
     version = version_of(data.raw(0, min(HEAD_BYTES, data.size)))
-    keys = streams = libraries = 0
+    keys = streams = libraries = unsupported = 0
+    first, modules = None, set[str]()
     for entry in entries(data):
-        if isinstance(entry, bytes):
+        if isinstance(entry, Entry):
+            keys += 1
+            streams += kind_of(entry.type) == KIND_STREAM
+        elif isinstance(entry, Unsupported):
+            unsupported += 1
+            first = first or entry
+        elif isinstance(entry, ModuleData):
+            modules.add(entry.module)
+        else:
             libraries += 1
-            continue
-        _fits(entry)
-        keys += 1
-        streams += kind_of(entry.type) == KIND_STREAM
     if version >= CRC_SINCE:
         _check_sum(data)
-    return Contents(version, keys, streams, libraries)
-
-
-def _fits(entry: Entry) -> None:
-    """DumpError for what no node takes."""
-    name = entry.key[:80].decode(errors="backslashreplace")
-    if entry.db >= DATABASES:
-        raise DumpError(f"key '{name}' is in database {entry.db}; the node has {DATABASES}, from 0 on")
-    if kind_of(entry.type) == KIND_STRING and entry.end - entry.start > VALUE_BYTES_MAX:
-        raise DumpError(
-            f"the value of key '{name}' is larger than {VALUE_BYTES_MAX >> 20} MiB, which is the most for one"
-        )
+    return Contents(version, keys, streams, libraries, unsupported, first, sorted(modules))
 
 
 def _check_sum(data: Bytes) -> None:

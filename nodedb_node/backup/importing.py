@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple
 
-from nodedb_node.backup.dumpfile import Entry, entries
+from nodedb_node.backup.dumpfile import Entry, ModuleData, Unsupported, entries
 from nodedb_node.native.kernels import slot_of_key
 from nodedb_node.native.rdb import KIND_STREAM, KIND_STRING, VERSION, Bytes, checksum, kind_of
 from nodedb_node.routing.table import vshard_of_slot
@@ -85,7 +85,10 @@ class Import:
         replace: bool,
         streams: bool,
         tell: Callable[[Progress], None],
+        skip: Callable[[Unsupported], None] | None,
     ) -> None:
+        """skip: is told of each key that the node cannot take; without it such a key ends the import."""
+        self._skip = skip
         self._data, self._connection, self._replace, self._tell = data, connection, replace, tell
         self._streams = streams
         self._batch: list[Entry] = []
@@ -97,6 +100,10 @@ class Import:
         for entry in entries(self._data):
             if isinstance(entry, bytes):
                 self._load(entry)
+                continue
+            if isinstance(entry, Unsupported):
+                self._cannot_take(entry)
+            if isinstance(entry, Unsupported | ModuleData):
                 continue
             kind = kind_of(entry.type)
             if kind == KIND_STREAM and not self._streams:
@@ -148,7 +155,7 @@ class Import:
                 if reply.startswith(AGAIN) and time.monotonic() < until:
                     again.append((entry, replace or reply.startswith(b"-UNKNOWN")))
                 elif reply.startswith(b"-"):
-                    raise self._refused(entry, reply)
+                    self._refused(entry, reply)
                 else:
                     self._keys += 1
             left = again
@@ -157,12 +164,20 @@ class Import:
         self._batch, self._bytes = [], 0
         self._tell(Progress(self._keys, self._expired))
 
-    def _refused(self, entry: Entry, reply: bytes) -> Refused:
-        name = entry.key[:80].decode(errors="backslashreplace")
-        why = reply[1:].decode(errors="replace")
-        if reply.startswith(b"-BUSYKEY"):
-            why = "it is there already; --replace lets the dump's keys take the place of the node's"
-        return Refused(f"key '{name}' of database {entry.db}: {why}")
+    def _cannot_take(self, key: Unsupported) -> None:
+        if self._skip is None:
+            raise Refused(f"{key}; --skip-unsupported leaves such keys out")
+        self._skip(key)
+
+    def _refused(self, entry: Entry, reply: bytes) -> None:
+        """Raises Refused, unless the error is about this value alone and such keys are skipped."""
+        key = Unsupported(entry.db, entry.key, reply[1:].decode(errors="replace"))
+        if reply.startswith(b"-ERR"):
+            self._cannot_take(key)
+        elif reply.startswith(b"-BUSYKEY"):
+            raise Refused(str(key._replace(why="it is there already; --replace overwrites existing keys")))
+        else:
+            raise Refused(str(key))
 
     def _build(self, entry: Entry) -> None:
         """A large collection, in pieces."""
@@ -182,7 +197,8 @@ class Import:
                 pause *= 2
                 continue
             self._connection.run(command(b"DEL", name), 1)
-            raise self._refused(entry, wrong or b"-BUSYKEY")
+            self._refused(entry, wrong or b"-BUSYKEY")
+            return
         self._keys += 1
         self._tell(Progress(self._keys, self._expired))
 

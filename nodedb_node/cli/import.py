@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import click
 
-from nodedb_node.backup.dumpfile import Contents, DumpError, check
+from nodedb_node.backup.dumpfile import Contents, DumpError, Unsupported, check
 from nodedb_node.backup.importing import Connection, Import, Progress, Refused
 from nodedb_node.cli.load import load_config
 from nodedb_node.cli.status import parse
@@ -28,6 +28,7 @@ LOOK_S = 0.5
 @click.option("--password-file", metavar="FILE", help="that user's password, on the first line")
 @click.option("--replace", is_flag=True, help="keys of the dump take the place of those that the node has")
 @click.option("--without-streams", is_flag=True, help="leave out streams")
+@click.option("--skip-unsupported", is_flag=True, help="name each key that the node cannot take, and import the rest")
 def command(
     dump: str,
     address: str | None,
@@ -36,16 +37,30 @@ def command(
     password_file: str | None,
     replace: bool,
     without_streams: bool,
+    skip_unsupported: bool,
 ) -> int:
     """Take in the file that Redis up to 8.8 or Valkey up to 9 writes (SAVE, or BGSAVE): all databases, with expiry.
 
     Functions are taken in, too. The whole file is checked first. Clients go on meanwhile; each key appears whole."""
     data = opened(dump)
+    skipped = 0
+
+    def skip(key: Unsupported) -> None:
+        nonlocal skipped
+        skipped += 1
+        click.echo(f"skipped {key}", err=True)
+
     try:
         contents = check(data)
+        if contents.unsupported and not skip_unsupported:
+            raise DumpError(
+                f"{contents.unsupported} keys cannot be taken, first {contents.first_unsupported}; "
+                "--skip-unsupported names them all and imports the rest"
+            )
         began = time.monotonic()
         connection = _connect(address, config_file, user, password_file)
-        done = Import(data, connection, replace, not without_streams, _teller(contents)).run()
+        tell = _teller(contents)
+        done = Import(data, connection, replace, not without_streams, tell, skip if skip_unsupported else None).run()
     except DumpError as error:
         raise StartError(Exit.DATA, f"nothing was imported from {dump}: {error}") from error
     except Refused as error:
@@ -58,6 +73,10 @@ def command(
             click.echo("\r\x1b[K", err=True, nl=False)
     left_out = [f"{done.expired} had expired"] * bool(done.expired)
     left_out += [f"{contents.streams} streams were left out"] * bool(contents.streams and without_streams)
+    left_out += [f"{skipped} keys were skipped"] * bool(skipped)
+    if contents.modules:
+        modules = ", ".join(contents.modules)
+        left_out.append(f"data outside of keys was left out ({modules}): create any search indexes again")
     libraries = f" and {contents.libraries} libraries of functions" if contents.libraries else ""
     click.echo("; ".join([f"{done.keys} keys{libraries} in {time.monotonic() - began:.1f} s", *left_out]), err=True)
     return Exit.OK.value

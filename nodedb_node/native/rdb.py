@@ -28,6 +28,8 @@ class Bytes:
         self._length, self._out = ffi.new("uint64_t *"), ffi.new("uint8_t **")
 
     def _at(self, at: int) -> Any:
+        if at > self.size:
+            raise Malformed
         return self._view + at
 
     def raw(self, at: int, size: int) -> bytes:

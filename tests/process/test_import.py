@@ -120,6 +120,34 @@ def test_dumps_of_newer_servers_are_taken(node: Node, name: str) -> None:
         assert ours.run(b"PEXPIRETIME", b"mortal") == b":4000000000001\r\n"
 
 
+def test_keys_that_cannot_be_taken_are_named_and_can_be_skipped(node: Node) -> None:
+    """Redis 8.8 wrote the dump. It has two arrays, a vector set, and a stream with entries that XNACK handed back."""
+    dump = ROOT / "tests/golden/redis-14-more.rdb"
+    with node.client(decode_responses=True) as link:
+        link.flushall()
+        done = run(node, dump)
+        assert done.returncode == 65 and "3 keys cannot be taken, first key 'arr2'" in done.stderr
+        assert "--skip-unsupported" in done.stderr and link.dbsize() == 0
+        done = run(node, dump, "--skip-unsupported")
+        assert done.returncode == 0 and "4 keys" in done.stderr and "3 keys were skipped" in done.stderr
+        assert "skipped key 'vs' of database 0: it is a vector set" in done.stderr
+        assert sorted(link.keys()) == ["after", "before", "x"]
+        pending = link.xpending_range("x", "g", "-", "+", 10)
+        assert [(one["message_id"], one["consumer"]) for one in pending] == [("1-1", ""), ("2-1", "c"), ("3-1", "")]
+        assert link.xautoclaim("x", "g", "d", 10**12, justid=True) == ["1-1", "3-1"]
+
+
+def test_data_that_a_module_keeps_outside_of_keys_is_left_out(node: Node, tmp_path: Path) -> None:
+    """RediSearch writes such a record even without an index."""
+    module = b"\x81" + bytes.fromhex("b1c76dca97b4d002")
+    record = b"\xf7" + module + b"\x02\x01" + b"\x05\x03abc" + b"\x04" + bytes(8) + b"\x03" + bytes(4) + b"\x00"
+    (tmp_path / "stack.rdb").write_bytes(b"REDIS0012" + record + b"\xfe\x00\x00\x01k\x01v\xff" + bytes(8))
+    with node.client() as link:
+        link.flushall()
+        done = run(node, tmp_path / "stack.rdb")
+        assert done.returncode == 0 and "left out (scdtype00)" in done.stderr and link.get("k") == b"v"
+
+
 def test_streams_are_left_out_when_asked(node: Node, redis_port: int, dump: Path) -> None:
     with reference.Connection(redis_port) as theirs, reference.Connection(node.port) as ours:
         ours.run(b"FLUSHALL")

@@ -347,7 +347,7 @@ static void read_value(nd_cmd *c, restored *r)
         r->type = ND_TYPE_VECTORS;
         taken = rdb_vset_measure(dump->ptr + 1, (uint64_t)size);
     } else if (r->type == ND_TYPE_STREAM)
-        taken = rdb_stream_measure(dump->ptr[0], dump->ptr + 1, (uint64_t)size, &r->large);
+        taken = rdb_stream_measure(c, dump->ptr[0], dump->ptr + 1, (uint64_t)size, &r->large);
     else if (r->type)
         taken = nd_rdb_read(dump->ptr[0], dump->ptr + 1, (uint64_t)size, take_element, r);
     if (taken == size && r->type == ND_TYPE_JSON && !r->large && !read_document(r))

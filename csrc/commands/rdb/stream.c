@@ -178,6 +178,20 @@ static owed *read_pending(reader *r, uint64_t *n)
     return all;
 }
 
+/* Reads `count` ids of the group's pending entries, which belong to the last consumer. */
+static void take_owed(reader *r, const rdb_stream_taker *taker, owed *all, uint64_t n, uint64_t count)
+{
+    for (uint64_t i = 0; i < count && !r->bad; i++) {
+        owed *one = find_owed(all, n, take_id(r));
+        r->bad |= !one;
+        if (r->bad)
+            break;
+        one->taken = true;
+        if (taker)
+            taker->owed(taker->ctx, one->id, &one->state);
+    }
+}
+
 /* One consumer, and which of the group's entries it owes; returns how many. */
 static uint64_t read_consumer(reader *r, uint32_t type, const rdb_stream_taker *taker, owed *all, uint64_t n)
 {
@@ -189,17 +203,21 @@ static uint64_t read_consumer(reader *r, uint32_t type, const rdb_stream_taker *
     r->bad |= r->bad || name.len > STREAM_NAME_BYTES_MAX || owes > n;
     if (taker && !r->bad)
         taker->consumer(taker->ctx, &name, seen_ms);
-    for (uint64_t i = 0; i < owes && !r->bad; i++) {
-        owed *one = find_owed(all, n, take_id(r));
-        r->bad |= !one;
-        if (r->bad)
-            break;
-        one->taken = true;
-        if (taker)
-            taker->owed(taker->ctx, one->id, &one->state);
-    }
+    take_owed(r, taker, all, n, owes);
     give_back(&name);
     return owes;
+}
+
+/* Reads the entries that XNACK has handed back to the group; returns how many. They have no owner, which Redis shows as a consumer
+ * with an empty name. Here that consumer exists, and was never seen. */
+static uint64_t read_unowned(reader *r, const rdb_stream_taker *taker, owed *all, uint64_t n)
+{
+    const uint64_t count = take_length(r);
+    r->bad |= count > n;
+    if (taker && count && !r->bad)
+        taker->consumer(taker->ctx, &(nd_arg){(const uint8_t *)"", 0}, RDB_NEVER_SEEN);
+    take_owed(r, taker, all, n, count);
+    return count;
 }
 
 static void read_group(reader *r, uint32_t type, const rdb_stream_taker *taker)
@@ -216,7 +234,7 @@ static void read_group(reader *r, uint32_t type, const rdb_stream_taker *taker)
     for (uint64_t consumers = take_length(r); consumers > 0 && !r->bad; consumers--)
         taken += read_consumer(r, type, taker, all, n);
     if (type == RDB_STREAM_5)
-        r->bad |= take_length(r) != 0; /* entries that were handed back: their form is not known here */
+        taken += read_unowned(r, taker, all, n);
     r->bad |= taken != n;
     free(all);
     give_back(&name);

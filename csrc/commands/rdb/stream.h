@@ -10,6 +10,8 @@
 #define RDB_STREAM_4 26 /* of Redis 8.6, with producers whose entries are added once */
 #define RDB_STREAM_5 27 /* the same, with entries that were handed back */
 
+#define RDB_NEVER_SEEN 0 /* the time of the consumer that stands for entries which were handed back */
+
 /* Functions that take the parts, in this order; what they point to is valid during the call. An entry too many (false) makes the
  * value malformed. */
 typedef struct rdb_stream_taker {
@@ -23,8 +25,8 @@ typedef struct rdb_stream_taker {
 
 /* How many bytes the value at p takes, or -EBADMSG: then parts were taken that count for nothing. taker NULL: only look. */
 int64_t rdb_stream_read(uint32_t type, const uint8_t *p, uint64_t n, const rdb_stream_taker *taker);
-/* The same, and whether its entries are more than RESTORE takes. */
-int64_t rdb_stream_measure(uint32_t type, const uint8_t *p, uint64_t n, bool *large);
+/* The same, and whether its entries are more than RESTORE takes. Below apply level 8, entries that were handed back are refused. */
+int64_t rdb_stream_measure(const nd_cmd *c, uint32_t type, const uint8_t *p, uint64_t n, bool *large);
 /* A value that was found whole becomes the stream of argv[key], in the place of what that holds. */
 void rdb_stream_store(nd_cmd *c, uint32_t key, uint32_t type, const uint8_t *p, uint64_t n);
 /* The value in the form of RDB_STREAM_2; ends early behind bytes_max. */

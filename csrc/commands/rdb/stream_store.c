@@ -1,13 +1,20 @@
 /* stream_store.c: RESTORE of a stream: a dumped value is measured first, and then becomes the stream of a key. */
 #include "commands/rdb/stream.h"
 
+#include <errno.h>
+
 #define TEXT_FRAME 16                      /* of a name or value, beside its bytes */
 #define BYTES_MAX (2 * ND_ENTRY_BYTES_MAX) /* a packed value may stand for much more than it has */
+
+typedef struct measured {
+    uint64_t size;
+    bool unowned; /* some pending entries have no consumer */
+} measured;
 
 /* An entry that is only looked at: whether they are too much together. */
 static bool measure_entry(void *ctx, stream_id id, const nd_arg *pairs, uint32_t fields)
 {
-    uint64_t *size = ctx;
+    uint64_t *size = &((measured *)ctx)->size;
     (void)id;
     for (uint32_t i = 0; i < 2 * fields; i++)
         *size += pairs[i].len + TEXT_FRAME;
@@ -18,17 +25,20 @@ static void pass_figures(void *ctx, const stream_meta *m) { (void)ctx, (void)m; 
 
 static void pass_group(void *ctx, const nd_arg *name, const group_state *g) { (void)ctx, (void)name, (void)g; }
 
-static void pass_consumer(void *ctx, const nd_arg *name, int64_t seen_ms) { (void)ctx, (void)name, (void)seen_ms; }
+static void note_consumer(void *ctx, const nd_arg *name, int64_t seen_ms)
+{
+    ((measured *)ctx)->unowned |= name->len == 0 && seen_ms == RDB_NEVER_SEEN;
+}
 
 static void pass_owed(void *ctx, stream_id id, const pending_state *p) { (void)ctx, (void)id, (void)p; }
 
-int64_t rdb_stream_measure(uint32_t type, const uint8_t *p, uint64_t n, bool *large)
+int64_t rdb_stream_measure(const nd_cmd *c, uint32_t type, const uint8_t *p, uint64_t n, bool *large)
 {
-    uint64_t size = 0;
-    const rdb_stream_taker taker = {&size, measure_entry, pass_figures, pass_group, pass_consumer, pass_owed};
-    int64_t taken = rdb_stream_read(type, p, n, &taker);
-    *large = size > BYTES_MAX;
-    return taken;
+    measured m = {0};
+    const rdb_stream_taker taker = {&m, measure_entry, pass_figures, pass_group, note_consumer, pass_owed};
+    const int64_t taken = rdb_stream_read(type, p, n, &taker);
+    *large = m.size > BYTES_MAX;
+    return m.unowned && type == RDB_STREAM_5 && c->level != 0 && c->level < 8 ? -EBADMSG : taken;
 }
 
 typedef struct made { /* a stream */
