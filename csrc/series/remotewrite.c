@@ -193,8 +193,10 @@ static int put_series(metrics *m)
         m->labels_bytes += m->labels[i].name.len + m->labels[i].value.len;
     if (m->labels_bytes > OUT_BYTES_MAX)
         return -EFBIG;
-    if (!settle_labels(m))
-        return -EINVAL;
+    if (!settle_labels(m)) {
+        m->out->mislabelled += m->n_points;
+        return 0;
+    }
     if (!m->n_points)
         return 0;
     make_key(m);
@@ -303,7 +305,7 @@ static bool read_sample(metrics *m, nd_arg in)
             s.ts = (int64_t)f.value;
     }
     if (isinf(s.v)) {
-        m->out->left_out++;
+        m->out->infinite++;
         return true;
     }
     m->points = grown(m->points, m->n_points, &m->points_cap, sizeof *m->points);
@@ -313,7 +315,7 @@ static bool read_sample(metrics *m, nd_arg in)
 
 static int read_series(metrics *m, nd_arg in, bool second)
 {
-    const uint32_t histograms = second ? 3 : 4;
+    const uint32_t histograms = second ? 3 : 4, exemplars = second ? 4 : 3;
     field f;
     m->n_labels = m->n_points = 0;
     while (in.len) {
@@ -323,7 +325,9 @@ static int read_series(metrics *m, nd_arg in, bool second)
         else if (good && f.wire == 2 && f.number == 2)
             good = read_sample(m, f.bytes);
         else if (good && f.wire == 2 && f.number == histograms)
-            m->out->left_out++;
+            m->out->histograms++;
+        else if (good && f.wire == 2 && f.number == exemplars)
+            m->out->exemplars++;
         if (!good)
             return -EINVAL;
     }

@@ -16,8 +16,10 @@ typedef struct nd_metrics_out {
     uint8_t *adds, *creates; /* commands, one behind the other */
     uint64_t *ends;          /* two for each TS.MADD: where it ends, and where the TS.CREATE of its series does */
     uint32_t n;
-    uint64_t samples;  /* in them */
-    uint64_t left_out; /* infinite ones, and histograms */
+    uint64_t samples; /* in them */
+    /* What is left out: */
+    uint64_t infinite, histograms, exemplars;
+    uint64_t mislabelled; /* samples of series without labels, with an unnamed label, or with one name twice */
 } nd_metrics_out;
 
 /* body: packed with Snappy. second: it is of version 2 of the protocol. retention_ms: of new series; 0 = for ever. Returns 0, -EINVAL:

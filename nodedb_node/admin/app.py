@@ -53,8 +53,9 @@ class Endpoints:
         loops: Callable[[], Iterable[LoopMetrics]],
         order: Callable[[AnyOrder], Awaitable[Struct]],
         enter: Enter,
+        only_tls: bool = False,
     ) -> None:
-        self.remote_write = RemoteWrite(enter)
+        self.remote_write = RemoteWrite(enter, only_tls)
         self._order = order
         self._facts = facts
         self._document = document

@@ -27,6 +27,7 @@ class Client:
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader, self._writer = reader, writer
+        self.numbers = 0  # received in arrays so far: of TS.MADD, the samples that were stored
 
     async def ask(self, commands: bytes, count: int) -> list[bytes]:
         """The error of each command, or of a part of it, rather one that passes; empty: there is none. Replies may be
@@ -42,6 +43,7 @@ class Client:
                 error = line[1:] if line.startswith(b"-") else b""
                 if within:
                     within -= 1
+                    self.numbers += not error
                     errors[-1] = error if error.startswith(PASSING) else errors[-1] or error
                 else:
                     within = int(line[1:]) if line.startswith(b"*") else 0

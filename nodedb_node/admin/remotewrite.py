@@ -30,6 +30,7 @@ SPAN = re.compile(r"(\d{1,9})(ms|s|m|h|d|w|y)")
 SPANS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000, "y": 31_536_000_000}
 TOO_LARGE = f"a body may hold {BYTES_MAX >> 20} MiB: have the sender send fewer samples at once"
 ASK_PASSWORD = 'Basic realm="nodedb-node: a user of the node", charset="UTF-8"'
+NEEDS_TLS = "with [clients] tls = only a password must come over HTTPS: set [http] tls_cert and tls_key"
 NO_SERIES = b"ERR TSDB: the key does not exist"
 GONE = b"TRYAGAIN the series has just been deleted"
 NEVER = ("ERR ", "WRONGTYPE ", "NOPERM ")  # errors that the same samples meet again
@@ -49,16 +50,20 @@ class Answer(Exception):
 class RemoteWrite:
     """The endpoint. enter: makes the sender a client; raises Refused, or OSError if there is no worker."""
 
-    def __init__(self, enter: Enter) -> None:
-        self._enter = enter
+    def __init__(self, enter: Enter, only_tls: bool) -> None:
+        """only_tls: passwords are accepted over HTTPS alone."""
+        self._enter, self._only_tls = enter, only_tls
         self._room = asyncio.Semaphore(AT_ONCE)
 
     async def write(self, request: Request) -> Response:
         try:
             second, retention_ms = _second(request), _retention_ms(request)
+            if self._only_tls and request.scope["scheme"] != "https" and "authorization" in request.headers:
+                raise Answer(403, NEEDS_TLS)
             async with asyncio.timeout(SECONDS_MAX), self._enter(_visit(request)) as client, self._room:
                 metrics = _read(await _body(request), second, retention_ms)
-                _judge(await _written(client, metrics))
+                errors = await _written(client, metrics)
+                return _outcome(errors, metrics, min(client.numbers, metrics.samples))
         except Refused as error:
             return _refusal(str(error))
         except Answer as answer:
@@ -70,9 +75,6 @@ class RemoteWrite:
             return PlainTextResponse(
                 f"not all samples were stored, send them again: {why}\n", 503, {"retry-after": "1"}
             )
-        written = {"x-prometheus-remote-write-samples-written": str(metrics.samples)}
-        nothing = {f"x-prometheus-remote-write-{what}-written": "0" for what in ("histograms", "exemplars")}
-        return Response(status_code=204, headers=written | nothing)
 
 
 def _refusal(error: str) -> Response:
@@ -83,14 +85,19 @@ def _refusal(error: str) -> Response:
     return PlainTextResponse(f"{why}\n", 401, {"www-authenticate": ASK_PASSWORD})
 
 
-def _judge(errors: list[bytes]) -> None:
-    """Raises Answer for what was not stored."""
+def _outcome(errors: list[bytes], metrics: Metrics, stored: int) -> Response:
+    """The response to a body that was read: 204 only if all of it is stored. It always says how much is."""
+    counts = {"samples": stored, "histograms": 0, "exemplars": 0}
+    headers = {f"x-prometheus-remote-write-{what}-written": str(count) for what, count in counts.items()}
     failed = [error.decode(errors="replace") for error in errors if error]
-    later = [error for error in failed if not error.startswith(NEVER)]
-    if later:
-        raise Answer(503, f"{len(later)} series could not be written, send them again: {later[0]}")
-    if failed:
-        raise Answer(400, f"some samples of {len(failed)} series were refused, all others are stored: {failed[0]}")
+    if later := [error for error in failed if not error.startswith(NEVER)]:
+        text = f"{len(later)} series could not be written, send them again: {later[0]}\n"
+        return PlainTextResponse(text, 503, headers)
+    problems = [f"{what} cannot be stored: {count}" for what, count in metrics.left_out.items()]
+    problems += [f"samples of {len(failed)} series were refused: {error}" for error in failed[:1]]
+    if problems:
+        return PlainTextResponse(f"{'; '.join(problems)}; all other samples are stored\n", 400, headers)
+    return Response(status_code=204, headers=headers)
 
 
 async def _written(client: Client, metrics: Metrics) -> list[bytes]:

@@ -260,6 +260,7 @@ class Control:
             loops=self._loops.all,
             order=Orders(self._boot, self._membership, self._joining, self._levels).carry_out,
             enter=Door(self._boot.door_fds[0]).enter,
+            only_tls=self._boot.config.clients.tls == "only",
         )
 
     def _document(self, *, usage: bool = True) -> Document:

@@ -22,7 +22,7 @@ class Metrics(NamedTuple):
     creates: bytes  # TS.CREATE
     ends: list[int]  # of each TS.MADD, and of its series' TS.CREATE
     samples: int
-    left_out: int
+    left_out: dict[str, int]  # what a series cannot hold, and how many of each
 
     @property
     def commands(self) -> int:
@@ -44,10 +44,13 @@ def read(body: bytes, second: bool, retention_ms: int = 0) -> Metrics:
     try:
         if code < 0:
             raise TooLarge if code == -errno.EFBIG else ValueError
+        counts = {"infinite values": out.infinite, "native histograms": out.histograms, "exemplars": out.exemplars}
+        counts["samples with missing or repeated labels"] = out.mislabelled
+        left_out = {what: int(count) for what, count in counts.items() if count}
         if out.n == 0:
-            return Metrics(b"", b"", [], 0, out.left_out)
+            return Metrics(b"", b"", [], 0, left_out)
         ends = ffi.unpack(out.ends, 2 * out.n)
         adds, creates = bytes(ffi.buffer(out.adds, ends[-2])), bytes(ffi.buffer(out.creates, ends[-1]))
-        return Metrics(adds, creates, ends, out.samples, out.left_out)
+        return Metrics(adds, creates, ends, out.samples, left_out)
     finally:
         lib.nd_metrics_free(out)

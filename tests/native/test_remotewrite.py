@@ -23,7 +23,7 @@ def test_both_versions_give_the_same_commands() -> None:
     assert words(found.adds) == ["TS.MADD", key, "1000", "1", key, "2000", "0.10000000000000001"]
     labels = [word for pair in UP.items() for word in pair]
     assert words(found.creates) == f"TS.CREATE {key} RETENTION 5000 DUPLICATE_POLICY LAST LABELS".split() + labels
-    assert (found.commands, found.samples, found.left_out) == (1, 2, 0)
+    assert (found.commands, found.samples, found.left_out) == (1, 2, {})
 
 
 def test_the_order_of_labels_and_empty_ones_do_not_count() -> None:
@@ -33,7 +33,15 @@ def test_the_order_of_labels_and_empty_ones_do_not_count() -> None:
 
 def test_a_mark_for_the_end_stays_and_infinite_values_do_not() -> None:
     found = read(made.first((UP, [(1, made.STALE), (2, float("inf"))]), ({"a": "b"}, [(3, float("-inf"))])), False)
-    assert words(found.adds)[2:] == ["1", "nan"] and (found.samples, found.left_out) == (1, 2)
+    assert words(found.adds)[2:] == ["1", "nan"] and (found.samples, found.left_out) == (1, {"infinite values": 2})
+
+
+def test_a_series_with_bad_labels_is_left_out_alone() -> None:
+    found = read(made.first(({}, [(1, 1)]), (UP, [(1, 1)]), ({"": "x"}, [(1, 1), (2, 1)])), False)
+    assert (found.samples, list(found.left_out.values())) == (1, [3])
+    twice = 2 * made.field(1, made.field(1, b"a") + made.field(2, b"b")) + made.field(2, made.sample(1, 1))
+    found = read(made.packed(made.field(1, twice + made.field(3, b"") + made.field(4, b""))), False)
+    assert (found.samples, list(found.left_out.values())) == (0, [1, 1, 1])
 
 
 def test_commands_stay_short() -> None:
@@ -49,9 +57,6 @@ def test_commands_stay_short() -> None:
         b"",
         b"no snappy",
         made.packed(b"\x0a\x7fcut off"),
-        made.first(({}, [(1, 1)])),
-        made.first(({"": "x"}, [(1, 1)])),
-        made.packed(made.field(1, 2 * made.field(1, made.field(1, b"a") + made.field(2, b"b")))),  # a label twice
         made.first((UP, [(1, 1)]))[:-1],
     ],
 )

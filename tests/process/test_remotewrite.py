@@ -1,6 +1,7 @@
 """Prometheus' remote write to a running node of two workers: samples become series, also while workers die."""
 # Proves: M17
 
+import asyncio
 import os
 import signal
 from collections.abc import Iterator
@@ -8,7 +9,11 @@ from collections.abc import Iterator
 import httpx
 import pytest
 import redis
+from starlette.applications import Starlette
+from starlette.routing import Route
 
+from nodedb_node.admin.door import Refused
+from nodedb_node.admin.remotewrite import RemoteWrite
 from tests.clients import remotewrite as made
 from tests.process.node import Node, wait_for
 
@@ -51,7 +56,28 @@ def test_samples_behind_the_retention_are_refused_and_all_others_kept(node: Node
     labels = {"__name__": "old"}
     answer = send(node, made.first((labels, [(100 * MINUTE, 1), (MINUTE, 2), (101 * MINUTE, 3)])))
     assert (answer.status_code, "older than retention" in answer.text) == (400, True)
+    assert answer.headers["x-prometheus-remote-write-samples-written"] == "2"
     assert read(node, "__name__=old") == [[(100 * MINUTE, "1.0"), (101 * MINUTE, "3.0")]]
+
+
+def test_what_is_left_out_is_not_answered_with_success(node: Node) -> None:
+    body = made.second(({"__name__": "far"}, [(1, float("inf")), (2, 1)]), ({}, [(1, 1)]))
+    answer = send(node, body, made.SECOND)
+    assert (answer.status_code, answer.headers["x-prometheus-remote-write-samples-written"]) == (400, "1")
+    assert "infinite values cannot be stored: 1" in answer.text and read(node, "__name__=far") == [[(2, "1.0")]]
+
+
+@pytest.mark.parametrize(("scheme", "status"), [("http", 403), ("https", 401)])
+def test_with_tls_only_a_password_is_looked_at_only_over_https(scheme: str, status: int) -> None:
+    def enter(_):
+        raise Refused("WRONGPASS no such user")
+
+    async def post() -> int:
+        app = Starlette(routes=[Route("/", RemoteWrite(enter, only_tls=True).write, methods=["POST"])])
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(app)) as client:
+            return (await client.post(f"{scheme}://localhost/", headers=made.FIRST, auth=("a", "b"))).status_code
+
+    assert asyncio.run(post()) == status
 
 
 def test_users_write_what_they_may(node: Node) -> None:
