@@ -5,7 +5,6 @@ import asyncio
 import os
 import socket
 import threading
-import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -13,13 +12,12 @@ import pytest
 
 from workers.cold.process import Process
 from workers.cold.wire import Fetch, Open, Put, ToStorage
-from workers.sidecar.link import Link
-from workers.sidecar.wire import Begin
+from workers.sidecar.link import Link, Refused
 
 
-async def ask(*questions: tuple[ToStorage, object], deadline_ms: int = 60_000) -> list[object]:
+async def ask(*questions: tuple[ToStorage, object]) -> list[object]:
     loop, (here, there) = asyncio.get_running_loop(), socket.socketpair()
-    process = Process(Begin("storage-0", 0, 0, deadline_ms, "info", "text", 0, []))
+    process = Process()
     link = Link(lambda _: None, lambda _: None, lambda: None)
     await loop.create_unix_connection(lambda: process.link, sock=there)
     transport, _ = await loop.create_unix_connection(lambda: link, sock=here)
@@ -47,30 +45,50 @@ def test_an_object_in_a_directory_is_on_disk_before_the_log_names_it(
     assert {str(path) for path in (new / "c/1/a", new / "c/1", new / "c", new, new.parent, tmp_path)} <= synced
 
 
-class Slow(BaseHTTPRequestHandler):
-    """A bucket behind a slow line."""
+class Bucket(BaseHTTPRequestHandler):
+    """A bucket that is busy at first, and answers each GET with 404 and the last part of the path as its code."""
+
+    busy = 0
 
     def do_PUT(self) -> None:
         self.rfile.read(int(self.headers["content-length"]))
-        time.sleep(1)
-        self.send_response(200)
+        Bucket.busy -= 1
+        self.respond(503 if Bucket.busy >= 0 else 200, b"")
+
+    def do_GET(self) -> None:
+        self.respond(404, f"<Error><Code>No{self.path.rpartition('/')[2]}</Code></Error>".encode())
+
+    def respond(self, status: int, body: bytes) -> None:
+        self.send_response(status)
         self.send_header("etag", '"1"')
-        self.send_header("content-length", "0")
+        self.send_header("content-length", str(len(body)))
         self.end_headers()
+        self.wfile.write(body)
 
     def log_message(self, format: str, *args: object) -> None:
         pass
 
 
-def test_writing_may_take_longer_than_a_client_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Slow)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
+@pytest.fixture
+def bucket(monkeypatch: pytest.MonkeyPatch):
+    server = ThreadingHTTPServer(("127.0.0.1", 0), Bucket)
+    threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
     place = {"AWS_ENDPOINT_URL": f"http://127.0.0.1:{server.server_port}", "NO_PROXY": "127.0.0.1"}
     keys = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test", "AWS_REGION": "us-east-1"}
     for name, value in (place | keys).items():
         monkeypatch.setenv(name, value)
-    try:
-        asyncio.run(ask((Open("s3://bucket/prefix"), None), (Put("c/1/a", b"old"), None), deadline_ms=1000))
-    finally:
-        server.shutdown()
-        server.server_close()
+    yield Open("s3://bucket/prefix"), None
+    server.shutdown()
+    server.server_close()
+
+
+def test_a_write_outlasts_a_bucket_that_is_busy(bucket) -> None:
+    Bucket.busy = 3
+    asyncio.run(ask(bucket, (Put("c/1/a", b"old"), None)))
+    assert Bucket.busy == -1
+
+
+@pytest.mark.parametrize(("code", "text"), [("SuchBucket", "TRYAGAIN the bucket"), ("SuchKey", "ERR the object")])
+def test_a_missing_bucket_is_not_taken_for_a_missing_object(bucket, code: str, text: str) -> None:
+    with pytest.raises(Refused, match=text):
+        asyncio.run(ask(bucket, (Fetch(code), list[bytes])))

@@ -43,14 +43,14 @@ class Objects:
         self.sizes.append(len(question.data))
 
 
-def cold_of(monkeypatch: pytest.MonkeyPatch, engine: Any, objects: Any) -> service.Cold:
+def cold_of(monkeypatch: pytest.MonkeyPatch, engine: Any, objects: Any, deadline_ms: int = 60_000) -> service.Cold:
     monkeypatch.setattr(service, "ColdEngine", lambda *_: engine)
     monkeypatch.setattr(service, "Storage", lambda *_: objects)
     monkeypatch.setattr(service, "FIRST_S", 0.0)
-    series = SimpleNamespace(cold_url="file:///x", cold_after_s=0, cold_keep_s=0, cold_memory_bytes_max=0)
-    boot = SimpleNamespace(
-        config=SimpleNamespace(series=series), worker=0, workers=1, groups=8, cluster=None, cluster_id="c"
-    )
+    monkeypatch.setattr(service, "RETRY_S", 0.01)
+    series = SimpleNamespace(cold_url="file:///x", cold_after_s=30 * 86_400, cold_keep_s=0, cold_memory_bytes_max=0)
+    config = SimpleNamespace(series=series, clients=SimpleNamespace(deadline_ms=deadline_ms))
+    boot = SimpleNamespace(config=config, worker=0, workers=1, groups=8, cluster=None, cluster_id="c")
 
     async def call(*_: Any) -> bytes:
         return b":1\r\n"
@@ -71,7 +71,7 @@ def moved(monkeypatch: pytest.MonkeyPatch, scans: int, objects: Objects) -> list
     return objects.sizes
 
 
-def test_a_round_that_fails_is_not_the_last_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_write_that_fails_does_not_wait_for_the_next_day(monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(moved(monkeypatch, 1, Objects(failures=1))) == 1
 
 
@@ -138,3 +138,25 @@ def test_an_object_that_is_gone_is_told_to_those_who_need_it(monkeypatch: pytest
     assert asyncio.run(told("a", "b")) == ""
     assert asyncio.run(told("a", "gone")).startswith("TRYAGAIN")
     assert asyncio.run(told("gone")).startswith("ERR the object gone")
+
+
+def test_a_slow_read_outlasts_its_command_and_serves_the_next_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def run() -> None:
+        engine, arrived, reads = Waiting("a"), asyncio.Event(), []
+
+        async def call(question: Fetch, _: Any) -> list[bytes]:
+            reads.append(question)
+            await arrived.wait()
+            return [b"x"]
+
+        cold = cold_of(monkeypatch, engine, SimpleNamespace(call=call), deadline_ms=10)
+        for _ in range(2):
+            engine.told = asyncio.get_running_loop().create_future()
+            cold.look()
+            assert await engine.told == service.SLOW
+        cached = asyncio.get_running_loop().create_future()
+        engine.fetched = lambda part, _: cached.set_result(part) or True
+        arrived.set()
+        assert (await cached, len(reads)) == (b"x", 1)
+
+    asyncio.run(run())

@@ -1,6 +1,6 @@
 """A storage process: writes and reads objects for its worker, in a directory or a bucket.
 
-It knows nothing of series. Each request is bounded in time, so that storage which is away is told in time. World file:
+It knows nothing of series. Each request is retried with growing pauses, and bounded in time. World file:
 it speaks to storage.
 """
 
@@ -23,23 +23,30 @@ from workers.cold.wire import Delete, Fetch, Names, Open, Put, ToStorage
 from workers.sidecar.link import Link, Refused
 from workers.sidecar.wire import Begin
 
-TRIES = 2  # beside the first one
-WRITE_S = 60.0
+TRIES = 8  # after the first one; their pauses grow from 0.1 s to PAUSE_S_MAX
+PAUSE_S_MAX = 5.0
+REQUEST_S = 60.0  # for a request with all its tries
+CONNECT_S = 5.0
 SHOWN = 200  # characters of what storage says
 FOREIGN = (errno.EACCES, errno.EINVAL)  # folders that we may not read, or whose file system syncs none
-GONE = "ERR the object {name} is not in storage any more: restore it, or delete the series"
+GONE = "ERR the object {name} is not in storage any more: check [series] cold_url, or restore the object"
+NO_BUCKET = "TRYAGAIN the bucket of [series] cold_url does not exist: check the setting and the AWS_ variables"
 
 
-def open_store(url: str, timeout_s: float) -> Any:
+def open_store(url: str) -> Any:
     """A directory is made if it is not there. Buckets take their keys and endpoint from the variables AWS_…"""
     if url.startswith("file:"):
         return from_url(url, mkdir=True)
     plain = os.environ.get("AWS_ENDPOINT_URL", "").startswith("http:")
-    once = timedelta(seconds=timeout_s / 2)
+    once = timedelta(seconds=REQUEST_S / 2)
     return from_url(
         url,
-        client_options={"timeout": once, "connect_timeout": once / 2, "allow_http": plain},
-        retry_config={"max_retries": TRIES, "retry_timeout": once},
+        client_options={"timeout": once, "connect_timeout": timedelta(seconds=CONNECT_S), "allow_http": plain},
+        retry_config={
+            "max_retries": TRIES,
+            "retry_timeout": once,
+            "backoff": {"max_backoff": timedelta(seconds=PAUSE_S_MAX)},
+        },
     )
 
 
@@ -71,35 +78,35 @@ def why(error: Exception) -> str:
 class Process:
     """One storage process."""
 
-    def __init__(self, begin: Begin) -> None:
-        self._timeout_s = begin.deadline_ms / 2000
-        self._store: Any = None  # for those who wait
-        self._patient: Any = None  # the same place for all else, which may be much for a slow line
+    def __init__(self) -> None:
+        self._store: Any = None
         self.ended = asyncio.Event()
         self.link = Link(self._answer, lambda _: None, self.ended.set)
 
     async def _answer(self, body: bytes) -> Any:
         asked = msgspec.msgpack.decode(body, type=ToStorage)
-        limit = self._timeout_s if isinstance(asked, Fetch) else WRITE_S
         try:
-            async with asyncio.timeout(limit):
+            async with asyncio.timeout(REQUEST_S):
                 return await self._do(asked)
         except TimeoutError:
-            raise Refused("TRYAGAIN object storage does not answer: look whether it is there") from None
-        except (exceptions.NotFoundError, FileNotFoundError):
-            name = asked.name if isinstance(asked, Fetch) else ""
-            raise Refused(GONE.format(name=name)) from None
+            raise Refused(f"TRYAGAIN object storage did not respond within {REQUEST_S:g} s") from None
+        except (exceptions.NotFoundError, FileNotFoundError) as error:
+            if "NoSuchBucket" in str(error):
+                raise Refused(NO_BUCKET) from None
+            if isinstance(asked, Fetch):
+                raise Refused(GONE.format(name=asked.name)) from None
+            raise Refused(f"TRYAGAIN object storage fails: {why(error)}") from None
         except (exceptions.BaseError, OSError, ValueError) as error:
             raise Refused(f"TRYAGAIN object storage fails: {why(error)}") from None
 
     async def _do(self, asked: ToStorage) -> Any:
         match asked:
             case Open(url):
-                self._store, self._patient = open_store(url, self._timeout_s), open_store(url, WRITE_S)
+                self._store = open_store(url)
             case Put(name, data):
-                await obstore.put_async(self._patient, name, data)
-                if isinstance(self._patient, LocalStore):
-                    await asyncio.to_thread(settle, Path(str(self._patient.prefix), name))
+                await obstore.put_async(self._store, name, data)
+                if isinstance(self._store, LocalStore):
+                    await asyncio.to_thread(settle, Path(str(self._store.prefix), name))
             case Fetch(name, []):
                 whole = await obstore.get_async(self._store, name)
                 return [bytes(await whole.bytes_async())]
@@ -107,13 +114,13 @@ class Process:
                 found = await obstore.get_ranges_async(self._store, name, starts=starts, lengths=sizes)
                 return [bytes(piece) for piece in found]
             case Names(folder):
-                return [one["path"] async for some in obstore.list(self._patient, folder) for one in some]
+                return [one["path"] async for some in obstore.list(self._store, folder) for one in some]
             case Delete(names):
-                await obstore.delete_async(self._patient, names)
+                await obstore.delete_async(self._store, names)
         return None
 
 
 async def serve(fd: int, begin: Begin) -> None:
-    process = Process(begin)
+    process = Process()
     await asyncio.get_running_loop().create_unix_connection(lambda: process.link, sock=socket.socket(fileno=fd))
     await process.ended.wait()

@@ -27,12 +27,15 @@ from workers.sidecar import manager
 from workers.sidecar.link import Refused
 
 OFF = "ERR these samples are in object storage, and [series] cold_url does not say where: set it as it was"
-DAMAGED = "ERR the object {name} in storage is damaged: restore it, or delete the series"
+DAMAGED = "ERR the object {name} in storage is damaged: restore it"
+SLOW = "TRYAGAIN object storage is slow to respond: the samples are still being fetched"
 PARTLY = "TRYAGAIN some old samples could not be fetched with others: try again in a moment"
 STAYS_S = 600.0  # samples that a write needed stay that long: more may come for the same time
 ROUND_S_MAX = 86_400.0
 ROUNDS = 30  # in the time after which samples are old
 FIRST_S = 10.0
+RETRY_S, RETRY_S_MAX = 5.0, 300.0  # the pause after a failure doubles from the first to the second
+DEADLINE_SHARE = 0.8  # a command waits this long for a fetch, and is then told why it fails
 TIDY_FIRST_S, TIDY_S = 3600.0, 86_400.0  # from the start, and from one look at unneeded objects to the next
 OBJECT_BYTES = 8 << 20  # of parts, from which on an object is full
 CALLS = 100  # at once: other commands find their turn between them
@@ -63,7 +66,9 @@ class Cold:
         self._tidy_at = time.monotonic() + TIDY_FIRST_S
         self._storage = Storage(host, self._url)
         self._needed = dict[bytes, float]()  # keys whose samples have come back, and until when they stay
+        self._wait_s = DEADLINE_SHARE * host.boot.config.clients.deadline_ms / 1000
         self._tasks: set[asyncio.Task[None]] = set()
+        self._reads: dict[tuple[str, int], asyncio.Task[dict[int, bytes]]] = {}  # in flight, by object and offset
 
     def begin(self) -> None:
         """Clients are served from now on."""
@@ -87,7 +92,10 @@ class Cold:
         error = "" if self._url else OFF
         try:
             if self._url:
-                await self._fetch(wants)
+                async with asyncio.timeout(self._wait_s):
+                    await self._fetch(wants)
+        except TimeoutError:
+            error = SLOW
         except Refused as refused:
             error = str(refused)
         except Exception as failed:  # noqa: BLE001 - nobody may wait for ever, whatever is wrong
@@ -116,7 +124,26 @@ class Cold:
             raise errors[0] if len(errors) == len(objects) else Refused(PARTLY)
 
     async def _read(self, name: str, wants: list[Want]) -> dict[int, bytes]:
-        """Parts of one object, by hash."""
+        """Parts of one object, by hash. A read outlasts the command that began it, so a retry finds the parts."""
+        if new := [want for want in wants if (name, want.offset) not in self._reads]:
+            self._begin_read(name, new)
+        parts = dict[int, bytes]()
+        for read in {self._reads[name, want.offset] for want in wants}:
+            parts |= await asyncio.shield(read)
+        return parts
+
+    def _begin_read(self, name: str, wants: list[Want]) -> None:
+        def forget(read: asyncio.Task[dict[int, bytes]]) -> None:
+            for want in wants:
+                del self._reads[name, want.offset]
+            if not read.cancelled() and (error := read.exception()):
+                log.warning("old samples could not be read", object=name, why=str(error))
+
+        read = asyncio.ensure_future(self._download(name, wants))
+        read.add_done_callback(forget)
+        self._reads |= {(name, want.offset): read for want in wants}
+
+    async def _download(self, name: str, wants: list[Want]) -> dict[int, bytes]:
         asked = Fetch(name, [want.offset for want in wants], [want.size for want in wants])
         found = dict(zip((want.hash for want in wants), await self._storage.call(asked, list[bytes]), strict=True))
         if not all(self._engine.fetched(part, mark) for mark, part in found.items()):
@@ -138,17 +165,24 @@ class Cold:
             self._tidy_at += TIDY_S * tidies
             self._needed = {key: until for key, until in self._needed.items() if until > began}
             for vshard in vshards_of_worker(int(boot.worker), boot.groups, boot.workers):
-                try:
-                    await self._look_through(vshard)
-                    if tidies:
-                        await self._tidy(vshard)
-                except Refused as refused:
-                    log.warning("old samples stay for now", vshard=int(vshard), why=str(refused))
-                    break
-                except Exception as failed:  # noqa: BLE001 - the next round may go well, whatever is wrong
-                    log.exception("old samples stay for now", error=failed)
-                    break
+                await self._move_vshard(vshard, tidies)
             await asyncio.sleep(max(1.0, self._round_s - (time.monotonic() - began)))
+
+    async def _move_vshard(self, vshard: int, tidies: bool) -> None:
+        """Retries after a failure, with growing pauses. After the longest the vShard waits for the next round."""
+        pause_s = RETRY_S
+        while pause_s <= RETRY_S_MAX:
+            try:
+                await self._look_through(vshard)
+                if tidies:
+                    await self._tidy(vshard)
+                return
+            except Refused as refused:
+                log.warning("old samples stay for now", vshard=int(vshard), why=str(refused))
+            except Exception as failed:  # noqa: BLE001 - the next try may go well, whatever is wrong
+                log.exception("old samples stay for now", error=failed)
+            await asyncio.sleep(min(pause_s, self._round_s))
+            pause_s *= 2
 
     def _may_move(self) -> bool:
         cluster = self._host.boot.cluster
