@@ -23,7 +23,7 @@ from nodedb_node.cli.load import load_config
 from nodedb_node.cli.start import flags
 from nodedb_node.config import Config
 from nodedb_node.errors import Exit, StartError
-from nodedb_node.host import cgroup, mounts, pinplan
+from nodedb_node.host import cgroup, extras, mounts, pinplan
 from nodedb_node.host.datadir import holder
 from nodedb_node.host.ports import Reservation
 from nodedb_node.host.system import process_bytes, read_text
@@ -84,6 +84,8 @@ def findings(config: Config) -> Iterator[Finding]:
         yield examine.io_uring(syncs["uring"], config.wal.backend)
         yield examine.sync_times(syncs)
     yield examine.lanes(best().name)
+    if missing := extras.missing(config):
+        yield examine.failed("packages", missing.problem, missing.advice)
     yield _ports(config)
 
 

@@ -19,7 +19,7 @@ import msgspec
 from nodedb_node import log
 from nodedb_node.config import Config, CpuSection, clashes
 from nodedb_node.errors import Exit, StartError
-from nodedb_node.host import descriptors, pinplan, reserve
+from nodedb_node.host import descriptors, extras, pinplan, reserve
 from nodedb_node.host.boot import Boot, Ports, encode
 from nodedb_node.host.child import inherited
 from nodedb_node.host.datadir import DataDir, open_data_dir
@@ -49,6 +49,8 @@ def run(config: Config, started_us: int) -> int:
     """Be the node until it is told to stop; returns the exit code. Raises StartError with one line for the user."""
     if not __debug__:
         raise StartError(Exit.USAGE, "python -O removes the assertions that guard the data; start without it")
+    if missing := extras.missing(config):
+        raise StartError(Exit.CONFIG, f"{missing.problem}; {missing.advice}")
     descriptors.raise_limit()
     plan = _plan(config.cpu)
     data = open_data_dir(config.node.data_dir, plan.workers)

@@ -5,17 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterable
 from importlib.util import find_spec
 
+from nodedb_node.host import extras
+
 PACKAGES = {"Stemmer": "PyStemmer"}  # by what they are imported as
-SHAPES = "shapely"
-SQL = ("duckdb", "numpy", "pyarrow", "sqlglot")
-STORAGE = "obstore"
+(SHAPES,) = extras.SHAPES.modules
+SQL = extras.SQL.modules
 
 
 def text(module: str) -> str:
     """The error for clients of a node that lacks it."""
     package = PACKAGES.get(module, module)
-    what = "SQL" if module in SQL else "object storage" if module == STORAGE else "search"
-    line = f"ERR {what} needs the package {package} on every node: install it where it is missing"
+    extra = next((extra for extra in extras.EXTRAS if module in extra.modules), None)
+    what, advice = (extra.feature, extra.advice) if extra else ("search", "install it where it is missing")
+    line = f"ERR {what} needs the package {package} on every node: {advice}"
     return f"{line}, and restart that node" if module == SHAPES else line
 
 

@@ -1,0 +1,43 @@
+"""Optional packages: which features need them, and the command that installs them."""
+
+from __future__ import annotations
+
+from importlib.util import find_spec
+from typing import NamedTuple
+
+from nodedb_node.config import Config
+
+
+class Extra(NamedTuple):
+    """An extra of pyproject.toml."""
+
+    name: str
+    feature: str
+    modules: tuple[str, ...]
+
+    @property
+    def advice(self) -> str:
+        return f"run pip install '.[{self.name}]' in the source directory"
+
+
+SHAPES = Extra("shapes", "search", ("shapely",))
+SQL = Extra("sql", "SQL", ("duckdb", "numpy", "pyarrow", "sqlglot"))
+STORAGE = Extra("storage", "object storage", ("obstore",))
+EXTRAS = (SHAPES, SQL, STORAGE)
+
+
+class Missing(NamedTuple):
+    """A setting that cannot work on this machine."""
+
+    problem: str
+    advice: str
+
+
+def missing(config: Config) -> Missing | None:
+    """The first setting whose packages are not all installed."""
+    wanted = {"[sql] port": SQL} if config.sql.port else {}
+    wanted |= {"[series] cold_url": STORAGE} if config.series.cold_url else {}
+    for setting, extra in wanted.items():
+        if absent := [module for module in extra.modules if find_spec(module) is None]:
+            return Missing(f"{setting} needs packages that are not installed: {', '.join(absent)}", extra.advice)
+    return None
