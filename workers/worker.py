@@ -51,6 +51,7 @@ from workers.frontend.sessions import Sessions
 from workers.shard import recovery
 from workers.shard.cluster_documents import Documents
 from workers.shard.eviction import Eviction
+from workers.shard.reclaim import Reclaimer
 from workers.shard.turn import Turns
 
 if TYPE_CHECKING:
@@ -181,6 +182,7 @@ class Worker:
         self.sessions.local_admin.scripts.limit(boot.config.clients.script_ms_max)
         self.documents = Documents(self.store, self.access.send, self._call_state) if boot.worker == 0 else None
         self.checkpointer = recovery.checkpointer(boot, self.groups, self.store, self.log, self.engine)
+        self.reclaimer = Reclaimer(self.store, self.checkpointer)
         self._watched = {wake.CLIENTS: self.engine.epoll_fd(), wake.BELL: self.rings.bell, wake.DISK: self.log.fd}
         self.loop.add_reader(self._watched[wake.CLIENTS], self.turns.on_clients)
         self.loop.add_reader(self._watched[wake.BELL], self.turns.on_bell)
@@ -602,6 +604,7 @@ class Worker:
             self._hurry_checkpoint(True)  # another one is due
         if expiring:
             self._delete_expired(now, max(SWEEP_ROWS, expiring // SWEEP_TICKS))
+        self.reclaimer.look(now, stats.memory_bytes, self.store.data_bytes())
         worked = self.store.housekeep(HOUSEKEEP_ROWS) > 0
         self.committed()
         self.log.tick()

@@ -347,11 +347,11 @@ static void run_requested(nd_ckpt *c)
 static void drop_between_runs(nd_ckpt *c)
 {
     int rc = drop_some(c);
-    if (rc == 0)
-        rc = nd_lmdb_give_back(c->io, c->cfg->floor_bytes);
+    if (rc == 0) /* no disk has as much space as the second floor */
+        rc = nd_lmdb_give_back(c->io, atomic_exchange(&c->punches, false) ? UINT64_MAX / 4 : c->cfg->floor_bytes);
     pthread_mutex_lock(&c->lock);
     if (rc <= 0)
-        c->has_drops = false; /* a full disk: tried again after the next run */
+        c->has_drops = rc == 0 && c->punches; /* a full disk: tried again after the next run */
     bool fatal = rc < 0 && rc != -ENOSPC;
     if (fatal)
         c->error = rc;

@@ -52,6 +52,7 @@ typedef struct nd_ckpt {
     uint32_t group_count;
     uint32_t slice_next;
     _Atomic uint32_t committed;
+    _Atomic bool punches; /* all free pages are to become holes */
     uint64_t duration_us;
     nd_href *sorted; /* thread: rows of one job by hash */
     size_t sorted_max;

@@ -1,5 +1,6 @@
 /* store_life.c: opening, owning vShards, figures, closing. See store.h. */
 #include <errno.h>
+#include <malloc.h>
 #include <sys/random.h>
 #include <time.h>
 
@@ -226,6 +227,14 @@ bool nd_store_touched(nd_store *s)
 uint64_t nd_store_data_bytes(const nd_store *s) { return (int64_t)s->data_bytes > 0 ? s->data_bytes : 0; }
 
 uint64_t nd_store_hash(nd_store *s, uint32_t vshard) { return nd_vs_of(s, vshard)->hash; }
+
+void nd_store_trim_heap(void) { malloc_trim(0); }
+
+void nd_store_punch_free_pages(nd_store *s)
+{
+    s->ckpt.punches = true;
+    nd_ckpt_drops_added(&s->ckpt);
+}
 
 void nd_store_stats_get(nd_store *s, nd_store_stats *out)
 {

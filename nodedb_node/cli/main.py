@@ -20,6 +20,7 @@ VERBS = {
     "backup": "copy a node's data, also while it runs",
     "restore": "make a data directory from a backup",
     "verify": "check a backup",
+    "compact": "shrink the files of a stopped node",
     "import": "take in the keys of a Redis server from its dump.rdb",
     "recover": "go on with one node after the others are lost for good",
     "wal": "look into a write-ahead log",

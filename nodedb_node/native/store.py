@@ -120,6 +120,14 @@ class Store:
         """Keys and values, in memory and on disk."""
         return int(lib.nd_store_data_bytes(self.handle))
 
+    def trim_heap(self) -> None:
+        """Returns the memory of large rows that are gone to the system."""
+        lib.nd_store_trim_heap()
+
+    def punch_free_pages(self) -> None:
+        """Returns the free pages of the store's file to the file system, in the background."""
+        lib.nd_store_punch_free_pages(self.handle)
+
     def wants_checkpoint(self, asked: bool) -> bool:
         """One should begin now: the last is over, and changed rows are above their bound or `asked`."""
         return bool(lib.nd_store_wants_checkpoint(self.handle, asked))

@@ -90,6 +90,7 @@ class Checkpointer:
         self._applied = applied
         self._limits = limits
         self._make_room = make_room
+        self.requested = False  # set by whoever wants one to begin soon
         self._after_replay = kept.replayed > 0
         # The last entries of a log that was too long at the start, until a checkpoint has them. A member applies them
         # only when it hears what is committed, which is after the checkpoint that the log's size begins.
@@ -110,7 +111,7 @@ class Checkpointer:
         self._rows.room(self._room())
         if self._cut or now_us < self._retry_us or not self._kept.may_checkpoint():
             return False
-        if not self._rows.wants_checkpoint(self._log_asks() or self._deletes_ask(now_us)):
+        if not self._rows.wants_checkpoint(self.requested or self._log_asks() or self._deletes_ask(now_us)):
             return False
         self.begin(now_us)
         return True
@@ -144,7 +145,7 @@ class Checkpointer:
             cuts.append(GroupCut(group, index, term, self._kept.carried(group, index)))
             self._cut[group] = index
         self._closed_cut = self._kept.closed_bytes()
-        self._began_us = now_us
+        self._began_us, self.requested = now_us, False
         self._rows.checkpoint_begin(cuts)
 
     def on_thread(self, now_us: int) -> int | None:

@@ -1,0 +1,62 @@
+"""nodedb-node compact: rewrites the stores of a stopped node without their free pages. World file: the data directory.
+
+Invariant: a store's file is replaced by one rename, after its copy is on disk. So an interruption loses nothing.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from contextlib import suppress
+
+import click
+
+from nodedb_node.cli.load import load_config
+from nodedb_node.cli.start import flags
+from nodedb_node.errors import Exit, StartError
+from nodedb_node.host.datadir import identity_of, layout_of, locked, sync_dir
+from nodedb_node.native.copy import StoreCopy
+
+MIB = 1 << 20
+
+
+@click.command("compact")
+@click.option("--config", "config_file", metavar="FILE", help="TOML file; also $NODEDB_CONFIG")
+@click.option("--data-dir", metavar="DIR", help="the data directory; its node must be stopped")
+def command(config_file: str | None, data_dir: str | None) -> int:
+    """Shrink the files of a stopped node to the size of its data.
+
+    The disk needs room for a copy of one worker's data. In a cluster, compact one node at a time."""
+    path = os.path.abspath(load_config(config_file, flags({"data_dir": data_dir})).node.data_dir)
+    identity_of(path)
+    with locked(path):
+        layout = layout_of(path)
+        for worker in range(layout.workers):
+            store = os.path.join(path, f"layout-{layout.number}", f"worker-{worker}", "store")
+            try:
+                before, after = _compact(store)
+            except OSError as error:
+                raise StartError(Exit.IO, f"{store} stays as it was: {error.strerror or error}") from error
+            click.echo(f"worker {worker}: {before / MIB:.1f} MiB -> {after / MIB:.1f} MiB")
+    return Exit.OK.value
+
+
+def _compact(store: str) -> tuple[int, int]:
+    """Returns the size of the file before and after."""
+    data, copied = os.path.join(store, "data.mdb"), os.path.join(store, "data.mdb.compact")
+    before = os.stat(data)
+    try:
+        with open(copied, "wb") as file, StoreCopy(store) as copy:
+            os.fchmod(file.fileno(), before.st_mode)
+            os.fchown(file.fileno(), before.st_uid, before.st_gid)
+            shutil.copyfileobj(copy.stream, file, MIB)
+            copy.end()
+            file.flush()
+            os.fsync(file.fileno())
+        os.remove(os.path.join(store, "lock.mdb"))  # it describes the old file, which a backup may have open
+        os.replace(copied, data)
+    finally:
+        with suppress(FileNotFoundError):
+            os.remove(copied)
+    sync_dir(store)
+    return before.st_size, os.stat(data).st_size

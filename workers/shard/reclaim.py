@@ -1,0 +1,54 @@
+"""When a worker returns memory and disk space that deleted rows have left. Pure.
+
+Neither comes back by itself: malloc keeps the holes in its heap, and LMDB keeps the free pages of its file, which also
+stay mapped. Returning them costs time and makes the next growth slower, so it happens only after a large drop.
+"""
+
+from typing import Protocol
+
+MEMORY_DROP_BYTES = 32 << 20
+DATA_DROP_BYTES = 32 << 20
+DATA_DROP_SHARE = 4  # the data must also have lost this part of its peak
+SETTLE_US = 1_000_000  # the data must have stopped shrinking for this long
+
+
+class Rows(Protocol):
+    """The part of nodedb_node.native.store.Store that this needs."""
+
+    def trim_heap(self) -> None: ...
+    def punch_free_pages(self) -> None: ...
+
+
+class Checkpoints(Protocol):
+    """The part of checkpoint.Checkpointer that this needs."""
+
+    requested: bool
+
+    @property
+    def running(self) -> bool: ...
+
+
+class Reclaimer:
+    """Watches the sizes of one worker's store."""
+
+    def __init__(self, rows: Rows, checkpoints: Checkpoints) -> None:
+        self._rows, self._checkpoints = rows, checkpoints
+        self._memory_peak = self._data_peak = self._data = self._shrank_us = 0
+        self._awaits_checkpoint = False
+
+    def look(self, now_us: int, memory_bytes: int, data_bytes: int) -> None:
+        """memory_bytes: that the rows take in memory; data_bytes: of all keys and values."""
+        self._memory_peak, self._data_peak = max(self._memory_peak, memory_bytes), max(self._data_peak, data_bytes)
+        if self._memory_peak - memory_bytes >= MEMORY_DROP_BYTES:
+            self._memory_peak = memory_bytes
+            self._rows.trim_heap()
+        if data_bytes < self._data - (self._data >> 6):
+            self._shrank_us = now_us
+        self._data = data_bytes
+        if self._awaits_checkpoint and not (self._checkpoints.requested or self._checkpoints.running):
+            self._awaits_checkpoint = False
+            self._rows.punch_free_pages()
+        dropped = self._data_peak - data_bytes >= max(DATA_DROP_BYTES, self._data_peak // DATA_DROP_SHARE)
+        if dropped and now_us - self._shrank_us >= SETTLE_US:
+            self._data_peak = data_bytes
+            self._checkpoints.requested = self._awaits_checkpoint = True  # deletions reach the file only by one
