@@ -36,6 +36,7 @@
 #define ND_CMD_SCRIPT 8388608       /* runs a script: eval.c does it */
 #define ND_CMD_PATTERNS 16777216    /* its arguments may name keys by patterns: cmd_util.h */
 #define ND_CMD_ADMIN 33554432       /* of operators: MONITOR does not show it */
+#define ND_CMD_LATEST 1073741824    /* with LATEST it also reads the source of its series: series/rules.h */
 #define ND_CMD_IDS_MAX 1024
 /* The highest that this version knows; the header of an entry has the highest of its commands. It rises with what older
  * versions would misunderstand: nodedb_node/membership/levels.py. */

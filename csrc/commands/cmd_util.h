@@ -138,6 +138,8 @@ bool cmd_retime(nd_cmd *c, const nd_arg *key, int64_t expire_ms);
 bool cmd_expire_at(nd_cmd *c, const nd_arg *key, int64_t expire_ms);
 /* Whether BY or GET of SORT name keys outside of the vShard, or may do so. */
 bool sort_strays(const nd_arg *argv, uint32_t argc, uint32_t vshard);
+/* Whether a command with the flag LATEST has that option. */
+bool series_asks_latest(const nd_arg *argv, uint32_t argc);
 /* nd_store_edit_begin, with the row (its expiry passed) deleted first when `found` is 0. NULL = fatal. */
 uint8_t *cmd_edit(nd_cmd *c, const nd_arg *key, int found, uint32_t lo, uint32_t hi, uint32_t len_new);
 /* cffi:begin */

@@ -188,10 +188,12 @@ bool front_hold(nd_engine *e, conn *c)
     return false;
 }
 
-/* SORT whose patterns name keys of other vShards is Python's (workers/frontend/handlers/sort.py). Behind ONCE it is refused. */
-static bool sorts_afar(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t vshard)
+/* A read with LATEST, or a SORT whose patterns name keys of other vShards, is Python's (workers/frontend/handlers/sort.py). Behind ONCE it is refused. */
+static bool reads_afar(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t vshard)
 {
-    if ((row->flags & ND_CMD_ONCE) || !conn_finds(e, c) || !sort_strays(argv, argc, vshard))
+    if ((row->flags & ND_CMD_ONCE) || !conn_finds(e, c))
+        return false;
+    if (row->flags & ND_CMD_LATEST ? c->tracker || !series_asks_latest(argv, argc) : !sort_strays(argv, argc, vshard))
         return false;
     conn_python(e, c, row, argv, argc);
     return true;
@@ -218,7 +220,7 @@ static inline bool keyed(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_a
             slot_number = s;
             vshard = nd_vshard_of_slot(s);
         } else if (vshard != nd_vshard_of_slot(s)) {
-            if ((inner->flags & ND_CMD_PATTERNS) && sorts_afar(e, c, row, argv, argc, vshard))
+            if ((inner->flags & ND_CMD_PATTERNS) && reads_afar(e, c, row, argv, argc, vshard))
                 return true;
             if ((row->flags & ND_CMD_SPLIT) || (row == inner && spread_may(e)))
                 return multi_split(e, c, row, argv, argc);
@@ -234,7 +236,8 @@ static inline bool keyed(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_a
         answer_now(e, c, inner, argv + at, argc - at);
         return true;
     }
-    if (__builtin_expect((inner->flags & ND_CMD_PATTERNS) != 0, 0) && sorts_afar(e, c, row, argv, argc, vshard))
+    if (__builtin_expect((inner->flags & (ND_CMD_PATTERNS | ND_CMD_LATEST)) != 0, 0) &&
+        reads_afar(e, c, row, argv, argc, vshard))
         return true;
     nd_route route = nd_page_route(e->page, vshard);
     uint32_t worker = route.here - 1u;

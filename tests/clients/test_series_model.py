@@ -167,6 +167,31 @@ def test_a_rule_sees_what_the_source_forgets_with_the_next_sample(harness: Harne
     assert rows(harness, "TS.RANGE", "{r}counts", "-", "+") == wanted[:-1]
 
 
+@pytest.mark.parametrize("retention", [600, 6000])
+def test_a_bucket_counts_its_samples_that_are_older_than_the_retention(harness: Harness, retention: int) -> None:
+    """Whether it ends, gets a late sample or loses one; and clients do not see these samples."""
+    harness.run(b"DEL", b"{m}raw", b"{m}sums")
+    assert run(harness, "TS.CREATE", "{m}raw", "RETENTION", retention) == run(harness, "TS.CREATE", "{m}sums") == "OK"
+    assert run(harness, "TS.CREATERULE", "{m}raw", "{m}sums", "AGGREGATION", "count", 6000) == "OK"
+    rng = random.Random(1)
+    for ts in range(0, 12_301, 2):
+        run(harness, "TS.ADD", "{m}raw", ts, rng.random())
+    assert run(harness, "TS.ADD", "{m}raw", 11_901, 1) == 11_901
+    assert rows(harness, "TS.RANGE", "{m}sums", "-", "+") == [(0, 3000), (6000, 3001)]
+    assert run(harness, "TS.DEL", "{m}raw", 11_900, 11_904) == 4
+    assert rows(harness, "TS.RANGE", "{m}sums", "-", "+") == [(0, 3000), (6000, 2997)]
+    assert rows(harness, "TS.RANGE", "{m}raw", "-", "+")[0][0] == 12_300 - retention
+    run(harness, "TS.DEL", "{m}raw", 3000, 11_999)
+    assert rows(harness, "TS.RANGE", "{m}sums", "-", "+") == [(0, 3000)]
+
+
+def test_on_duplicate_counts_for_a_value_that_is_the_same(harness: Harness) -> None:
+    assert run(harness, "TS.CREATE", "same", "DUPLICATE_POLICY", "LAST") == "OK"
+    for _ in range(3):
+        run(harness, "TS.ADD", "same", 1000, 1, "ON_DUPLICATE", "SUM")
+    assert rows(harness, "TS.RANGE", "same", "-", "+") == [(1000, 3)]
+
+
 def test_the_ends_of_time(harness: Harness) -> None:
     end = (1 << 63) - 1
     for ts in (0, end):

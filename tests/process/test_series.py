@@ -47,7 +47,7 @@ def test_redis_py(node: Node, protocol: int) -> None:
 
 
 def test_rules_beside_keys_that_lie_apart(node: Node) -> None:
-    """Scripts over several workers see what rules have written; a transaction that would lose them is refused."""
+    """Scripts and transactions over several workers see what rules write."""
     with redis.Redis(port=node.port, decode_responses=True) as link:
         link.flushall()
         link.ts().create("{t}all")
@@ -58,9 +58,10 @@ def test_rules_beside_keys_that_lie_apart(node: Node) -> None:
         for i in range(1, 7):
             link.eval(add, 2, "{t}all", f"other{i % 3}", i * 1000)
             assert link.eval(count, 2, "{t}sums", f"other{i % 3}") == i - 1
-        with pytest.raises(redis.ResponseError, match="series with rules"):
-            link.pipeline().rename("other0", "new").execute_command("TS.ADD", "{t}all", 9000, 1).execute()
-        assert len(link.ts().info("{t}all").rules) == 1 and link.exists("other0")
+        pipe = link.pipeline().rename("other0", "new").execute_command("TS.ADD", "{t}all", 9000, 1)
+        assert pipe.execute_command("TS.GET", "{t}sums", "LATEST").execute()[-1][0] == 9000
+        assert len(link.ts().info("{t}all").rules) == 1 and link.exists("new")
+        assert link.ts().get("{t}sums")[0] == 6000
 
 
 def test_history_reaches_a_series_elsewhere_although_its_source_keeps_little(node: Node) -> None:
@@ -73,6 +74,45 @@ def test_history_reaches_a_series_elsewhere_although_its_source_keeps_little(nod
         link.ts().madd([("raw0", at, 1) for at in range(0, 40_000, 10)])
         wanted = [(at, 10.0) for at in range(0, 39_900, 100)]
         wait_for(lambda: [tuple(row) for row in link.ts().range("sums0", "-", "+")] == wanted, "all buckets")
+
+
+@pytest.mark.parametrize("ending", [("TS.DELETERULE", "raw0", "sums0"), ("DEL", "raw0"), ("RENAME", "raw0", "{raw0}2")])
+def test_complete_buckets_arrive_though_their_rule_ends_at_once(node: Node, ending: tuple[str, ...]) -> None:
+    with redis.Redis(port=node.port, decode_responses=True) as link:
+        link.flushall()
+        link.ts().create("raw0")
+        link.ts().create("sums0")
+        link.ts().createrule("raw0", "sums0", "sum", 100)
+        samples = [word for at in range(0, 100_001, 50) for word in ("raw0", at, 1)]
+        link.pipeline(transaction=False).execute_command("TS.MADD", *samples).execute_command(*ending).execute()
+        wait_for(lambda: len(link.ts().range("sums0", "-", "+")) == 1000, "all buckets")
+
+
+@pytest.mark.parametrize(("protocol", "db"), [(2, 0), (3, 4)])
+def test_latest_shows_the_open_bucket_of_a_source_in_another_slot(node: Node, protocol: int, db: int) -> None:
+    """The replies are those for series that share a tag."""
+    with redis.Redis(port=node.port, decode_responses=True, protocol=protocol, db=db) as link:
+        link.flushall()
+        link.response_callbacks.clear()
+        ask = link.execute_command
+        for source, target, kind in (("raw0", "sums0", "far"), ("{t}raw", "{t}sums", "near")):
+            ask("TS.CREATE", source)
+            ask("TS.CREATE", target, "LABELS", "kind", kind, "all", "yes")
+            ask("TS.CREATERULE", source, target, "AGGREGATION", "sum", 100)
+            ask("TS.MADD", source, 1, 2, source, 101, 3, source, 102, 4)
+        wait_for(lambda: ask("TS.RANGE", "sums0", "-", "+"), "the first bucket")
+        assert [float(x) for x in ask("TS.GET", "sums0", "LATEST")] == [100, 7]
+        for command in ("TS.RANGE", "TS.REVRANGE"):
+            assert ask(command, "sums0", "-", "+", "LATEST") == ask(command, "{t}sums", "-", "+", "LATEST")
+        for command in (("TS.MGET",), ("TS.MRANGE", "-", "+")):
+            far, near = (str(ask(*command, "LATEST", "FILTER", f"kind={kind}")) for kind in ("far", "near"))
+            assert far.replace("sums0", "{t}sums") == near
+        assert "14" in str(ask("TS.MRANGE", 100, "+", "LATEST", "FILTER", "all=yes", "GROUPBY", "all", "REDUCE", "sum"))
+        for keys in (["sums0"], ["sums0", "{t}sums"]):
+            ((at, values),) = ask("TS.NRANGE", len(keys), *keys, 100, "+", "LATEST")
+            assert (at, [float(x) for x in values]) == (100, [7] * len(keys))
+        with pytest.raises(redis.ResponseError, match="LATEST needs"):
+            link.pipeline().execute_command("TS.GET", "sums0", "LATEST").execute()
 
 
 def test_rules_reach_series_that_lie_elsewhere(node: Node) -> None:

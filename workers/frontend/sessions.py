@@ -50,6 +50,7 @@ from workers.frontend.handlers import (
     connection,
     functions,
     keyspace,
+    latest,
     multikey,
     scripts,
     search,
@@ -100,6 +101,7 @@ ASYNC_HANDLERS: dict[str, Callable[[Context, list[bytes]], Awaitable[bytes | Non
     **search.HANDLERS,
     **search_config.HANDLERS,
     **series.HANDLERS,
+    **latest.HANDLERS,
     **sql.HANDLERS,
 }
 

@@ -66,9 +66,7 @@ class Rules:
 
     async def _settle(self, debt: Debt) -> bool:
         """Whether the debt is paid, or has no object any more. Otherwise it stays noted."""
-        taken = b":0"  # the source has no such rule any more
-        if debt.samples:
-            taken = await self._run(debt.target_vshard, [b"nd.ts.fill", debt.target, debt.source, debt.samples])
+        taken = await self._run(debt.target_vshard, [b"nd.ts.fill", debt.target, debt.source, debt.samples])
         if not taken.startswith((b":0", b":1")):
             return False
         paid = [b"nd.ts.paid", debt.source, debt.target, debt.note, taken[1:2]]

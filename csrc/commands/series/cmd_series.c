@@ -197,8 +197,9 @@ static void cmd_ts_alter(nd_cmd *c)
 static void add(nd_cmd *c, series *s, sample last, int64_t ts, double v, int override)
 {
     const series_policy policy = override >= 0 ? (series_policy) override : (series_policy)s->meta.policy;
-    if (last.known && s->meta.policy == SERIES_LAST && !s->meta.derived && ts >= last.ts &&
-        ts - last.ts <= s->meta.ignore_ms && fabs(v - last.v) <= s->meta.ignore_value) {
+    const bool filters = s->meta.policy == SERIES_LAST && (policy == SERIES_LAST || series_is_before_level_8(c));
+    if (last.known && filters && !s->meta.derived && ts >= last.ts && ts - last.ts <= s->meta.ignore_ms &&
+        fabs(v - last.v) <= s->meta.ignore_value) {
         cmd_reply_int(c, last.ts);
         return;
     }
@@ -283,11 +284,18 @@ static void cmd_ts_del(nd_cmd *c)
     if ((oldest && !series_warm(&s, 0, oldest - 1, true)) || !series_warm(&s, from, to, true) ||
         !series_rules_warm_range(c, &s, last, from, to))
         return;
-    if (oldest) /* removed samples stay gone, also when the newest sample is not there any more */
+    const bool rules_need_expired = s.meta.rules && !series_is_before_level_8(c);
+    if (oldest && !rules_need_expired)
         series_delete(&s, 0, oldest - 1);
-    const uint64_t gone = series_delete(&s, from, to);
+    const int64_t first = rules_need_expired && from < oldest ? oldest : from;
+    const uint64_t gone = first <= to || !rules_need_expired ? series_delete(&s, first, to) : 0;
+    if (gone && from < oldest && rules_need_expired)
+        series_delete(&s, from, oldest - 1);
     if (gone)
         series_range_deleted(c, &s, last, from, to);
+    if (gone && oldest && rules_need_expired &&
+        to >= last.ts) /* expired samples must not return with an older newest one */
+        series_delete(&s, 0, oldest - 1);
     cmd_reply_int(c, (int64_t)gone);
 }
 

@@ -1,5 +1,6 @@
 /* cmd_series_find.c: one group's part of the questions about all series with some labels: TS.MGET, TS.MRANGE and their like.
  * workers/frontend/handlers/series.py puts the parts together. */
+#define _GNU_SOURCE /* memmem */
 #include "commands/series/index.h"
 #include "commands/series/rules.h"
 #include "commands/series/table.h"
@@ -71,6 +72,9 @@ static series_filters parse(nd_cmd *c, uint32_t i, question *q)
         } else if (cmd_word(cmd_arg(c, i), "latest")) {
             q->o.latest = true;
             i++;
+        } else if (cmd_word(cmd_arg(c, i), "nd.coming") && i + 1 < c->argc) {
+            q->o.coming = *cmd_arg(c, i + 1);
+            i += 2;
         } else if (cmd_word(cmd_arg(c, i), "withlabels")) {
             q->with_labels = true;
             i++;
@@ -160,18 +164,22 @@ static void take_series(void *ctx, series *s, const series_extra *x)
     own.reply = &q->part;
     q->part.len = 0;
     if (q->what == RANGE) {
-        range_run(&own, s, &q->o, q->o.latest ? series_coming(&own, s) : (sample){.known = false}, &rows);
+        range_run(&own, s, &q->o, q->o.latest ? series_coming(&own, s, &q->o.coming) : (sample){.known = false}, &rows);
         if (rows.n || !q->without_empty)
             put_rows(&own, q, x, &rows);
     } else if (q->what == NEWEST) {
         put_labels(&own, q, x);
-        series_reply_last(&own, s, q->o.latest);
+        series_reply_last(&own, s, &q->o);
     } else if (q->what == LABELS) {
         put_names(&own, q, x);
     }
     cmd_failed(q->c, own.fatal);
-    if (own.stopped)
-        cmd_error(q->c, "ERR this answer is more than output_bytes_max: ask for fewer samples at a time");
+    if (own.stopped) {
+        const bool far = memmem(q->part.buf, q->part.len, ERR_LATEST_FAR, sizeof ERR_LATEST_FAR - 1) != NULL;
+        q->c->reply->len = q->at; /* the error replaces the series before this one */
+        cmd_error(q->c, far ? ERR_LATEST_FAR
+                            : "ERR this answer is more than output_bytes_max: ask for fewer samples at a time");
+    }
     if (rows.n || !q->without_empty) {
         cmd_reply_bulk(q->c, &key);
         cmd_reply_bulk(q->c, value ? value : &(nd_arg){(const uint8_t *)"", 0});

@@ -5,10 +5,20 @@
 static void cmd_ts_get(nd_cmd *c)
 {
     series s;
-    if (c->argc > 3 || (c->argc == 3 && !cmd_word(cmd_arg(c, 2), "latest")))
+    const bool given = c->argc == 5 && cmd_word(cmd_arg(c, 3), "nd.coming");
+    const range_options o = {.latest = c->argc > 2, .coming = given ? *cmd_arg(c, 4) : (nd_arg){0}};
+    if ((c->argc > 3 && !given) || (o.latest && !cmd_word(cmd_arg(c, 2), "latest")))
         cmd_error(c, ERR_SYNTAX);
     series_need(c, 1, &s);
-    series_reply_last(c, &s, c->argc == 3);
+    series_reply_last(c, &s, &o);
+}
+
+bool series_asks_latest(const nd_arg *argv, uint32_t argc)
+{
+    for (uint32_t i = 2; i < argc; i++)
+        if (cmd_word(&argv[i], "latest"))
+            return true;
+    return false;
 }
 
 /* TS.RANGE key from to [LATEST] [FILTER_BY_TS time ...] [FILTER_BY_VALUE min max] [COUNT n]
@@ -27,7 +37,7 @@ static void range(nd_cmd *c, bool back)
     range_parsed(c, &o);
     series_need(c, 1, &s);
     if (!cmd_stopped(c))
-        range_run(c, &s, &o, o.latest ? series_coming(c, &s) : (sample){.known = false}, &rows);
+        range_run(c, &s, &o, o.latest ? series_coming(c, &s, &o.coming) : (sample){.known = false}, &rows);
     range_reply(c, &rows);
     range_rows_free(&rows);
     range_options_free(&o);
@@ -194,8 +204,6 @@ static void cmd_ts_info(nd_cmd *c)
     series_extra_free(&x);
 }
 
-const nd_cmd_reg nd_cmds_series_read[] = {{"ts_get", cmd_ts_get},
-                                          {"ts_range", cmd_ts_range},
-                                          {"ts_revrange", cmd_ts_revrange},
-                                          {"ts_info", cmd_ts_info},
-                                          {NULL, NULL}};
+const nd_cmd_reg nd_cmds_series_read[] = {{"ts_get", cmd_ts_get},     {"nd_ts_coming", series_reply_coming},
+                                          {"ts_range", cmd_ts_range}, {"ts_revrange", cmd_ts_revrange},
+                                          {"ts_info", cmd_ts_info},   {NULL, NULL}};

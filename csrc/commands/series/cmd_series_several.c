@@ -95,7 +95,7 @@ static void several(nd_cmd *c, bool back)
         range_rows *rows = &of[k].rows;
         series_need(c, 2 + k, &s);
         if (!cmd_stopped(c))
-            range_run(c, &s, &of[k].o, all.latest ? series_coming(c, &s) : (sample){.known = false}, rows);
+            range_run(c, &s, &of[k].o, all.latest ? series_coming(c, &s, &all.coming) : (sample){.known = false}, rows);
         c->reply_max -= (size_t)RANGE_VALUE_BYTES * rows->width * rows->n; /* all columns are kept until the end */
     }
     c->reply_max = reply_max;

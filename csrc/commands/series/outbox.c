@@ -182,26 +182,25 @@ static void debt_begin(nd_cmd *c, debt *d, const uint8_t *key, size_t len)
     series_open_key(c, c->vshard, &d->source, &d->s);
     d->x = series_extra_of(&d->s);
     d->rule = series_rule_for(&d->x, &d->target);
-    if (d->rule)
-        nd_reply_raw(&d->samples, &c->stamp, 8);
+    nd_reply_raw(&d->samples, &c->stamp, 8);
 }
 
-static void debt_add(nd_cmd *c, debt *d, int64_t first, const note *n)
+static void debt_add(nd_cmd *c, debt *d, int64_t first, const note *n, uint64_t rows_max)
 {
     range_rows rows = {0};
     payment paid = {first, -1, n->changed};
     delivery one = {first, n->last, n->has == KNOWN};
     if (d->rule && n->has == LATER) {
-        series_buckets(c, &d->s, d->rule, first, n->last, ROWS_MAX, &rows);
+        series_buckets(c, &d->s, d->rule, first, n->last, rows_max, &rows);
         one.n = rows.n;
-        if (rows.n == ROWS_MAX && rows.ts[rows.n - 1] < n->last) {
+        if (rows.n == rows_max && rows.ts[rows.n - 1] < n->last) {
             one.last = rows.ts[rows.n - 1];
             paid.next = series_bucket_last(d->rule, one.last) + 1;
         }
     }
-    if (d->rule)
+    if (d->rule || n->has != LATER) /* a bucket that was complete arrives even if its source is gone */
         nd_reply_raw(&d->samples, &one, sizeof one);
-    for (uint32_t i = 0; i < one.n && d->rule; i++) {
+    for (uint32_t i = 0; i < one.n; i++) {
         const sample x = n->has == KNOWN ? (sample){first, n->v, true} : (sample){rows.ts[i], rows.v[i], true};
         nd_reply_raw(&d->samples, &x.ts, 8);
         nd_reply_raw(&d->samples, &x.v, 8);
@@ -248,7 +247,7 @@ uint32_t series_outbox(nd_cmd *c)
             found++;
         }
         if (d.samples.len < ROWS_MAX * SAMPLE_BYTES) /* else the next time */
-            debt_add(c, &d, (int64_t)__builtin_bswap64((uint64_t)first), &n);
+            debt_add(c, &d, (int64_t)__builtin_bswap64((uint64_t)first), &n, ROWS_MAX);
     }
     if (found)
         debt_end(c, &d);
@@ -260,6 +259,39 @@ uint32_t series_outbox(nd_cmd *c)
 }
 
 /* ---- the commands ---- */
+
+/* nd.ts.unsent source target: all that the rule has noted, as the last argument of nd.ts.fill. */
+static void cmd_nd_ts_unsent(nd_cmd *c)
+{
+    nd_coll h;
+    nd_place p;
+    nd_reply rule;
+    debt d = {0};
+    nd_reply_init(&rule);
+    nd_reply_init(&d.of);
+    nd_reply_init(&d.samples);
+    nd_reply_init(&d.paid);
+    const nd_arg begin = of_rule(&rule, cmd_arg(c, 1), cmd_arg(c, 2));
+    debt_begin(c, &d, begin.ptr, begin.len);
+    const bool any = open_owed(c, &h);
+    if (any)
+        nd_coll_find(&h, ND_TREE_MAIN, &begin, &p);
+    for (uint64_t rank = any ? p.rank : 0; any && !c->fatal && nd_coll_at(&h, ND_TREE_MAIN, rank, &p); rank++) {
+        uint64_t first;
+        note n;
+        if (p.elem.key.len != begin.len + 8 || memcmp(p.elem.key.ptr, begin.ptr, begin.len) != 0)
+            break;
+        memcpy(&first, p.elem.key.ptr + begin.len, 8);
+        memcpy(&n, p.elem.val.ptr, sizeof n);
+        debt_add(c, &d, (int64_t)__builtin_bswap64(first), &n, UINT64_MAX);
+    }
+    cmd_reply_bulk(c, &(nd_arg){d.samples.buf, (uint32_t)d.samples.len});
+    series_extra_free(&d.x);
+    nd_reply_free(&rule);
+    nd_reply_free(&d.of);
+    nd_reply_free(&d.samples);
+    nd_reply_free(&d.paid);
+}
 
 /* Returns whether the note is as it was when it left; then it goes, if its buckets were taken. */
 static bool pay(nd_cmd *c, const nd_arg *source, const nd_arg *target, const payment *paid, bool taken)
@@ -410,8 +442,6 @@ static void cmd_nd_ts_ends(nd_cmd *c)
     cmd_reply_int(c, ends);
 }
 
-const nd_cmd_reg nd_cmds_series_owed[] = {{"nd_ts_paid", cmd_nd_ts_paid},
-                                          {"nd_ts_fill", cmd_nd_ts_fill},
-                                          {"nd_ts_fed", cmd_nd_ts_fed},
-                                          {"nd_ts_ends", cmd_nd_ts_ends},
-                                          {NULL, NULL}};
+const nd_cmd_reg nd_cmds_series_owed[] = {{"nd_ts_paid", cmd_nd_ts_paid}, {"nd_ts_fill", cmd_nd_ts_fill},
+                                          {"nd_ts_fed", cmd_nd_ts_fed},   {"nd_ts_unsent", cmd_nd_ts_unsent},
+                                          {"nd_ts_ends", cmd_nd_ts_ends}, {NULL, NULL}};

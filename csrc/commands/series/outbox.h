@@ -21,7 +21,7 @@ void series_outbox_add(nd_cmd *c, series *s, const series_rule *r, int64_t first
 /* All that the rule has noted is forgotten. */
 void series_outbox_clear(nd_cmd *c, const nd_arg *source, const nd_arg *target);
 /* Appends what c's vShard owes, for each rule of its first notes: u16 vShard of the source, u16 of the target, four texts, each behind a u32 length: the two
- * keys, the samples for nd.ts.fill and the notes for nd.ts.paid. No samples: the rule is gone. Returns how many. */
+ * keys, the samples for nd.ts.fill and the notes for nd.ts.paid. Returns how many. */
 uint32_t series_outbox(nd_cmd *c);
 /* The arguments are those of a rule that may be made. */
 bool series_rule_parses(const nd_arg *argv, uint32_t argc);

@@ -101,6 +101,9 @@ uint32_t range_parse(nd_cmd *c, uint32_t i, range_options *o)
     const uint32_t left = c->argc - i - 1;
     if (cmd_word(word, "latest")) {
         o->latest = true;
+    } else if (cmd_word(word, "nd.coming") && left > 0) {
+        o->coming = *cmd_arg(c, i + 1);
+        return i + 2;
     } else if (cmd_word(word, "empty")) {
         o->empty = true;
     } else if (cmd_word(word, "filter_by_ts")) {
@@ -395,7 +398,7 @@ static void run_newest(nd_cmd *c, series *s, const range_options *o, int64_t fro
 void range_run(nd_cmd *c, series *s, const range_options *o, sample newest, range_rows *rows)
 {
     const sample last = series_last(s);
-    const int64_t oldest = series_oldest(s, last), from = oldest > o->from ? oldest : o->from;
+    const int64_t oldest = o->with_expired ? 0 : series_oldest(s, last), from = oldest > o->from ? oldest : o->from;
     rows->width = o->n_kinds ? o->n_kinds : 1;
     if (!(last.known || newest.known) || cmd_stopped(c))
         return;

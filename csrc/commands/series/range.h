@@ -11,8 +11,10 @@ typedef struct range_options {
     int64_t from, to;
     bool least, most; /* they were "-" and "+" */
     bool back, latest, by_value, by_time, empty;
-    double low, high; /* FILTER_BY_VALUE */
-    int64_t *times;   /* FILTER_BY_TS, in order */
+    bool with_expired; /* samples that are older than the retention count too, if they are still stored */
+    nd_arg coming;     /* the argument of ND.COMING: see series_coming */
+    double low, high;  /* FILTER_BY_VALUE */
+    int64_t *times;    /* FILTER_BY_TS, in order */
     uint32_t n_times;
     uint64_t count;   /* of rows */
     uint32_t n_kinds; /* aggregators; 0 = samples as they are */

@@ -3,6 +3,7 @@
 
 #include "commands/series/cold.h"
 #include "commands/series/outbox.h"
+#include "store/rowhash.h"
 
 /* Opens the other end of one of this series' rules. One in another vShard is not found. */
 static void open_related(nd_cmd *c, const series *s, const nd_arg *key, series *other)
@@ -39,6 +40,7 @@ void series_buckets(nd_cmd *c, series *s, const series_rule *r, int64_t first, i
 {
     const range_options o = {.from = first,
                              .to = series_bucket_last(r, last),
+                             .with_expired = !series_is_before_level_8(c),
                              .count = max,
                              .n_kinds = 1,
                              .kinds = {r->kind},
@@ -139,6 +141,14 @@ void series_sample_added(nd_cmd *c, series *s, sample last, int64_t ts, bool add
     series_extra_free(&x);
 }
 
+/* The first bucket that a deletion from this time on changes. An expired bucket that it covers only in part keeps its value, since
+ * its other samples are gone. */
+static int64_t first_changed(const nd_cmd *c, const series *s, const series_rule *r, sample last, int64_t from)
+{
+    const int64_t first = range_bucket(from, r->bucket_ms, r->align_ms), end = series_bucket_last(r, first);
+    return !series_is_before_level_8(c) && first < from && end < series_oldest(s, last) ? end + 1 : first;
+}
+
 void series_range_deleted(nd_cmd *c, series *s, sample last, int64_t from, int64_t to)
 {
     if (!s->meta.rules || !last.known || from > last.ts)
@@ -146,7 +156,7 @@ void series_range_deleted(nd_cmd *c, series *s, sample last, int64_t from, int64
     series_extra x = series_extra_of(s);
     for (uint32_t i = 0; i < x.n_rules && !c->fatal; i++) {
         const series_rule *r = &x.rules[i];
-        const int64_t first = range_bucket(from, r->bucket_ms, r->align_ms);
+        const int64_t first = first_changed(c, s, r, last, from);
         int64_t end = range_bucket(to < last.ts ? to : last.ts, r->bucket_ms, r->align_ms);
         const int64_t open = range_bucket(last.ts, r->bucket_ms, r->align_ms);
         series target;
@@ -193,28 +203,80 @@ void series_drop_rule(nd_cmd *c, series *s, const nd_arg *target)
     series_extra_free(&x);
 }
 
-sample series_coming(nd_cmd *c, series *s)
+/* ---- the open bucket, for LATEST ---- */
+
+typedef struct open_bucket { /* as nd.ts.coming gives it, and ND.COMING takes a sorted row of them */
+    uint64_t target;         /* a hash of its key */
+    int64_t ts;              /* -1: there is none */
+    double v;
+} __attribute__((packed)) open_bucket;
+
+static sample open_bucket_of(nd_cmd *c, series *source, const nd_arg *target)
 {
+    series_extra of = series_extra_of(source);
+    const series_rule *r = series_rule_for(&of, target);
+    const sample newest = series_last(source);
     sample x = {0};
+    if (r && newest.known)
+        x = bucket_value(c, source, r, range_bucket(newest.ts, r->bucket_ms, r->align_ms));
+    series_extra_free(&of);
+    return x;
+}
+
+static int by_target(const void *a, const void *b) { return memcmp(a, b, sizeof(uint64_t)); }
+
+static sample given_bucket(nd_cmd *c, const series *s, const nd_arg *given)
+{
+    const uint64_t target = nd_rowhash_key(s->h.key.ptr, s->h.key.len);
+    const size_t n = given->len / sizeof(open_bucket);
+    const open_bucket *found = n ? bsearch(&target, given->ptr, n, sizeof(open_bucket), by_target) : NULL;
+    if (!found)
+        cmd_error(c, ERR_LATEST_FAR);
+    return found ? (sample){found->ts, found->v, found->ts >= 0} : (sample){0};
+}
+
+sample series_coming(nd_cmd *c, series *s, const nd_arg *given)
+{
+    sample x;
     series source;
     if (!s->h.exists || !s->meta.derived)
-        return x;
+        return (sample){0};
     series_extra own = series_extra_of(s);
-    open_related(c, s, &own.source, &source);
-    series_extra of = series_extra_of(&source);
-    const series_rule *r = series_rule_for(&of, &s->h.key);
-    const sample newest = series_last(&source), last = series_last(s);
-    if (r && newest.known)
-        x = bucket_value(c, &source, r, range_bucket(newest.ts, r->bucket_ms, r->align_ms));
+    if (c->reach ? cmd_reach(c, &own.source) : !series_is_far(s, &own.source)) {
+        series_open_key(c, s->h.vshard, &own.source, &source);
+        x = open_bucket_of(c, &source, &s->h.key);
+    } else {
+        x = given_bucket(c, s, given);
+    }
+    const sample last = series_last(s);
     x.known = x.known && (!last.known || x.ts > last.ts);
-    series_extra_free(&of);
     series_extra_free(&own);
     return x;
 }
 
-void series_reply_last(nd_cmd *c, series *s, bool coming)
+void series_reply_coming(nd_cmd *c)
 {
-    sample x = coming ? series_coming(c, s) : (sample){.known = false};
+    series s;
+    series_open_key(c, c->vshard, cmd_arg(c, 1), &s);
+    if (c->argc > 2) {
+        const sample x = open_bucket_of(c, &s, cmd_arg(c, 2));
+        const open_bucket found = {nd_rowhash_key(c->argv[2].ptr, c->argv[2].len), x.known ? x.ts : -1, x.v};
+        cmd_reply_bulk(c, &(nd_arg){(const uint8_t *)&found, sizeof found});
+        return;
+    }
+    series_extra own = series_extra_of(&s);
+    if (own.source.ptr && series_is_far(&s, &own.source))
+        cmd_reply_bulk(c, &own.source);
+    else
+        cmd_reply_nil(c);
+    series_extra_free(&own);
+}
+
+void series_reply_last(nd_cmd *c, series *s, const range_options *o)
+{
+    sample x = o->latest ? series_coming(c, s, &o->coming) : (sample){.known = false};
+    if (cmd_stopped(c))
+        return;
     if (!x.known)
         x = series_last(s);
     if (x.known)

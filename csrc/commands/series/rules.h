@@ -15,11 +15,16 @@ bool series_rules_warm(nd_cmd *c, series *s, sample last, int64_t ts);
 bool series_rules_warm_range(nd_cmd *c, series *s, sample last, int64_t from, int64_t to);
 /* After the samples of [from, to] were deleted; `last` was the newest one before. */
 void series_range_deleted(nd_cmd *c, series *s, sample last, int64_t from, int64_t to);
-/* The sample that the bucket not over yet would become, if a rule fills this series, and it is newer than all
- * samples. */
-sample series_coming(nd_cmd *c, series *s);
-/* The newest sample; `coming`: or that one. An empty array: there is none. */
-void series_reply_last(nd_cmd *c, series *s, bool coming);
+/* For LATEST: the sample that the source's open bucket would become, if a rule fills this series and the sample is newer than all
+ * others. A source in another vShard cannot be read from here. Its bucket must be in `given`, or the reply is ERR_LATEST_FAR; the
+ * client's worker then fetches the buckets and repeats the command with ND.COMING (workers/frontend/handlers/series.py). */
+sample series_coming(nd_cmd *c, series *s, const nd_arg *given);
+#define ERR_LATEST_FAR \
+    "CROSSSLOT LATEST needs the rule's source in the same slot here: name both series with the same {tag}"
+/* nd.ts.coming target: the key of its source, if that is in another vShard. nd.ts.coming source target: the rule's open bucket. */
+void series_reply_coming(nd_cmd *c);
+/* Replies with the newest sample, or with LATEST that of the open bucket. An empty array: there is none. */
+void series_reply_last(nd_cmd *c, series *s, const range_options *o);
 /* The rule that fills the target, or NULL. */
 const series_rule *series_rule_for(const series_extra *x, const nd_arg *target);
 void series_drop_rule(nd_cmd *c, series *s, const nd_arg *target);

@@ -4,6 +4,7 @@
 #include <errno.h>
 #include <math.h>
 
+#include "commands/series/range.h"
 #include "json/json.h"
 
 #define BLOCK_KEY_BYTES 8
@@ -162,10 +163,25 @@ int64_t series_oldest(const series *s, sample last)
     return s->meta.retention_ms && last.known && last.ts > s->meta.retention_ms ? last.ts - s->meta.retention_ms : 0;
 }
 
-/* Blocks that are older than the retention: those before the last one that begins where it does, or before. */
+/* The start of the earliest bucket, of any rule, that contains this time. */
+static int64_t first_bucket(series *s, int64_t ts)
+{
+    series_extra x = series_extra_of(s);
+    int64_t first = ts;
+    for (uint32_t i = 0; i < x.n_rules; i++) {
+        const int64_t begin = range_bucket(ts, x.rules[i].bucket_ms, x.rules[i].align_ms);
+        first = begin < first ? begin : first;
+    }
+    series_extra_free(&x);
+    return first;
+}
+
+/* Removes the blocks that neither the retention nor a rule needs. */
 static void drop_old(series *s, int64_t last)
 {
-    const int64_t oldest = series_oldest(s, (sample){.ts = last, .known = true});
+    int64_t oldest = series_oldest(s, (sample){.ts = last, .known = true});
+    if (oldest && s->meta.rules && !series_is_before_level_8(s->c))
+        oldest = first_bucket(s, oldest);
     const uint64_t rank = oldest ? series_rank_of(s, oldest) : 0;
     if (rank > 1)
         cmd_remove_range(&s->h, 1, rank - 1);

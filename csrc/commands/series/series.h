@@ -91,6 +91,9 @@ bool series_find_meta(series *s, nd_place *p);
 sample series_last(series *s);
 /* The time from which on samples are kept, as the newest one has it: older ones are as if they were not there. */
 int64_t series_oldest(const series *s, sample last);
+/* From apply level 8 on, a series with rules keeps every bucket whole that reaches into its retention. Clients do not see the older
+ * samples of such a bucket, but the rule counts them. ON_DUPLICATE also overrides IGNORE from that level on. */
+static inline bool series_is_before_level_8(const nd_cmd *c) { return c->level != 0 && c->level < 8; }
 /* Add a sample. If there is one of this time, the policy says what it becomes; false: nothing, and none is changed.
  * last: what series_last has found. */
 bool series_add(series *s, sample last, int64_t ts, double v, series_policy policy);

@@ -166,18 +166,21 @@ static void hand_on(nd_engine *e, const txn_ask *asked, bool writes, const dest 
         forward_keep(e, &e->groups[0], row, ND_ORDERS_VSHARD, argv, 4, &waits);
 }
 
-/* Whether the keys of the transaction are known only when it has run: it has a script, or a SORT that looks beyond its vShard. */
+/* Whether the keys of the transaction are known only when it has run: it has a script, or a SORT that looks beyond its vShard. If it
+ * needs a workspace anyway, that is also true of any SORT with patterns, and of commands on series, whose rules lead to other keys. */
 static bool finds_keys(nd_engine *e, const txn_ask *asked)
 {
     command c;
-    bool borrows = false, has_patterns = false;
+    bool borrows = false, may_find = false, flushes = false;
     for (size_t at = 0; next_command(e, asked, &at, &c);) {
         if (is_script(&c) || finds_other_keys(e, c.row, c.argv, c.argc, c.vshard))
             return true;
         borrows |= needs_workspace(&c);
-        has_patterns |= finds_other_keys(e, c.row, c.argv, c.argc, ND_VSHARD_NONE);
+        flushes |= c.row == e->empty_row;
+        may_find |= finds_other_keys(e, c.row, c.argv, c.argc, ND_VSHARD_NONE);
+        may_find |= !asked->single && strncmp(c.row->name, "ts.", 3) == 0 && key_cache_find_keys(e);
     }
-    return borrows && has_patterns;
+    return borrows && may_find && !flushes;
 }
 
 /* Submits a script, or a transaction that has to run as scripts do. False: it is something else. */

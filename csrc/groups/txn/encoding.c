@@ -49,6 +49,8 @@ bool needs_workspace(const command *c)
 
 bool finds_other_keys(const nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t vshard)
 {
+    if (row->flags & ND_CMD_LATEST)
+        return vshard == ND_VSHARD_NONE && series_asks_latest(argv, argc) && key_cache_find_keys(e);
     return (row->flags & ND_CMD_PATTERNS) && key_cache_find_keys(e) && sort_strays(argv, argc, vshard);
 }
 

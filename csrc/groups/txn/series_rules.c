@@ -29,9 +29,38 @@ static void add(const nd_engine *e, bytes *to, const char *name, const nd_arg *k
     log_encode(to, row->id, (uint16_t)nd_vshard_of_key(key), argv, 3);
 }
 
+/* Whether the command ends a rule, and hands the target the buckets that it has not received yet. */
+static bool sends_the_rest(const nd_engine *e, const element_move *m)
+{
+    const nd_cmdrow *row = nd_cmdtab_find(e->tab, &(nd_arg){(const uint8_t *)"nd.ts.unsent", 12}, 1);
+    return m->n_rest == 0 && row->level <= e->level;
+}
+
+/* Gives the target what nd.ts.unsent has found, if that was asked. False: it failed, and e->reply is its error. */
+static bool fill_target(nd_engine *e, const element_move *m, const bytes *from, bytes *target)
+{
+    const size_t at = 4 + get32(from->p);
+    if (at == from->len)
+        return true;
+    const nd_arg reply = {from->p + at + 4, get32(from->p + at)};
+    if (reply.ptr[0] == '-') {
+        nd_reply_raw(&e->reply, reply.ptr, reply.len);
+        return false;
+    }
+    const uint8_t *buckets = (const uint8_t *)memchr(reply.ptr, '\n', reply.len) + 1;
+    const nd_arg argv[4] = {{(const uint8_t *)"nd.ts.fill", 10},
+                            m->to,
+                            m->from,
+                            {buckets, (uint32_t)(reply.ptr + reply.len - 2 - buckets)}};
+    log_encode(target, nd_cmdtab_find(e->tab, argv, 1)->id, (uint16_t)nd_vshard_of_key(&m->to), argv, 4);
+    return true;
+}
+
 void series_rule_ask(const nd_engine *e, const element_move *m, bytes *from, bytes *to)
 {
     add(e, from, "nd.ts.ends", &m->from, &m->to);
+    if (sends_the_rest(e, m))
+        add(e, from, "nd.ts.unsent", &m->from, &m->to);
     add(e, to, "nd.ts.ends", &m->to, &m->from);
 }
 
@@ -70,6 +99,8 @@ bool series_rule_decide(nd_engine *e, const element_move *m, const bytes *from, 
         nd_reply_error(&e->reply, error);
         return false;
     }
+    if (!fill_target(e, m, from, target))
+        return false;
     nd_arg argv[7] = {row_name(m->rule), m->from, m->to};
     memcpy(argv + 3, m->rest, m->n_rest * sizeof *argv);
     if (makes || (ends[0] & SERIES_FILLS))
@@ -95,7 +126,7 @@ uint32_t nd_engine_owed(nd_engine *e, const uint8_t **p, uint64_t *n)
     uint32_t notes = 0;
     e->reply.len = 0;
     for (uint32_t v = e->vshard_first; v <= e->vshard_last && notes < SERIES_OUTBOX_MAX && !e->fatal; v++) {
-        if (nd_store_count(e->store, v) == 0 || !proposes_for(e, v))
+        if (!proposes_for(e, v))
             continue;
         nd_cmd c = {.store = e->store,
                     .tab = e->tab,

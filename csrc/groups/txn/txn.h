@@ -89,7 +89,7 @@ bool is_split(const command *c); /* it has keys of several vShards, and falls ap
 /* It has keys of several vShards, and needs them all at once (workspace.h). */
 bool needs_workspace(const command *c);
 static inline bool is_script(const command *c) { return (c->row->flags & ND_CMD_TXN) != 0; }
-/* It is a SORT whose patterns name keys outside this vShard, and all nodes can run that as they run a distributed script. */
+/* It may read keys that it does not name, outside this vShard (SORT with patterns, series of several vShards with LATEST), and all nodes can run that as they run a distributed script. */
 bool finds_other_keys(const nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t vshard);
 /* The part of a split command that is about the key at argv[i]; returns how many arguments it has. */
 uint32_t take_key(const command *c, uint32_t i, nd_arg part[ND_CMD_PART_ARGS], uint32_t *vshard);

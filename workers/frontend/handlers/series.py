@@ -11,8 +11,10 @@ from typing import NamedTuple
 from nodedb_node.native.series import reduced
 from workers import resp
 from workers.frontend.context import Context
+from workers.frontend.handlers import latest
 from workers.frontend.handlers.auth import AsyncHandler
 from workers.frontend.handlers.keyspace import each_group
+from workers.frontend.handlers.sort import named
 
 TOO_LARGE = "ERR these samples are more than output_bytes_max: ask for fewer at a time"
 DENIED = "NOPERM current user doesn't have read permission to one or more keys that match the specified filter"
@@ -26,6 +28,20 @@ class Found(NamedTuple):
     key: bytes
     group: bytes
     told: bytes
+
+
+async def _find_latest(ctx: Context, argv: list[bytes], options_at: int) -> list[Found]:
+    """As _find. If LATEST needs series of other vShards, their open buckets are fetched first."""
+    try:
+        return await _find(ctx, argv)
+    except resp.ReplyError as error:
+        if not str(error).startswith(latest.FAR):
+            raise
+    words = [word.lower() for word in argv]
+    first = words.index(b"filter", options_at) + 1
+    end = words.index(b"groupby", first) if b"groupby" in words[first:] else len(words)
+    keys = [named(ctx.db, one.key) for one in await _find(ctx, [b"ts.queryindex", *argv[first:end]])]
+    return await _find(ctx, [*argv[:options_at], *await latest.open_buckets(ctx, keys), *argv[options_at:]])
 
 
 async def _find(ctx: Context, argv: list[bytes], denied: bool = True) -> list[Found]:
@@ -76,12 +92,12 @@ async def queryindex(ctx: Context, argv: list[bytes]) -> bytes:
 
 async def mget(ctx: Context, argv: list[bytes]) -> bytes:
     """Labels and the newest sample."""
-    return _joined(ctx, ((one.key, one.told) for one in await _find(ctx, argv)), 2)
+    return _joined(ctx, ((one.key, one.told) for one in await _find_latest(ctx, argv, 1)), 2)
 
 
 async def mrange(ctx: Context, argv: list[bytes]) -> bytes:
     """Labels, in RESP3 the aggregators, and the samples."""
-    found = await _find(ctx, argv)
+    found = await _find_latest(ctx, argv, 3)
     words = [word.lower() for word in argv]
     if b"groupby" in words[words.index(b"filter") :]:
         return _grouped(ctx, argv, words, found)

@@ -93,7 +93,7 @@ def arranged(elements: list[bytes], weights: Sequence[bytes | None] | None, orde
     return [elements[place] for place in places]
 
 
-async def _ask(ctx: Context, argv: list[bytes]) -> resp.Reply:
+async def ask(ctx: Context, argv: list[bytes]) -> resp.Reply:
     """The answer of the worker that has the command's first key."""
     vshard = vshard_of_slot(slot_of_key(argv[1]))
     reply = resp.decode(await ctx.call(worker_of_vshard(vshard, ctx.groups, ctx.workers), vshard, argv))
@@ -104,7 +104,7 @@ async def _ask(ctx: Context, argv: list[bytes]) -> resp.Reply:
 
 async def _field(ctx: Context, key: bytes, name: bytes) -> bytes | None:
     try:
-        found = await _ask(ctx, [b"hget", key, name])
+        found = await ask(ctx, [b"hget", key, name])
     except resp.ReplyError as error:
         if str(error).startswith("WRONGTYPE"):
             return None
@@ -139,7 +139,7 @@ async def _fetched(ctx: Context, pattern: bytes, elements: list[bytes]) -> list[
 
 
 async def _elements(ctx: Context, key: bytes) -> tuple[str, list[bytes]]:
-    told = await _ask(ctx, [b"type", key])
+    told = await ask(ctx, [b"type", key])
     assert isinstance(told, resp.Simple)
     kind = told.text
     if kind == "none":
@@ -147,7 +147,7 @@ async def _elements(ctx: Context, key: bytes) -> tuple[str, list[bytes]]:
     if kind.encode() not in READS:
         raise resp.ReplyError("WRONGTYPE Operation against a key holding the wrong kind of value")
     name, *rest = READS[kind.encode()]
-    found = await _ask(ctx, [name, key, *rest])
+    found = await ask(ctx, [name, key, *rest])
     assert isinstance(found, list)
     return kind, [one for one in found if isinstance(one, bytes)]
 
@@ -177,11 +177,11 @@ async def sort(ctx: Context, argv: list[bytes]) -> bytes:
 
 async def _store(ctx: Context, key: bytes, result: list[bytes]) -> None:
     if not result:
-        await _ask(ctx, [b"del", key])
+        await ask(ctx, [b"del", key])
         return
     payload = LIST + length(len(result)) + b"".join(length(len(value)) + value for value in result)
     payload += VERSION.to_bytes(2, "little")
-    await _ask(ctx, [b"restore", key, b"0", payload + checksum(payload).to_bytes(8, "little"), b"REPLACE"])
+    await ask(ctx, [b"restore", key, b"0", payload + checksum(payload).to_bytes(8, "little"), b"REPLACE"])
 
 
 HANDLERS: dict[str, AsyncHandler] = {"sort": sort, "sort_ro": sort}
