@@ -89,7 +89,7 @@ MUTATIONS = {
     ),
     "rule-in-script": Mutation(
         "a script over several workers gets series without their rules",
-        (("csrc/commands/rdb/cmd_dump.c", "rdb_series_write(&value, &s, true,", "rdb_series_write(&value, &s, false,"),),
+        (("csrc/commands/rdb/cmd_dump.c", "_write(&value, &s, true,", "_write(&value, &s, false,"),),
         workers=2,
     ),
     "script-ends-rule": Mutation(
