@@ -6,7 +6,6 @@ that a death at any moment leaves one whole layout in use. World file: it is a p
 other of the node.
 """
 
-import select
 import sys
 import time
 from contextlib import ExitStack, closing
@@ -14,23 +13,18 @@ from contextlib import ExitStack, closing
 import msgspec
 
 from nodedb_node import log
-from nodedb_node._native import ffi
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.host import child
 from nodedb_node.host.boot import Boot
 from nodedb_node.ids import NodeNumber
 from nodedb_node.multiraft import books
-from nodedb_node.native.engine import Engine, EngineConfig
 from nodedb_node.native.move import copy_vshard, put_group
 from nodedb_node.native.store import GroupHeader, Store
 from nodedb_node.raft import configuration as configurations
 from nodedb_node.raft.configuration import founding
 from nodedb_node.routing.partition import groups_of_worker, vshards_of_group, worker_of_group
-from workers.commands.table import build_cmdtab
-from workers.shard.checkpoint import Checkpointer
+from workers.shard.offline import checkpoint_now, engine_for_replay, now_us
 from workers.shard.recovery import checkpointer, open_log, open_store
-
-MIB = 1 << 20
 
 
 def main() -> int:
@@ -78,14 +72,14 @@ def _move_worker(boot: Boot, targets: list[Store]) -> int:
     """Recover one worker of the old layout, write all it has into its environment, copy from there."""
     groups = groups_of_worker(boot.worker, boot.groups, boot.workers)
     with open_store(boot, groups) as source:
-        with closing(_engine(boot, source)) as engine:
+        with closing(engine_for_replay(boot, source)) as engine:
             if boot.places:
                 engine.ends(boot.places)
-            old = open_log(boot, groups, source, engine, _now_us, None)
+            old = open_log(boot, groups, source, engine, now_us, None)
             for halted, why in old.halted.items():
                 line = f"group {halted} is halted: {why}; until then start with {boot.workers} workers, as before"
                 raise StartError(Exit.DATA, line)
-            _checkpoint(checkpointer(boot, groups, source, old, engine), source)
+            checkpoint_now(checkpointer(boot, groups, source, old, engine), source)
             old.close(mark=True)
         rows = 0
         for group in groups:
@@ -103,36 +97,6 @@ def _alone(header: GroupHeader, member: int) -> GroupHeader:
     before = books.carried_of(header.state, founders)
     carried = books.Carried(term=before.term, configuration=configurations.encode(founders))
     return header._replace(state=books.carried_bytes(carried))
-
-
-def _engine(boot: Boot, store: Store) -> Engine:
-    """For replay alone: no clients, no rings."""
-    config = EngineConfig(
-        worker=boot.worker,
-        workers=boot.workers,
-        groups=boot.groups,
-        generation=1,
-        connections_max=64,
-        deadline_ms=boot.config.clients.deadline_ms,
-        output_bytes_max=boot.config.clients.output_bytes_max,
-        query_bytes_max=boot.config.clients.query_bytes_max,
-        forward_bytes_max=MIB,
-        gather_bytes_max=MIB,
-        moved=False,
-    )
-    return Engine(config, store, build_cmdtab(), ffi.new("nd_metrics *"))
-
-
-def _checkpoint(checkpointer: Checkpointer, store: Store) -> None:
-    checkpointer.begin(_now_us())
-    while checkpointer.running:
-        select.select([store.checkpoint_fd()], [], [])
-        if checkpointer.on_thread(_now_us()) is None and not checkpointer.running:
-            raise OSError("no disk space for a checkpoint of the old layout")
-
-
-def _now_us() -> int:
-    return time.monotonic_ns() // 1000
 
 
 if __name__ == "__main__":

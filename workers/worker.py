@@ -21,6 +21,7 @@ import msgspec
 import uvloop
 
 from nodedb_node import __version__, log
+from nodedb_node.admin.orders import Check, Resume
 from nodedb_node.clocks.hlc import Hlc
 from nodedb_node.errors import Kind, StartError
 from nodedb_node.host import child, descriptors
@@ -49,6 +50,7 @@ from workers.frontend.listeners import Listeners
 from workers.frontend.server_info import Calls, Figures
 from workers.frontend.sessions import Sessions
 from workers.shard import recovery
+from workers.shard.check import Checks
 from workers.shard.cluster_documents import Documents
 from workers.shard.eviction import Eviction
 from workers.shard.reclaim import Reclaimer
@@ -181,6 +183,8 @@ class Worker:
         self.engines = self.sessions.router
         self.sessions.local_admin.scripts.limit(boot.config.clients.script_ms_max)
         self.documents = Documents(self.store, self.access.send, self._call_state) if boot.worker == 0 else None
+        self.checks = Checks(lambda: self.boot, self.store, self.engine, self.sessions)
+        self.sessions.local_admin.check = self.checks.own_slice
         self.checkpointer = recovery.checkpointer(boot, self.groups, self.store, self.log, self.engine)
         self.reclaimer = Reclaimer(self.store, self.checkpointer)
         self._watched = {wake.CLIENTS: self.engine.epoll_fd(), wake.BELL: self.rings.bell, wake.DISK: self.log.fd}
@@ -266,10 +270,16 @@ class Worker:
             case documents.FIND_PLACES:
                 assert self.documents is not None, "only worker 0 has them"
                 self._task(self.documents.find_places(mail.request_id))
+            case documents.CHECK:
+                self._task(self._check(mail))
             case documents.CLUSTER:
                 self._on_cluster(msgspec.msgpack.decode(mail.data, type=Cluster))
             case _:
                 raise AssertionError(f"control sent a message of type {mail.type}")
+
+    async def _check(self, mail: Mail) -> None:
+        checked = await self.checks.carry_out(msgspec.msgpack.decode(mail.data, type=Check | Resume))
+        self.access.send(documents.CHECKED, mail.request_id, msgspec.msgpack.encode(checked))
 
     def _on_cluster(self, cluster: Cluster) -> None:
         """Nodes came, went or moved."""
@@ -665,6 +675,6 @@ class Worker:
         m.store_memory_bytes, m.store_checkpoints = stats.memory_bytes, stats.checkpoints
         ahead_ms = self.log.clock.ahead_ms
         m.clock_ahead_ms, m.clock_behind_ms = max(0, ahead_ms), max(0, -ahead_ms)
-        self.log.copy_metrics(m)
+        self.log.copy_metrics(m, self.checks.damaged_groups())
         self.engines.copy_metrics(m)
         m.store_cold_reads, m.store_evictions = stats.cold_reads, stats.evictions

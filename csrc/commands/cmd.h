@@ -151,8 +151,9 @@ struct nd_cmd {
     uint8_t lacks;        /* it needs some that are not here, and has done nothing */
     size_t parts_bytes;   /* of those that it needs */
     struct nd_cold *cold; /* where they are; NULL = nowhere */
-    const nd_reach *reach; /* NULL, except in some private stores */
-    nd_waits *waits;       /* it is only to say what it waits for (cmd_waits, typed.h) */
+    const nd_reach *reach;  /* NULL, except in some private stores */
+    struct nd_guard *guard; /* checks the collections that it opens (store/coll.h); may be NULL */
+    nd_waits *waits;        /* it is only to say what it waits for (cmd_waits, typed.h) */
 };
 
 typedef struct nd_keyevent {
@@ -219,5 +220,5 @@ extern const nd_cmd_reg nd_cmds_string[], nd_cmds_bitmap[], nd_cmds_generic[], n
     nd_cmds_stream_group[], nd_cmds_stream_info[], nd_cmds_claim[], nd_cmds_series[], nd_cmds_series_read[],
     nd_cmds_search[], nd_cmds_series_find[], nd_cmds_series_several[], nd_cmds_series_owed[], nd_cmds_suggest[],
     nd_cmds_string_if[], nd_cmds_stream_refs[], nd_cmds_vset[], nd_cmds_vset_near[], nd_cmds_series_cold[],
-    nd_cmds_records[]; /* end: {NULL, NULL} */
+    nd_cmds_check[], nd_cmds_records[]; /* end: {NULL, NULL} */
 #endif

@@ -4,6 +4,7 @@
  */
 #ifndef ND_ENGINE_H
 #define ND_ENGINE_H
+#include "store/coll.h"
 #include "base/metrics.h"
 #include "base/nd.h"
 #include "base/page.h"
@@ -144,6 +145,7 @@ struct nd_engine {
     size_t made;           /* bytes of replies made since the turn, or its second half, began */
     int fatal;
     int refuse;           /* text kind, -1 = none */
+    nd_guard guard;       /* of the command that runs (groups/damage.h) */
     uint32_t entry_level; /* the apply level of the entry that is being applied, 0 = none is */
     uint32_t level;       /* commands of a higher one are refused */
     bool owes;            /* something may be owed to other vShards (groups/txn/series_rules.h) */

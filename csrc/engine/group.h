@@ -48,6 +48,7 @@ struct group {
     int64_t now_ms;      /* by which its newest applied entry judged expiry */
     uint64_t stopped_at; /* replay: the entry that cannot be applied, 0 = none */
     char *halted;        /* the error that its commands get; NULL = it serves */
+    char *damaged;       /* the same because a key is damaged; its log goes on (groups/damage.h) */
     bool shared;         /* it has members elsewhere; only then do the fields below say something */
     bool leads;          /* it takes commands; reads as long as lease_us lasts */
     uint64_t lease_us;
@@ -58,10 +59,22 @@ struct group {
     log_tail tail;
 };
 
+/* Returns the error for the commands of a group that is damaged here. A follower refers clients to its leader as ever. */
+static inline const char *damaged_text(const group *g) { return !g->shared || g->leads ? g->damaged : NULL; }
+
 /* Returns the error for the vShard's commands because its group is halted; NULL = they are served. */
 static inline const char *halted_text(const nd_engine *e, uint32_t vshard)
 {
-    return e->halted_n ? e->groups[vshard * e->cfg.groups / ND_VSHARDS].halted : NULL;
+    if (!e->halted_n)
+        return NULL;
+    const group *g = &e->groups[vshard * e->cfg.groups / ND_VSHARDS];
+    return g->halted ? g->halted : damaged_text(g);
+}
+
+/* The same for a command that may travel to another replica if this one's log has stopped. */
+static inline const char *refusal_text(const group *g, bool travels)
+{
+    return g->halted && !(g->shared && travels) ? g->halted : damaged_text(g);
 }
 
 /* A read of every vShard of one group; a write of them is run once for each (apply.c). */

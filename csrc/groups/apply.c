@@ -10,7 +10,9 @@
 #include "clients/backpressure.h"
 #include "clients/clients.h"
 #include "clients/window.h"
+#include "commands/cmd_check.h"
 #include "groups/cold_fetch.h"
+#include "groups/damage.h"
 #include "groups/evict.h"
 #include "groups/forward.h"
 #include "groups/log_tail.h"
@@ -70,6 +72,7 @@ void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv
                 .parts_bytes = 0,
                 .cold = &e->colds->cold,
                 .reach = e->reach,
+                .guard = damage_guard(e, row->flags & ND_CMD_WRITE, write_level(e)),
                 .waits = NULL};
     scope(e, row, &c);
     if (__builtin_expect(e->evictor->uses != NULL, 0))
@@ -80,6 +83,10 @@ void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv
         __builtin_expect((row->flags & ND_CMD_TIMED) || e->clients->time_all || seen->runs % RUNS_TIMED == 0, 0);
     uint64_t began_ns = timed ? nd_clock_ns(CLOCK_MONOTONIC) : 0;
     row->fn(&c);
+    if (__builtin_expect(e->guard.found != 0, 0) && damage_found(e, &c, before)) {
+        run(e, row, vshard, argv, argc, when, reply);
+        return;
+    }
     e->lacks = LACKS_NOTHING;
     if (__builtin_expect(c.lacks, 0) && (c.reads || c.stopped)) {
         e->lacks = c.lacks;
@@ -205,6 +212,8 @@ static void run_write(nd_engine *e, const nd_cmdrow *row, group *g, uint32_t vsh
         reply->len = 0; /* of a command for a whole group the last vShard's reply stands for all */
         txn_write(e, row, v, e->argv, argc, when, reply);
     }
+    if (__builtin_expect(row->fn == cmd_nd_resume, 0))
+        damage_resume(e, first);
 }
 
 /* The argument behind the name of the command at p[at..n), as decode_args would find it. */
@@ -337,6 +346,7 @@ static int apply_own(nd_engine *e, group *g, uint64_t index)
 int nd_engine_commit(nd_engine *e, const nd_commit *commits, uint32_t n, uint64_t now_us)
 {
     int stopped = 0;
+    ND_ASSERT(!nd_store_is_trying(e->store)); /* or a script's rollback would undo what is applied now */
     e->now_us = now_us;
     for (uint32_t i = 0; i < n; i++) {
         ND_ASSERT(commits[i].group < e->cfg.groups);
@@ -419,6 +429,7 @@ static int replay_entry(nd_engine *e, const nd_wal_rec *rec)
 
 int nd_engine_replay(nd_engine *e, const nd_wal_rec *recs, uint32_t n)
 {
+    ND_ASSERT(!nd_store_is_trying(e->store));
     for (uint32_t i = 0; i < n; i++) {
         if (recs[i].type != ND_WAL_ENTRY)
             continue;

@@ -30,6 +30,7 @@
 #include "clients/clients.h"
 #include "clients/window.h"
 #include "groups/apply.h"
+#include "groups/damage.h"
 #include "groups/cold_fetch.h"
 #include "groups/follower_read.h"
 #include "groups/forward.h"
@@ -115,6 +116,7 @@ void batches_free(nd_engine *e)
         log_tail_free(e, &e->groups[i]);
         chain_free(e->groups[i].flying);
         free(e->groups[i].halted);
+        free(e->groups[i].damaged);
     }
     chain_free(e->pool);
 }
@@ -265,6 +267,14 @@ void txn_or_part(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_a
         txn_take(e, row, argv, argc, to);
 }
 
+/* Returns the error for a command whose group is halted, or NULL. A client that can wait asks another replica. */
+static const char *refusal_of(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const dest *to)
+{
+    const group *g = &e->groups[vshard * e->cfg.groups / ND_VSHARDS];
+    const char *text = reads_group(row) ? NULL : refusal_text(g, to->patient);
+    return text == g->damaged && damage_admits(e, row) ? NULL : text;
+}
+
 void submit(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to,
             origin *from)
 {
@@ -279,8 +289,8 @@ void submit(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *a
             txn_or_part(e, row, vshard, argv, argc, to);
         return;
     }
-    const char *halted = halted_text(e, vshard);
-    if (halted && !reads_group(row) && !(shared && to->patient)) { /* one that can wait asks another replica */
+    const char *halted = __builtin_expect(e->halted_n != 0, 0) ? refusal_of(e, row, vshard, to) : NULL;
+    if (halted) {
         e->m->halted_refusals++;
         deliver_text(e, to, halted);
         return;

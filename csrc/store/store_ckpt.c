@@ -85,6 +85,7 @@ int nd_store_checkpoint_begin(nd_store *s, const nd_store_group *groups, uint32_
     nd_ckpt *c = &s->ckpt;
     uint16_t at[ND_GROUPS_MAX] = {0};
     uint32_t jobs = 0;
+    ND_ASSERT(!nd_store_is_trying(s)); /* uncommitted changes must never be stored */
     int rc = nd_ckpt_poll(c);
     if (s->awaiting_end)
         return -EBUSY;

@@ -224,6 +224,8 @@ bool nd_store_touched(nd_store *s)
     return touched;
 }
 
+uint64_t nd_store_changes(const nd_store *s) { return s->changes; }
+
 uint64_t nd_store_data_bytes(const nd_store *s) { return (int64_t)s->data_bytes > 0 ? s->data_bytes : 0; }
 
 uint64_t nd_store_hash(nd_store *s, uint32_t vshard) { return nd_vs_of(s, vshard)->hash; }

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from nodedb_node.routing.partition import VSHARDS
+
 
 class CreateToken(Struct, frozen=True, tag="create token"):
     """For `uses` nodes that join within `seconds`."""
@@ -81,8 +83,68 @@ class Places(Struct, frozen=True):
     indexes: list[int]
 
 
+class CheckCursor(Struct, frozen=True, array_like=True):
+    """Where a check continues: the vShard, and the place in it as csrc/commands/cmd_check.h has it."""
+
+    vshard: int = 0
+    part: int = 0
+    rows: int = 0
+    key: int = 0
+    pages: int = 0
+
+    def __post_init__(self) -> None:
+        if not (0 <= self.part < 1 << 32 and all(0 <= n < 1 << 64 for n in (self.rows, self.key, self.pages))):
+            raise ValueError("not a cursor")
+
+
+class Check(Struct, frozen=True, tag="check"):
+    """Checks the slice of this node's collections that begins at the cursor, and repairs what it finds if asked."""
+
+    cursor: CheckCursor
+    repair: bool = False
+
+    def __post_init__(self) -> None:
+        if not 0 <= self.cursor.vshard < VSHARDS:
+            raise ValueError("no such vShard")
+
+
+class Finding(Struct, frozen=True):
+    """Damage in one collection. The first `prefix` bytes of the key name its database; native/check.py has the values
+    of `part` and the bits of `damage`."""
+
+    vshard: int
+    part: int
+    key: bytes
+    db: int
+    prefix: int
+    damage: int
+
+
+class Checked(Struct, frozen=True):
+    """What a slice found, and where the next one begins."""
+
+    cursor: CheckCursor = CheckCursor()
+    findings: list[Finding] = []
+
+
+class Resume(Struct, frozen=True, tag="resume groups"):
+    """Groups that were halted because of a damaged key serve again, on all nodes."""
+
+
 class Done(Struct, frozen=True):
     """The cluster has decided so."""
 
 
-AnyOrder = CreateToken | ListTokens | RevokeToken | Drain | Remove | Transfer | FinishUpgrade | Gather | FindPlaces
+AnyOrder = (
+    CreateToken
+    | ListTokens
+    | RevokeToken
+    | Drain
+    | Remove
+    | Transfer
+    | FinishUpgrade
+    | Gather
+    | FindPlaces
+    | Check
+    | Resume
+)

@@ -72,7 +72,7 @@ def _compare(contents: Contents, found: dict[str, Part]) -> None:
 
 def restore(
     members: Iterator[Member], data_dir: str, finish: Callable[[str, Head], None] = lambda directory, head: None
-) -> Head:
+) -> tuple[Head, Contents]:
     """A new data directory, which a node starts on as after a crash at the backup's moment. finish: what is to be done
     with it, at the path that it has meanwhile, before it is there."""
     path, partial = os.path.abspath(data_dir), os.path.abspath(data_dir) + ".partial"
@@ -102,4 +102,4 @@ def restore(
     except BaseException:
         shutil.rmtree(partial, ignore_errors=True)
         raise
-    return head
+    return head, contents

@@ -16,6 +16,7 @@ VERBS = {
     "start": "start a node in the foreground",
     "status": "what a running node is doing",
     "doctor": "check this machine and data directory for what a node needs",
+    "check": "find damaged keys, and repair them",
     "config": "print or check a configuration",
     "backup": "copy a node's data, also while it runs",
     "restore": "make a data directory from a backup",

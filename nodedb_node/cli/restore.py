@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
+from functools import partial
 
 import click
 
@@ -12,6 +13,7 @@ from nodedb_node.backup.restore import restore
 from nodedb_node.backup.targets import Member, members_of_directory, members_of_stream
 from nodedb_node.cli.load import load_config
 from nodedb_node.cli.start import flags
+from nodedb_node.config import Config
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.host.datadir import cluster_of, identity_of, layout_of
 from nodedb_node.supervisor.alone import go_alone
@@ -29,18 +31,20 @@ def command(source: str, config_file: str | None, data_dir: str | None) -> int:
     config = load_config(config_file, flags({"data_dir": data_dir}))
     path = config.node.data_dir
 
-    def leave_others(directory: str, head: Head) -> None:
-        cluster = cluster_of(directory, identity_of(directory), layout_of(directory))
-        if cluster is not None:
-            go_alone(config, directory, cluster, head.places)
-
     try:
-        head = restore(opened(source), path, leave_others)
+        head, _ = restore(opened(source), path, partial(leave_others, config))
     except OSError as error:
         line = f"nothing was restored: {error.strerror or error} ({error.filename or path})"
         raise StartError(Exit.CANT_CREATE, line) from error
     click.echo(f"{path} is node {head.node_id[:16]} again; next: nodedb-node start --data-dir {path}", err=True)
     return Exit.OK.value
+
+
+def leave_others(config: Config, directory: str, head: Head) -> None:
+    """Makes the restored directory of a cluster's node a cluster of its own."""
+    cluster = cluster_of(directory, identity_of(directory), layout_of(directory))
+    if cluster is not None:
+        go_alone(config, directory, cluster, head.places)
 
 
 def opened(source: str) -> Iterator[Member]:

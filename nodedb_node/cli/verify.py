@@ -1,26 +1,57 @@
-"""nodedb-node verify DIR|-: whether a backup could be restored. World file: reads it."""
+"""nodedb-node verify DIR|-: whether a backup can be restored, and its keys are whole. World file: a scratch copy."""
 
 from __future__ import annotations
 
+import os
+import tempfile
 import time
+from functools import partial
 
 import click
+from msgspec.structs import replace
 
-from nodedb_node.backup.restore import check
-from nodedb_node.cli.restore import opened
+from nodedb_node.backup.members import Contents, Head
+from nodedb_node.backup.restore import check, restore
+from nodedb_node.cli.check import check_directory
+from nodedb_node.cli.load import load_config
+from nodedb_node.cli.restore import leave_others, opened
 from nodedb_node.cli.status import bytes_text
 from nodedb_node.errors import Exit, StartError
 
 
 @click.command("verify")
 @click.argument("source", metavar="DIR|-")
-def command(source: str) -> int:
-    """Read the whole backup in DIR, or the tar stream on standard input, and compare every checksum."""
+@click.option("--scratch", metavar="DIR", help="where the backup is restored for the walk (default: $TMPDIR or /tmp)")
+@click.option("--checksums-only", is_flag=True, help="do not restore it and walk its keys; needs no disk space")
+def command(source: str, scratch: str | None, checksums_only: bool) -> int:
+    """Read the whole backup in DIR, or the tar stream on standard input, and compare every checksum. Then restore it to
+    a temporary directory and walk its keys as `nodedb-node check` does.
+
+    Exit code 65 when the backup or a key in it is damaged."""
     try:
-        head, contents = check(opened(source))
+        if checksums_only:
+            click.echo(f"ok: {_summary(*check(opened(source)))}")
+            return Exit.OK.value
+        with tempfile.TemporaryDirectory(prefix="nodedb-verify-", dir=scratch) as directory:
+            return _restore_and_walk(source, os.path.join(os.path.abspath(directory), "data"))
     except OSError as error:
-        raise StartError(Exit.IO, f"{error.filename or source} cannot be read: {error.strerror or error}") from error
+        line = f"{error.filename or source} cannot be used: {error.strerror or error}"
+        raise StartError(Exit.IO, f"{line}; if space is short, see --scratch and --checksums-only") from error
+
+
+def _restore_and_walk(source: str, path: str) -> int:
+    config = load_config(None, {})
+    config = replace(config, log=replace(config.log, level="error"))
+    head, contents = restore(opened(source), path, partial(leave_others, config))
+    code = check_directory(config, path, is_copy=True)
+    if code == Exit.OK.value:
+        click.echo(f"ok: {_summary(head, contents)}")
+    elif code == Exit.DATA.value:
+        click.echo(f"the checksums are right ({_summary(head, contents)}): restore it, then check the new directory")
+    return code
+
+
+def _summary(head: Head, contents: Contents) -> str:
     size = sum(part.size for file in contents.files for part in file.parts)
     moment = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(head.moment_ms / 1000))
-    click.echo(f"ok: node {head.node_id[:16]} as of {moment}, {len(contents.files)} files, {bytes_text(size)}")
-    return Exit.OK.value
+    return f"node {head.node_id[:16]} as of {moment}, {len(contents.files)} files, {bytes_text(size)}"

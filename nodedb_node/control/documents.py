@@ -15,6 +15,7 @@ import msgspec
 from msgspec import Struct
 
 from nodedb_node.acl.messages import encode
+from nodedb_node.admin.orders import Check, Checked, Resume
 from nodedb_node.membership import documents
 from nodedb_node.membership.documents import Document, Places, Replace, Replaced
 
@@ -40,6 +41,7 @@ class SharedDocuments:
         self._watching: dict[int, Callable[[], None]] = {}
         self._asked: dict[int, Ended] = {}
         self._finding: dict[int, Callable[[Places], None]] = {}
+        self._checking: dict[int, Callable[[Checked | str], None]] = {}
         self._next_request = 1
 
     def watch(self, number: int, changed: Callable[[], None]) -> None:
@@ -71,6 +73,13 @@ class SharedDocuments:
         if not self._send(documents.FIND_PLACES, request, b""):
             self._finding.pop(request)(Places([], NOT_RUNNING))
 
+    def check(self, order: Check | Resume, ended: Callable[[Checked | str], None]) -> None:
+        """Has worker 0 carry out a step of `nodedb-node check`; a text says why it could not."""
+        request, self._next_request = self._next_request, self._next_request + 1
+        self._checking[request] = ended
+        if not self._send(documents.CHECK, request, encode(order)):
+            self._checking.pop(request)(NOT_RUNNING)
+
     def take(self, kind: int, request: int, data: bytes) -> bool:
         """A message of worker 0; False: not about documents."""
         if kind == documents.DOCUMENT:
@@ -89,6 +98,9 @@ class SharedDocuments:
         elif kind == documents.PLACES:
             if found := self._finding.pop(request, None):
                 found(msgspec.msgpack.decode(data, type=Places))
+        elif kind == documents.CHECKED:
+            if ended := self._checking.pop(request, None):
+                ended(msgspec.msgpack.decode(data, type=Checked | str))
         else:
             return False
         return True
@@ -99,6 +111,8 @@ class SharedDocuments:
             self._end(request, NOT_NOW)
         for request in list(self._finding):
             self._finding.pop(request)(Places([], NOT_RUNNING))
+        for request in list(self._checking):
+            self._checking.pop(request)(NOT_RUNNING)
 
     def _end(self, request: int, how: Replaced) -> None:
         ended = self._asked.pop(request, None)

@@ -20,6 +20,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from nodedb_node import log
+from nodedb_node.admin.orders import Check, Checked, Resume
 from nodedb_node.control.usersync import UserSync
 from nodedb_node.host.boot import Boot
 from nodedb_node.host.datadir import write_cluster
@@ -246,6 +247,15 @@ class Membership:
         if places.why:
             raise Refused(places.why)
         return places.indexes
+
+    async def check(self, order: Check | Resume) -> Checked:
+        """Carries out a step of `nodedb-node check`."""
+        ended: asyncio.Future[Checked | str] = asyncio.get_running_loop().create_future()
+        self._documents.check(order, partial(_end, ended))
+        checked = await ended
+        if isinstance(checked, str):
+            raise Refused(checked)
+        return checked
 
     async def take_over(self, groups: Sequence[int]) -> None:
         """This node is to lead these groups, those that it has a replica of."""

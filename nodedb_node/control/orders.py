@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from nodedb_node.admin.orders import (
     AnyOrder,
+    Check,
     CreateToken,
     Done,
     Drain,
@@ -20,6 +21,7 @@ from nodedb_node.admin.orders import (
     ListTokens,
     Places,
     Remove,
+    Resume,
     RevokeToken,
     Token,
     Tokens,
@@ -69,6 +71,10 @@ class Orders:
                 await self._membership.gather(order.backup, not order.ends)
             case FindPlaces():
                 return Places(await self._membership.find_places())
+            case Check():
+                return await self._membership.check(order)
+            case Resume():
+                await self._membership.check(order)
             case Transfer():
                 await self._membership.lead(order.group, order.node)
         return Done()

@@ -66,6 +66,7 @@ class Boot(Struct, frozen=True, kw_only=True):
     to_workers: int = 0  # of workers.redistribute alone: the layout to fill
     to_layout_dir: str = ""
     places: list[int] = []  # there: by vShard the last log entry that counts; [] = all do
+    repairs: bool = False  # of workers.check alone
     forsakes_others: bool = False  # there: what is durable here is all there is, and no other node has a say any more
 
     @property

@@ -26,10 +26,12 @@ DOCUMENT: Final = 5
 REPLACED: Final = 6
 LEAD: Final = 7  # answered by a Result of acl/messages.py
 PLACES: Final = 8
+CHECKED: Final = 9  # a Checked of admin/orders.py, or a text that says why there is none
 # Control to worker.
 REPLACE: Final = 20
 CLUSTER: Final = 21
 FIND_PLACES: Final = 22
+CHECK: Final = 23  # a Check or a Resume of admin/orders.py
 
 
 class Document(Struct, frozen=True, array_like=True):

@@ -25,6 +25,7 @@ SPREAD = 6  # transactions whose parts are in several logs: csrc/groups/txn/coor
 COLD = 7  # series, some of which lies in objects: csrc/commands/series/cold.h
 SCORERS = 7  # of searches: workers/search/scorers.py; texts in Chinese
 GATHERING = 7  # nodes that follow every group for a while: placement.py
+REPAIRS: int = lib.ND_LEVEL_REPAIRS  # of damaged keys: csrc/groups/damage.h
 TIMED = 6  # entries that name the time by which they judge expiry: csrc/groups/entry_time.h
 
 

@@ -6,6 +6,7 @@ from typing import Any
 from nodedb_node._native import ffi
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.multiraft.core import MultiRaft
+from nodedb_node.multiraft.messages import Reason
 from nodedb_node.multiraft.service import Service
 from nodedb_node.native.walio import BACKENDS, IoStats
 
@@ -27,19 +28,21 @@ class Figures:
         metrics.wal_segments = stats.segments
         metrics.wal_segment_bytes = closed_bytes + stats.segment_bytes
         metrics.nospace = stats.nospace
-        self._copy_groups(metrics.groups)
+        self._copy_groups(metrics.groups, halted)
         self._copy_members(metrics.members)
         for row, (group, why) in zip(metrics.halts, halted.items(), strict=False):
-            text = why.encode()[: ffi.sizeof(row.why) - 1]
+            text = why.encode()[: ffi.sizeof(row.why) - 1] + b"\0"
             ffi.memmove(row.why, text, len(text))
             row.group, row.held = group, 1
+        for number in range(len(halted), len(metrics.halts)):
+            metrics.halts[number].held = 0
 
-    def _copy_groups(self, rows: Any) -> None:
+    def _copy_groups(self, rows: Any, halted: Mapping[GroupId, str]) -> None:
         for _ in range(min(GROUPS, len(self._groups))):
             self._newest = (self._newest + 1) % len(self._groups)
             found = self._multi.status(self._groups[self._newest])
             row = rows[found.group]
-            row.role, row.reason = found.role, found.reason
+            row.role, row.reason = found.role, Reason.HALTED if found.group in halted else found.reason
             row.term, row.leader = self._service.leader_of(found.group)
             row.commit, row.applied, row.last = found.commit, found.applied, found.last
             row.spare = 0 if found.spare is None else found.spare + 1

@@ -818,11 +818,11 @@ class RaftLog:
     def stats(self) -> IoStats:
         return self._io.stats()
 
-    def copy_metrics(self, metrics: Any) -> None:
-        """Into an nd_metrics."""
+    def copy_metrics(self, metrics: Any, damaged: Mapping[GroupId, str] | None = None) -> None:
+        """Into an nd_metrics. damaged: groups that are halted for clients only, with the reason."""
         if self._own_turn is None:
             self._settle()
-        self._figures.copy(metrics, self._io.stats(), self._segments.bytes, self.halted)
+        self._figures.copy(metrics, self._io.stats(), self._segments.bytes, {**(damaged or {}), **self.halted})
 
     def close(self, mark: bool) -> None:
         """mark: everything written is durable and a clean end is written; without it the next start recovers."""

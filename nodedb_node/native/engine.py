@@ -325,6 +325,11 @@ class Engine:
         """Commands that waited for a leader went on since the last call: a turn has to follow."""
         return bool(lib.nd_engine_went_on(self.handle))
 
+    def damaged(self) -> list[int]:
+        """Returns the groups that are halted because a command met a damaged key."""
+        groups = ffi.new("uint32_t[]", lib.ND_GROUPS_MAX)
+        return list(groups[0 : lib.nd_engine_damaged(self.handle, groups)])
+
     def stopped_at(self, group: int) -> int:
         """The committed entry that this version cannot apply; 0 = none."""
         return int(lib.nd_engine_stopped_at(self.handle, group))

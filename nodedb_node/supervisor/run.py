@@ -13,6 +13,7 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from typing import Any
 
 import msgspec
 
@@ -33,7 +34,12 @@ from nodedb_node.supervisor.notify import Notifier
 from nodedb_node.supervisor.shared import Shared
 from nodedb_node.supervisor.watch import Watch
 
-MODULES = {"control": "nodedb_node.control", "worker": "workers", "redistribute": "workers.redistribute"}
+MODULES = {
+    "control": "nodedb_node.control",
+    "worker": "workers",
+    "redistribute": "workers.redistribute",
+    "check": "workers.check",
+}
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 # Large buffers go back to the system as soon as they are free. By itself malloc learns to keep them, up to 32 MiB each.
 HEAP = {"MALLOC_MMAP_THRESHOLD_": str(1 << 20), "MALLOC_TRIM_THRESHOLD_": str(8 << 20)}
@@ -84,7 +90,25 @@ def redistribute(
 ) -> None:
     """Bring the rows into a layout for this number of workers, in a process of its own, then switch to it."""
     layout, directory = data.next_layout(workers)
-    processes = max(data.layout.workers, workers) + 1
+    code = run_offline(
+        "redistribute",
+        config,
+        data,
+        to_workers=workers,
+        to_layout_dir=directory,
+        cluster=data.cluster if forsakes_others else None,
+        forsakes_others=forsakes_others,
+        places=list(places),
+    )
+    if code != 0:
+        line = f"the rows could not be brought from {data.layout.workers} to {workers} workers; the log says why"
+        raise StartError(Exit.IO if code > 0 else Exit.SOFTWARE, f"{line}; --workers {data.layout.workers} still works")
+    data.switch(layout)
+
+
+def run_offline(program: str, config: Config, data: DataDir, **more: Any) -> int:
+    """Runs one of MODULES on a directory where no node runs, and returns its exit code. more: fields of its Boot."""
+    processes = max(data.layout.workers, more.get("to_workers", 0)) + 1
     boot = Boot(
         role="worker",
         process=1,
@@ -106,18 +130,10 @@ def redistribute(
         bell_fds=[],
         status_fd=-1,
         config=config,
-        to_workers=workers,
-        to_layout_dir=directory,
-        cluster=data.cluster if forsakes_others else None,
-        forsakes_others=forsakes_others,
-        places=list(places),
+        **more,
     )
-    pid = spawn(MODULES["redistribute"], boot, "boot-redistribute")
-    code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
-    if code != 0:
-        line = f"the rows could not be brought from {data.layout.workers} to {workers} workers; the log says why"
-        raise StartError(Exit.IO if code > 0 else Exit.SOFTWARE, f"{line}; --workers {data.layout.workers} still works")
-    data.switch(layout)
+    pid = spawn(MODULES[program], boot, f"boot-{program}")
+    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
 
 
 def spawn(module: str, boot: Boot, name: str) -> int:

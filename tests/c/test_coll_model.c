@@ -26,7 +26,9 @@ static nd_coll open_coll(world *w, const char *name, uint8_t type)
     nd_coll h;
     nd_arg key = {(const uint8_t *)name, (uint32_t)strlen(name)};
     stamp++;
-    const nd_origin origin = {.stamp = stamp, .seed = stamp * 0x9e3779b97f4a7c15u};
+    static nd_guard guard = {.counts = true};
+    ND_ASSERT(guard.found == 0);
+    const nd_origin origin = {.guard = &guard, .stamp = stamp, .seed = stamp * 0x9e3779b97f4a7c15u};
     int rc = nd_coll_open(&h, w->s, 1, &key, type, 0, origin, &w->fatal);
     ND_ASSERT(rc == 0 || rc == 1);
     return h;

@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from nodedb_node import log
+from nodedb_node.admin.orders import Check, Checked
 from nodedb_node.native.clients import ClientsEngine, Connection, Slow
 from nodedb_node.native.metrics import bucket_start
 from nodedb_node.native.scripts import Scripts
@@ -101,6 +102,7 @@ class LocalAdmin:
         self._bound: Callable[[int, int], None] = lambda most, policy: None
         self.shared = dict[int, SharedDocument[Any]]()  # by the document's number
         self.defer: Callable[[requests.Request | Routed, int], None] = lambda question, number: None  # replies later
+        self.check: Callable[[Check], Checked]  # set by the worker
         self._apply()
 
     # ---- connections ----
@@ -337,6 +339,8 @@ class LocalAdmin:
                 return self.scripts.text(sha)
             case requests.KnownScripts(hashes):
                 return [self.scripts.text(sha) is not None for sha in hashes]
+            case Check():
+                return self.check(question)
             case requests.ForgetScripts():
                 return self.scripts.forget()
             case requests.Shared(number):

@@ -8,6 +8,7 @@ from typing import Union
 from msgspec import Struct
 from msgspec.msgpack import Decoder
 
+from nodedb_node.admin.orders import Check
 from workers import engines
 from workers.sidecar.wire import Routed
 
@@ -161,6 +162,7 @@ Request = (
     | Shared
     | AdoptShared
     | TellShared
+    | Check  # answer: Checked
 )
 
 # Decodes any request between workers, including those that an engine declares.

@@ -7,7 +7,11 @@
 
 static const nd_arg meta_key = {(const uint8_t *)"", 1};
 
-bool series_find_meta(series *s, nd_place *p) { return nd_coll_find(&s->h, ND_TREE_MAIN, &meta_key, p); }
+bool series_find_meta(series *s, nd_place *p)
+{
+    return nd_coll_find(&s->h, ND_TREE_MAIN, &meta_key, p) &&
+           p->elem.val.len >= sizeof s->meta; /* else it is damaged */
+}
 
 typedef struct reader {
     const uint8_t *p, *end;

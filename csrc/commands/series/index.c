@@ -8,14 +8,15 @@
 #define OWN_NUMBERS 0x80000000u /* of commands: so pages have other names than those that the command makes else */
 #define CLEANED 2               /* entries that are looked at when one is added */
 
-static const nd_arg name = {(const uint8_t *)"series", 6}, first_key = {(const uint8_t *)"", 1};
+const nd_arg series_index_name = {(const uint8_t *)"series", 6};
+static const nd_arg first_key = {(const uint8_t *)"", 1};
 
 static bool open_index(nd_cmd *c, uint32_t vshard, nd_coll *h)
 {
     nd_origin origin = cmd_origin(c);
     origin.number |= OWN_NUMBERS;
     origin.paged = NULL;
-    return nd_coll_open(h, c->store, vshard, &name, ND_TYPE_PAGE, 0, origin, &c->fatal) == 1;
+    return nd_coll_open(h, c->store, vshard, &series_index_name, ND_TYPE_PAGE, 0, origin, &c->fatal) == 1;
 }
 
 /* ---- entries ---- */
@@ -128,9 +129,12 @@ void series_unlist(nd_cmd *c, const nd_arg *key)
     nd_place p;
     nd_reply entry;
     const int64_t now_ms = c->now_ms;
+    nd_guard *guard = c->guard;
     c->now_ms = INT64_MIN; /* one that has expired is there until it is deleted */
+    c->guard = NULL;       /* a damaged one can be deleted */
     const bool found = !c->fatal && look(c, c->vshard, key, &s, &x);
     c->now_ms = now_ms;
+    c->guard = guard;
     if (!found)
         return;
     nd_reply_init(&entry);
@@ -144,6 +148,47 @@ void series_unlist(nd_cmd *c, const nd_arg *key)
     }
     nd_reply_free(&entry);
     series_extra_free(&x);
+}
+
+typedef struct series_keys {
+    nd_arg *v;
+    size_t n, cap;
+} series_keys;
+
+static void note_series(void *ctx, const nd_arg *key, const nd_row *row)
+{
+    series_keys *keys = ctx;
+    if (!cmd_is_series(row->type))
+        return;
+    if (keys->n == keys->cap)
+        keys->v = realloc(keys->v, (keys->cap = 2 * keys->cap + 16) * sizeof *keys->v);
+    uint8_t *copy = malloc(key->len + 1);
+    ND_ASSERT(keys->v && copy);
+    keys->v[keys->n++] = (nd_arg){memcpy(copy, key->ptr, key->len), key->len};
+}
+
+static int by_bytes(const void *a, const void *b)
+{
+    const nd_arg *x = a, *y = b;
+    return x->len != y->len ? (x->len > y->len) - (x->len < y->len) : memcmp(x->ptr, y->ptr, x->len);
+}
+
+void series_index_rebuild(nd_cmd *c)
+{
+    series_keys keys = {0};
+    uint64_t cursor = 0;
+    int rc = nd_store_page_del(c->store, c->vshard, &series_index_name);
+    if (rc >= 0)
+        rc = nd_store_scan(c->store, c->vshard, &cursor, UINT32_MAX, INT64_MIN, note_series, &keys);
+    if (rc < 0)
+        cmd_failed(c, rc);
+    if (keys.n > 0) /* the order of a scan differs between replicas */
+        qsort(keys.v, keys.n, sizeof *keys.v, by_bytes);
+    for (size_t i = 0; i < keys.n; i++) {
+        series_list(c, &keys.v[i]);
+        free((void *)keys.v[i].ptr);
+    }
+    free(keys.v);
 }
 
 /* ---- filters ---- */

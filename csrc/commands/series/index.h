@@ -32,4 +32,8 @@ void series_filters_free(series_filters *f);
  * many entries of the index it has looked at. */
 typedef void (*series_fn)(void *ctx, series *s, const series_extra *x);
 uint64_t series_find(nd_cmd *c, uint32_t vshard, uint32_t db, const series_filters *f, series_fn fn, void *ctx);
+
+extern const nd_arg series_index_name; /* of the collection, among the pages of its vShard */
+/* Replaces a damaged index by one that is made from the vShard's series. The old pages are not freed: a series may share them. */
+void series_index_rebuild(nd_cmd *c);
 #endif

@@ -34,7 +34,8 @@ typedef struct delivery {
 
 #define SAMPLE_BYTES 16
 
-static const nd_arg name = {(const uint8_t *)"owed", 4}, first_key = {(const uint8_t *)"", 1};
+const nd_arg series_outbox_name = {(const uint8_t *)"owed", 4};
+static const nd_arg first_key = {(const uint8_t *)"", 1};
 
 bool series_is_far(const series *s, const nd_arg *other)
 {
@@ -46,7 +47,7 @@ static bool open_owed(nd_cmd *c, nd_coll *h)
     nd_origin origin = cmd_origin(c);
     origin.number |= OWN_NUMBERS;
     origin.paged = NULL;
-    return nd_coll_open(h, c->store, c->vshard, &name, ND_TYPE_PAGE, 0, origin, &c->fatal) == 1;
+    return nd_coll_open(h, c->store, c->vshard, &series_outbox_name, ND_TYPE_PAGE, 0, origin, &c->fatal) == 1;
 }
 
 /* ---- notes ---- */

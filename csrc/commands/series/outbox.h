@@ -33,4 +33,6 @@ bool series_rule_parses(const nd_arg *argv, uint32_t argc);
 #define SERIES_FULL 8   /* as many as there may be */
 #define SERIES_FILLS 16 /* one of them fills the other key */
 #define SERIES_TAKES 32 /* the other one fills it */
+
+extern const nd_arg series_outbox_name; /* of the collection, among the pages of its vShard */
 #endif

@@ -59,8 +59,8 @@ static nd_called reach(nd_engine *e, uint32_t vshard, const nd_arg *key, char er
             return end(t, SPECULATE_LEAVES, vshard);
         return miss(t, key, t->held ? SPECULATE_CHANGES : SPECULATE_APART);
     }
-    if (g->halted)
-        return refuse(error, g->halted);
+    if (halted_text(e, vshard))
+        return refuse(error, halted_text(e, vshard));
     if (!t->held && (g->flying || groups_have(&t->append->plain, number) || groups_have(&e->txns->held, number)))
         return end(t, SPECULATE_WAITS, vshard);
     groups_add(&t->touched, number);

@@ -75,9 +75,10 @@ static const char *measure_one(nd_engine *e, txn *t, const command *c)
         t->writes = true;
         t->size += log_bytes(c->argv, c->argc);
     }
-    if (g->halted && !(g->shared && txn_travels(e, &t->to))) {
+    const char *halted = refusal_text(g, txn_travels(e, &t->to));
+    if (halted) {
         e->m->halted_refusals++;
-        return g->halted;
+        return halted;
     }
     return txn_find_leader(e, t, c);
 }
@@ -142,5 +143,6 @@ const char *txn_measure_call(nd_engine *e, txn *t, const script_call *call)
     nd_arg argv[2] = {{(const uint8_t *)"watch", 5}, call->argv[0]};
     const command c = {.row = e->txns->watch_row, .vshard = nd_vshard_of_key(&argv[1]), .argc = 2, .argv = argv};
     const group *g = &e->groups[c.vshard * e->cfg.groups / ND_VSHARDS];
-    return g->halted && !(g->shared && txn_travels(e, &t->to)) ? g->halted : txn_find_leader(e, t, &c);
+    const char *halted = refusal_text(g, txn_travels(e, &t->to));
+    return halted ? halted : txn_find_leader(e, t, &c);
 }

@@ -1,0 +1,63 @@
+/* damage.c: see damage.h. */
+#include "groups/damage.h"
+
+#include "groups/txn/coordinator.h"
+#include "store/check.h"
+
+#define HALTED "CLUSTERDOWN group %u is halted here, others serve: it has a damaged key; run nodedb-node check --repair"
+#define TOO_EARLY "ERR a key is damaged: finish the upgrade of the cluster, then run nodedb-node check --repair"
+#define HALF_DONE "UNKNOWN this write met a damaged key and may be done in part; run nodedb-node check --repair"
+
+static uint32_t group_of(const nd_engine *e, uint32_t vshard) { return vshard * e->cfg.groups / ND_VSHARDS; }
+
+static const char *halt(nd_engine *e, uint32_t number)
+{
+    group *g = &e->groups[number];
+    if (!g->damaged) {
+        const size_t size = sizeof HALTED + 8;
+        g->damaged = malloc(size);
+        ND_ASSERT(g->damaged);
+        snprintf(g->damaged, size, HALTED, number);
+        e->halted_n++;
+    }
+    return g->damaged;
+}
+
+bool damage_found(nd_engine *e, nd_cmd *c, size_t before)
+{
+    const nd_guard *guard = &e->guard;
+    const bool halts = e->level >= ND_LEVEL_REPAIRS && guard->vshard < ND_VSHARDS;
+    const char *error = halts ? halt(e, group_of(e, guard->vshard)) : TOO_EARLY;
+    if (c->fatal != ND_COLL_DAMAGED)
+        return false;
+    c->fatal = 0;
+    c->lacks = 0;
+    c->reply->len = before;
+    if (guard->repaired)
+        return true;
+    const bool changed = guard->changes != nd_store_changes(e->store) && guard->found == ND_DAMAGE_PAGES;
+    nd_reply_error(c->reply, changed ? HALF_DONE : error);
+    return false;
+}
+
+void damage_resume(nd_engine *e, uint32_t vshard)
+{
+    group *g = &e->groups[group_of(e, vshard)];
+    e->halted_n -= g->damaged != NULL;
+    free(g->damaged);
+    g->damaged = NULL;
+}
+
+bool damage_admits(const nd_engine *e, const nd_cmdrow *row)
+{
+    return (row->flags & ND_CMD_INTERNAL) || (e->coordinator->delete_row && row->fn == e->coordinator->delete_row->fn);
+}
+
+uint32_t nd_engine_damaged(nd_engine *e, uint32_t *groups)
+{
+    uint32_t n = 0;
+    for (uint32_t i = 0; i < e->cfg.groups && e->halted_n; i++)
+        if (e->groups[i].damaged)
+            groups[n++] = i;
+    return n;
+}

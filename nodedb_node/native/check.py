@@ -1,0 +1,44 @@
+"""csrc/commands/cmd_check.h: the search for damaged collections in one store, and their repair. World file."""
+
+from nodedb_node._native import ffi, lib
+from nodedb_node.admin.orders import CheckCursor, Finding
+from nodedb_node.native.store import Store, check
+
+COUNTS: int = lib.ND_DAMAGE_COUNTS
+MEMBERS: int = lib.ND_DAMAGE_MEMBERS
+PAGES: int = lib.ND_DAMAGE_PAGES
+KEYS: int = lib.ND_CHECK_KEYS
+INDEX: int = lib.ND_CHECK_INDEX
+OUTBOX: int = lib.ND_CHECK_OUTBOX
+
+
+class Walk:
+    """A walk over the store's vShards from a cursor on."""
+
+    def __init__(self, store: Store, cursor: CheckCursor) -> None:
+        self._store = store
+        self.vshard = cursor.vshard
+        self._at = ffi.new("nd_check_cursor *", (cursor.part, cursor.rows, cursor.key, cursor.pages))
+        self._found = ffi.new("nd_finding *")
+
+    @property
+    def cursor(self) -> CheckCursor:
+        return CheckCursor(self.vshard, self._at.part, self._at.rows, self._at.key, self._at.pages)
+
+    def step(self) -> Finding | None:
+        """Checks a bounded amount of the current vShard, which the store must own."""
+        vshard, found = self.vshard, self._found
+        damaged = check(lib.nd_check_step(self._store.handle, vshard, self._at, found), f"check of vShard {vshard}")
+        if self._at.part >= lib.ND_CHECK_DONE:
+            self.vshard += 1
+            self._at[0] = (0, 0, 0, 0)
+        if not damaged:
+            return None
+        key = bytes(ffi.buffer(found.key, found.key_len))
+        return Finding(vshard, found.part, key, found.db, found.prefix, found.damage)
+
+
+def repair(store: Store, finding: Finding, stamp: int) -> int:
+    """Repairs a collection in a store that no worker has open, and returns the damage that remains."""
+    key = ffi.from_buffer("uint8_t[]", finding.key)
+    return check(lib.nd_check_repair(store.handle, finding.vshard, finding.part, key, len(key), stamp), "repair")

@@ -1,0 +1,87 @@
+"""A running worker's part in `nodedb-node check`. Worker 0 takes control's orders and asks the worker of each slice.
+
+Invariant: a slice reads this node's replica, whoever leads its group; a repair is a command in the group's log, which
+every replica applies to its own copy. World file: tasks of the event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, Protocol
+
+from nodedb_node import log
+from nodedb_node.admin.orders import Check, Checked, Resume
+from nodedb_node.host.boot import Boot
+from nodedb_node.ids import Group, GroupId
+from nodedb_node.membership import levels
+from nodedb_node.native.engine import Engine
+from nodedb_node.native.store import Store
+from nodedb_node.routing.partition import group_of_vshard, vshards_of_group, worker_of_group
+from nodedb_node.storage.check import check_slice, is_repairable
+from workers import resp
+
+WHY = "it has a damaged key; run nodedb-node check --repair"
+TOO_EARLY = "a repair needs the newer version on every node: run nodedb-node upgrade finish first"
+
+
+class Workers(Protocol):
+    """The way to the node's workers."""
+
+    def call(self, worker: int, vshard: int, argv: list[bytes]) -> Awaitable[bytes]: ...
+    def ask(self, workers: Iterable[int], question: Any, answer: Any) -> Awaitable[list[Any]]: ...
+
+
+class Checks:
+    """Checks and repairs as one worker does them. boot: returns the worker's current Boot."""
+
+    def __init__(self, boot: Callable[[], Boot], store: Store, engine: Engine, workers: Workers) -> None:
+        self._boot, self._store, self._engine, self._workers = boot, store, engine, workers
+        self._damaged: dict[GroupId, str] = {}
+
+    def own_slice(self, order: Check) -> Checked:
+        """Checks a slice of one of this worker's groups."""
+        groups = self._boot().groups
+        group = group_of_vshard(order.cursor.vshard, groups)
+        return check_slice(self._store, order.cursor, vshards_of_group(group, groups)[-1] + 1)
+
+    async def carry_out(self, order: Check | Resume) -> Checked | str:
+        """Returns the result, or why there is none."""
+        cluster = self._boot().cluster
+        if (isinstance(order, Resume) or order.repair) and cluster is not None and cluster.level < levels.REPAIRS:
+            return TOO_EARLY
+        try:
+            return await (self._resume() if isinstance(order, Resume) else self._check(order))
+        except resp.ReplyError as error:
+            return f"the node could not finish it ({error}); run the check again"
+
+    async def _check(self, order: Check) -> Checked:
+        checked: Checked
+        (checked,) = await self._workers.ask([self._worker_of(order.cursor.vshard)], order, Checked)
+        for found in filter(is_repairable, checked.findings) if order.repair else ():
+            await self._write(found.vshard, [b"nd.repair", b"%d" % found.part, found.key])
+        return checked
+
+    async def _resume(self) -> Checked:
+        groups = self._boot().groups
+        vshards = [vshards_of_group(Group(group), groups)[0] for group in range(groups)]
+        await asyncio.gather(*(self._write(vshard, [b"nd.resume"]) for vshard in vshards))
+        return Checked()
+
+    async def _write(self, vshard: int, argv: list[bytes]) -> None:
+        reply = await self._workers.call(self._worker_of(vshard), vshard, argv)
+        if reply.startswith(b"-"):
+            raise resp.ReplyError(reply[1:].decode(errors="replace").strip())
+
+    def _worker_of(self, vshard: int) -> int:
+        boot = self._boot()
+        return worker_of_group(group_of_vshard(vshard, boot.groups), boot.groups, boot.workers)
+
+    def damaged_groups(self) -> dict[GroupId, str]:
+        """Returns the groups that are halted here because of damage, with the reason, and logs what has changed."""
+        before, self._damaged = self._damaged, {GroupId(group): WHY for group in self._engine.damaged()}
+        for group in self._damaged.keys() - before.keys():
+            log.error("group halted", group=group, why=WHY)
+        for group in before.keys() - self._damaged.keys():
+            log.info("group serves again", group=group)
+        return self._damaged

@@ -1,0 +1,42 @@
+"""What the programs share that open a worker's directory while no node runs. World file: clock and descriptors."""
+
+import select
+import time
+
+from nodedb_node._native import ffi
+from nodedb_node.config import MIB
+from nodedb_node.host.boot import Boot
+from nodedb_node.native.engine import Engine, EngineConfig
+from nodedb_node.native.store import Store
+from workers.commands.table import build_cmdtab
+from workers.shard.checkpoint import Checkpointer
+
+
+def engine_for_replay(boot: Boot, store: Store) -> Engine:
+    """For replay alone: no clients, no rings."""
+    config = EngineConfig(
+        worker=boot.worker,
+        workers=boot.workers,
+        groups=boot.groups,
+        generation=1,
+        connections_max=64,
+        deadline_ms=boot.config.clients.deadline_ms,
+        output_bytes_max=boot.config.clients.output_bytes_max,
+        query_bytes_max=boot.config.clients.query_bytes_max,
+        forward_bytes_max=MIB,
+        gather_bytes_max=MIB,
+        moved=False,
+    )
+    return Engine(config, store, build_cmdtab(), ffi.new("nd_metrics *"))
+
+
+def checkpoint_now(checkpointer: Checkpointer, store: Store) -> None:
+    checkpointer.begin(now_us())
+    while checkpointer.running:
+        select.select([store.checkpoint_fd()], [], [])
+        if checkpointer.on_thread(now_us()) is None and not checkpointer.running:
+            raise OSError("no disk space for a checkpoint")
+
+
+def now_us() -> int:
+    return time.monotonic_ns() // 1000
