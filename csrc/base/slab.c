@@ -8,13 +8,21 @@
 #include <string.h>
 #include <sys/mman.h>
 
-#ifdef __SANITIZE_ADDRESS__
+/* Checkers of memory are told what is free (POISON), what the slab may touch (UNPOISON), and what is new and unwritten (FRESH). */
+#if defined(__SANITIZE_ADDRESS__)
 #include <sanitizer/asan_interface.h>
 #define POISON(p, n) __asan_poison_memory_region(p, n)
 #define UNPOISON(p, n) __asan_unpoison_memory_region(p, n)
+#define FRESH(p, n) ((void)(p), (void)(n))
+#elif defined(ND_MEMCHECK)
+#include <valgrind/memcheck.h>
+#define POISON(p, n) ((void)VALGRIND_MAKE_MEM_NOACCESS(p, n))
+#define UNPOISON(p, n) ((void)VALGRIND_MAKE_MEM_DEFINED(p, n))
+#define FRESH(p, n) ((void)VALGRIND_MAKE_MEM_UNDEFINED(p, n))
 #else
 #define POISON(p, n) ((void)(p), (void)(n))
 #define UNPOISON(p, n) ((void)(p), (void)(n))
+#define FRESH(p, n) ((void)(p), (void)(n))
 #endif
 
 #define REGION_BYTES ((size_t)4 << 20)
@@ -236,6 +244,7 @@ void *nd_slab_alloc(nd_slab *s, size_t bytes)
     if (!c->free && c->bump + size > CHUNK_BYTES)
         chunk_unlist(s, c);
     ND_ASSERT((uintptr_t)p >> 47 == 0);
+    FRESH(p, size);
     return __builtin_expect(s->junk, 0) ? memset(p, s->junk ^ 0xff, size) : p;
 }
 
