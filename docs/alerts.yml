@@ -1,5 +1,5 @@
-# Prometheus alert rules. Made from tools/docs/alerts.py by `python -m tools.docs`; a test compares the two.
-# The metrics' prefix is nodedb_; the scrape job is expected to be called nodedb.
+# Prometheus alert rules. Generated from tools/docs/alerts.py by `python -m tools.docs`.
+# Metric names start with nodedb_. The scrape job must be named nodedb.
 groups:
   - name: nodedb-node
     rules:
@@ -15,34 +15,34 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: '/readyz says no: see /readyz?verbose'
+          summary: 'the node is not ready: see /readyz?verbose'
           runbook: docs/runbook.md#nodedbnotready
       - alert: NodedbWorkerDown
         expr: 'nodedb_process_up == 0'
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: '{{ $labels.process }} does not serve'
+          summary: '{{ $labels.process }} is not serving'
           runbook: docs/runbook.md#nodedbworkerdown
       - alert: NodedbGroupsStuck
         expr: 'nodedb_groups_stuck > 0'
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: 'Raft groups of worker {{ $labels.core }} do not move: no leader, halted, or a disk that does not answer'
+          summary: 'Raft groups of worker {{ $labels.core }} are stuck: no leader, halted, or an unresponsive disk'
           runbook: docs/runbook.md#nodedbgroupsstuck
       - alert: NodedbNoSpareNode
         expr: 'nodedb_groups_without_spare > 0'
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: 'one more lost node stops the writes of {{ $value }} groups'
+          summary: 'losing one more node would stop writes to {{ $value }} groups'
           runbook: docs/runbook.md#nodedbnosparenode
       - alert: NodedbProcessRestarts
         expr: 'increase(nodedb_process_restarts_total[30m]) > 2'
         labels: { severity: warning }
         annotations:
-          summary: '{{ $labels.process }} was started again more than twice in half an hour'
+          summary: '{{ $labels.process }} restarted more than twice in half an hour'
           runbook: docs/runbook.md#nodedbprocessrestarts
       - alert: NodedbWritesRefused
         expr: 'nodedb_nospace == 1'
@@ -55,89 +55,89 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: 'free disk space nears the floor below which writes are refused'
+          summary: 'free disk space is close to the floor, below which writes are refused'
           runbook: docs/runbook.md#nodedbdisknearlyfull
       - alert: NodedbDiskFillsUp
         expr: 'predict_linear(nodedb_disk_free_bytes[6h], 86400) < nodedb_disk_floor_bytes'
         for: 60m
         labels: { severity: warning }
         annotations:
-          summary: 'at this rate writes are refused within a day'
+          summary: 'at the current rate, the disk will be full within a day'
           runbook: docs/runbook.md#nodedbdiskfillsup
       - alert: NodedbClientCertificateEnds
         expr: 'nodedb_tls_certificate_end_seconds > 0 and nodedb_tls_certificate_end_seconds - time() < 14 * 86400'
         for: 60m
         labels: { severity: warning }
         annotations:
-          summary: 'the certificate that clients of worker {{ $labels.core }} are shown ends within two weeks'
+          summary: 'the TLS certificate of worker {{ $labels.core }} expires within two weeks'
           runbook: docs/runbook.md#nodedbclientcertificateends
       - alert: NodedbClientRevocationsEnd
         expr: 'nodedb_tls_revocation_list_next_update_seconds > 0 and nodedb_tls_revocation_list_next_update_seconds - time() < 86400'
         for: 60m
         labels: { severity: critical }
         annotations:
-          summary: 'worker {{ $labels.core }} refuses clients'' certificates from when tls_crl ends, in a day'
+          summary: 'tls_crl expires within a day: worker {{ $labels.core }} will refuse client certificates'
           runbook: docs/runbook.md#nodedbclientrevocationsend
       - alert: NodedbClockWrong
         expr: 'nodedb_clock_ahead_seconds + nodedb_clock_behind_seconds > 0.5'
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: 'the node''s clock is {{ $value }} s off the other nodes'': others lead meanwhile'
+          summary: 'the node''s clock is off by {{ $value }} s, so other nodes lead its groups'
           runbook: docs/runbook.md#nodedbclockwrong
       - alert: NodedbPasswordsGuessed
         expr: 'increase(nodedb_auth_refusals_total[10m]) > 0'
         labels: { severity: warning }
         annotations:
-          summary: 'an address failed to authenticate so often that worker {{ $labels.core }} refuses it'
+          summary: 'worker {{ $labels.core }} is refusing an address after too many failed logins'
           runbook: docs/runbook.md#nodedbpasswordsguessed
       - alert: NodedbPeersInsecure
         expr: 'nodedb_peers_insecure == 1'
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: 'nodes are not checked: anybody can be a peer, and read what it is told'
+          summary: 'peers are not authenticated: anyone can act as a node'
           runbook: docs/runbook.md#nodedbpeersinsecure
       - alert: NodedbCertificateEnds
         expr: 'nodedb_peer_certificate_not_after_seconds > 0 and nodedb_peer_certificate_not_after_seconds - time() < 5 * 86400'
         for: 60m
         labels: { severity: critical }
         annotations:
-          summary: 'the node''s certificate ends within five days: it should have been renewed long ago'
+          summary: 'the node''s certificate expires within five days, and automatic renewal has failed'
           runbook: docs/runbook.md#nodedbcertificateends
       - alert: NodedbAuthorityEnds
         expr: 'nodedb_peer_authority_not_after_seconds > 0 and nodedb_peer_authority_not_after_seconds - time() < 90 * 86400'
         for: 60m
         labels: { severity: warning }
         annotations:
-          summary: 'the cluster''s certificate authority ends within 90 days'
+          summary: 'the cluster''s CA expires within 90 days'
           runbook: docs/runbook.md#nodedbauthorityends
       - alert: NodedbRevocationsStale
         expr: 'nodedb_peer_revocation_list_next_update_seconds > 0 and nodedb_peer_revocation_list_next_update_seconds < time()'
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: 'a revocation list was not replaced in time: newer revocations are not known to this node'
+          summary: 'the revocation list has expired, so this node may miss newer revocations'
           runbook: docs/runbook.md#nodedbrevocationsstale
       - alert: NodedbSlowSyncs
         expr: 'histogram_quantile(0.99, sum by (instance, core, le) (rate(nodedb_wal_sync_seconds_bucket[5m]))) > 0.05'
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: 'log syncs of worker {{ $labels.core }} take above 50 ms (p99): the disk is slow or shared'
+          summary: 'log syncs of worker {{ $labels.core }} take over 50 ms (p99): the disk is slow or shared'
           runbook: docs/runbook.md#nodedbslowsyncs
       - alert: NodedbLoopStalls
         expr: 'histogram_quantile(0.99, sum by (instance, core, le) (rate(nodedb_loop_stall_seconds_bucket[5m]))) > 0.05'
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: 'the loop of worker {{ $labels.core }} is above 50 ms late (p99): its core is shared or too small'
+          summary: 'the event loop of worker {{ $labels.core }} runs over 50 ms late (p99): it is short of CPU'
           runbook: docs/runbook.md#nodedbloopstalls
       - alert: NodedbHeartbeatOld
         expr: 'nodedb_process_heartbeat_age_seconds > 5'
         labels: { severity: critical }
         annotations:
-          summary: 'the loop of {{ $labels.process }} does not turn'
+          summary: 'the event loop of {{ $labels.process }} is blocked'
           runbook: docs/runbook.md#nodedbheartbeatold
       - alert: NodedbOverload
         expr: 'rate(nodedb_overload_refusals_total[5m]) > 0'
@@ -157,14 +157,14 @@ groups:
         expr: 'increase(nodedb_output_limit_closed_total[10m]) > 0'
         labels: { severity: info }
         annotations:
-          summary: 'clients of worker {{ $labels.core }} were cut because they read too slowly'
+          summary: 'worker {{ $labels.core }} disconnected clients that read too slowly'
           runbook: docs/runbook.md#nodedbslowreaders
       - alert: NodedbCheckpointBehind
         expr: 'nodedb_store_dirty_bytes > 256 * 1024 * 1024 and increase(nodedb_store_checkpoints_total[15m]) == 0'
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: 'changed rows of worker {{ $labels.core }} pile up and no checkpoint finishes: a restart will take long'
+          summary: 'worker {{ $labels.core }} has many dirty rows and finishes no checkpoint: a restart will be slow'
           runbook: docs/runbook.md#nodedbcheckpointbehind
       - alert: NodedbDescriptorsHigh
         expr: 'nodedb_process_open_files > 15000'

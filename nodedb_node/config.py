@@ -40,112 +40,106 @@ def about(unit: str, reason: str) -> Meta:
 class NodeSection(Struct, frozen=True):
     """The node as a whole."""
 
-    data_dir: Annotated[str, Meta(min_length=1), about("path", "everything the node keeps is below it")] = (
+    data_dir: Annotated[str, Meta(min_length=1), about("path", "Directory for all of the node's data.")] = (
         "./nodedb-data"
     )
-    bind: Annotated[str, Meta(min_length=1), about("address", "loopback until clients authenticate: no open doors")] = (
+    bind: Annotated[str, Meta(min_length=1), about("address", "Address to listen on. Set a password first.")] = (
         "127.0.0.1"
     )
     announce: Annotated[
-        str, about("host", "the name or address that clients and other nodes reach it by; empty = the bind address")
+        str, about("host", "Name or address that clients and peers are given. Empty: the bind address.")
     ] = ""
 
 
 class ClientsSection(Struct, frozen=True):
-    """Connections that speak the Redis protocol."""
+    """Connections that use the Redis protocol."""
 
-    bind: Annotated[str, about("address", "empty = [node] bind")] = ""
-    port: Annotated[Port, about("port", "Redis's own; shared by all workers; 0 = any free one")] = 6379
-    worker_port: Annotated[Port, about("port", "worker i listens on worker_port + i; 0 = any free ones")] = 7000
+    bind: Annotated[str, about("address", "Address to listen on. Empty: [node] bind.")] = ""
+    port: Annotated[Port, about("port", "Port shared by all workers. 0: any free port.")] = 6379
+    worker_port: Annotated[Port, about("port", "Worker i listens on this + i. 0: any free ports.")] = 7000
     mode: Annotated[
-        Literal["forward", "moved"], about("choice", "the shared port forwards a foreign key or answers MOVED")
+        Literal["forward", "moved"], about("choice", "Whether the shared port forwards commands or replies MOVED.")
     ] = "forward"
     connections_max: Annotated[
         int,
         Meta(ge=1, le=1_000_000),
-        about("connections", "of the node, as Redis's maxclients; each worker takes its share"),
+        about("connections", "Client limit of the node, divided among its workers."),
     ] = 10_000
     query_bytes_max: Annotated[
-        int, Meta(ge=1 * MIB, le=1 * GIB), about("bytes", "one connection's unparsed input; holds the largest command")
+        int, Meta(ge=1 * MIB, le=1 * GIB), about("bytes", "Limit on a connection's unparsed input.")
     ] = 32 * MIB
     output_bytes_max: Annotated[
         int,
         Meta(ge=1 * MIB, le=4 * GIB),
         about(
             "bytes",
-            "one connection's unread replies; a pipeline waits before it, and a client that then reads nothing for "
-            "deadline_ms is closed",
+            "Limit on a connection's unread replies. Its pipeline pauses there, and it is closed if it reads "
+            "nothing for deadline_ms.",
         ),
     ] = 64 * MIB
     password_file: Annotated[
         str,
-        about("path", "the default user's password, on the first line; set at each start; empty = left as it is"),
+        about("path", "File whose first line becomes the default user's password at each start."),
     ] = ""
     users_file: Annotated[
         str,
-        about("path", "users of the first start, as in Redis's ACL file; later starts keep what ACL SETUSER made"),
+        about("path", "Redis ACL file that is loaded at the first start only."),
     ] = ""
     keyspace_events: Annotated[
         str,
         Meta(pattern=r"^[Ag$lshzxeKEtmdn]*$"),
-        about(
-            "letters", "which changes of keys are told to subscribers, as Redis's notify-keyspace-events; empty = none"
-        ),
+        about("letters", "Keyspace events to publish, as in notify-keyspace-events. Empty: none."),
     ] = ""
     protected_mode: Annotated[
-        bool, about("flag", "while the default user needs no password, clients come from loopback only")
+        bool, about("flag", "Accept only loopback clients while the default user has no password.")
     ] = True
     keepalive_s: Annotated[
         int,
         Meta(ge=0, le=32_767),
-        about(
-            "s", "a silent connection is asked for a sign of life; vanished clients give their place back; 0 = never"
-        ),
+        about("s", "Idle time before TCP keepalive probes detect vanished clients. 0: never."),
     ] = 300
     auth_failures_max: Annotated[
         int,
         Meta(ge=1, le=1_000_000),
-        about("failures", "per minute, address and worker; above it AUTH is refused unread for a while"),
+        about("failures", "Failed logins per minute, address and worker before AUTH is refused."),
     ] = 60
     auth_ms: Annotated[
         int,
         Meta(ge=0, le=3_600_000),
-        about("ms", "a connection that has not authenticated by then is closed; 0 = never"),
+        about("ms", "Time a connection has to authenticate. 0: no limit."),
     ] = 60_000
     tls: Annotated[
         Literal["off", "both", "only"],
-        about("choice", "both = TLS on tls_port and tls_worker_port beside the plain ports; only = no port is plain"),
+        about("choice", "both: TLS on tls_port and tls_worker_port too. only: TLS on the usual ports."),
     ] = "off"
-    tls_port: Annotated[Port, about("port", "as port, for TLS where plain ports exist too; 0 = any free one")] = 6380
-    tls_worker_port: Annotated[
-        Port, about("port", "as worker_port, for TLS where plain ports exist too; 0 = any free ones")
-    ] = 8000
-    tls_cert: Annotated[str, about("path", "PEM: the certificate and those between it and its authority")] = ""
-    tls_key: Annotated[str, about("path", "PEM: the certificate's key, without a passphrase")] = ""
-    tls_ca: Annotated[str, about("path", "PEM: authorities of clients' certificates")] = ""
+    tls_port: Annotated[Port, about("port", "Shared TLS port if tls is both. 0: any free port.")] = 6380
+    tls_worker_port: Annotated[Port, about("port", "Like worker_port, for TLS if tls is both. 0: any free ports.")] = (
+        8000
+    )
+    tls_cert: Annotated[str, about("path", "Server certificate and its chain (PEM).")] = ""
+    tls_key: Annotated[str, about("path", "Private key, without a passphrase (PEM).")] = ""
+    tls_ca: Annotated[str, about("path", "CAs that issue client certificates (PEM).")] = ""
     tls_crl: Annotated[
-        str, about("path", "PEM: a revocation list of each authority of tls_ca; empty = no certificate is revoked")
+        str, about("path", "One revocation list per CA in tls_ca (PEM). Empty: no revocation checks.")
     ] = ""
     tls_auth_clients: Annotated[
         Literal["no", "optional", "yes"],
-        about("choice", "whether a client must show a certificate of tls_ca; passwords are asked all the same"),
+        about("choice", "Whether clients need a certificate from tls_ca. Passwords are still required."),
     ] = "no"
-    tls_handshake_ms: Annotated[
-        int, Meta(ge=100, le=60_000), about("ms", "a TLS handshake not finished by then is ended")
-    ] = 4_000
+    tls_handshake_ms: Annotated[int, Meta(ge=100, le=60_000), about("ms", "Time limit of a TLS handshake.")] = 4_000
     tls_handshakes_max: Annotated[
-        int, Meta(ge=1, le=100_000), about("handshakes", "at one time and worker; more are closed at the door")
+        int, Meta(ge=1, le=100_000), about("handshakes", "Concurrent TLS handshakes per worker.")
     ] = 256
     deadline_ms: Annotated[
-        int, Meta(ge=10, le=600_000), about("ms", "a command not done by then is answered -DEADLINE or -UNKNOWN")
+        int, Meta(ge=10, le=600_000), about("ms", "Time until a command fails with -DEADLINE or -UNKNOWN.")
     ] = 4_000
     script_ms_max: Annotated[
         int,
         Meta(ge=10, le=800),
         about(
             "ms",
-            "CPU time of a script; one that takes more is stopped, and nothing of it is done. Its worker does nothing "
-            "else meanwhile: other nodes would elect new leaders",
+            "CPU time after which a script is stopped and rolled back. A script blocks its worker, so a higher "
+            "limit would trigger elections.",
         ),
     ] = 500
 
@@ -153,48 +147,46 @@ class ClientsSection(Struct, frozen=True):
 class HttpSection(Struct, frozen=True):
     """Health, metrics and the admin page, served by the control process."""
 
-    bind: Annotated[str, about("address", "empty = [node] bind")] = ""
-    port: Annotated[Port, about("port", "0 = any free one")] = 6480
+    bind: Annotated[str, about("address", "Address to listen on. Empty: [node] bind.")] = ""
+    port: Annotated[Port, about("port", "HTTP port. 0: any free port.")] = 6480
     token_file: Annotated[
         str,
-        about("path", "the token asked of everyone but loopback, at least 16 bytes; empty = admin.token in data_dir"),
+        about("path", "File with the admin token, at least 16 bytes. Empty: admin.token in data_dir."),
     ] = ""
     hosts: Annotated[
         list[str],
-        about(
-            "names", "under which loopback may ask without the token, besides addresses, localhost and the host name"
-        ),
+        about("names", "Extra host names that loopback clients may use without the token."),
     ] = []
-    tls_cert: Annotated[str, about("path", "PEM: HTTPS with this certificate; empty = plain HTTP")] = ""
-    tls_key: Annotated[str, about("path", "PEM: the certificate's key, without a passphrase")] = ""
+    tls_cert: Annotated[str, about("path", "Certificate for HTTPS (PEM). Empty: plain HTTP.")] = ""
+    tls_key: Annotated[str, about("path", "Private key, without a passphrase (PEM).")] = ""
 
 
 class PeersSection(Struct, frozen=True):
-    """Connections between the nodes of a cluster: lanes over QUIC, one UDP port per process."""
+    """Connections between nodes: QUIC, with one UDP port per process."""
 
-    bind: Annotated[str, about("address", "empty = [node] bind")] = ""
-    port: Annotated[Port, about("port", "UDP, of the control process; 0 = any free one")] = 6490
-    worker_port: Annotated[Port, about("port", "UDP, worker i on worker_port + i; 0 = any free ones")] = 6500
+    bind: Annotated[str, about("address", "Address to listen on. Empty: [node] bind.")] = ""
+    port: Annotated[Port, about("port", "UDP port of the control process. 0: any free port.")] = 6490
+    worker_port: Annotated[Port, about("port", "Worker i uses this UDP port + i. 0: any free ports.")] = 6500
     socket_bytes: Annotated[
         int,
         Meta(ge=128 * KIB, le=256 * MIB),
-        about("bytes", "send and receive buffer of a UDP socket; above net.core.rmem_max only with CAP_NET_ADMIN"),
+        about("bytes", "UDP socket buffer size. Exceeding net.core.rmem_max needs CAP_NET_ADMIN."),
     ] = 8 * MIB
-    gso: Annotated[bool, about("flag", "the kernel cuts and joins datagrams; switched off when a driver fails")] = True
+    gso: Annotated[bool, about("flag", "Use UDP segmentation offload, unless the driver fails.")] = True
     seeds: Annotated[
         list[str],
-        about("HOST:PORT", "control processes to ask where the others are, when none is where it was; names will do"),
+        about("HOST:PORT", "Peers to contact when no node is at its known address. Names are allowed."),
     ] = []
     multicast: Annotated[
         str,
-        about("HOST:PORT", "where nodes on one network that miss others say where they are; empty = nowhere"),
+        about("HOST:PORT", "Multicast group for finding peers that have moved. Empty: off."),
     ] = "239.255.64.90:6491"
     security: Annotated[
         Literal["mtls", "insecure"],
-        about("choice", "mtls = every peer shows a certificate; insecure = nobody is checked: anybody can be a peer"),
+        about("choice", "mtls: peers need certificates. insecure: anyone can act as a peer."),
     ] = "mtls"
     certificate_days: Annotated[
-        int, Meta(ge=1, le=825), about("days", "a node's certificate; renewed after two thirds, without an operator")
+        int, Meta(ge=1, le=825), about("days", "Lifetime of a node's certificate, which renews automatically.")
     ] = 30
 
 
@@ -203,53 +195,53 @@ class CpuSection(Struct, frozen=True):
 
     workers: Annotated[
         Annotated[int, Meta(ge=1, le=WORKERS_MAX)] | Auto,
-        about("processes", "auto = allowed cores - 1, at least 1, at most one per group of the data directory"),
+        about("processes", "auto: usable cores minus one, at least 1 and at most one per group."),
     ] = "auto"
-    pin: Annotated[bool | Auto, about("choice", "auto = pin when a core is left for control, and no quota applies")] = (
-        "auto"
-    )
-    control_core: Annotated[Core | Auto, about("core", "auto = the first allowed one that no worker needs")] = "auto"
+    pin: Annotated[
+        bool | Auto, about("choice", "Pin workers to cores. auto: if a core is spare and no quota applies.")
+    ] = "auto"
+    control_core: Annotated[Core | Auto, about("core", "Core for control. auto: the first spare one.")] = "auto"
     smt: Annotated[
-        Literal["all", "one"], about("choice", "one = one worker per physical core; all = per hardware thread")
+        Literal["all", "one"], about("choice", "one: a worker per physical core. all: per hardware thread.")
     ] = "one"
-    numa: Annotated[bool, about("flag", "bind a pinned worker's memory to its core's node")] = True
+    numa: Annotated[bool, about("flag", "Bind a pinned worker's memory to its NUMA node.")] = True
     cores: Annotated[
         list[Core],
-        about("cores", "the only ones the node uses: several nodes on one machine take some each; none = all"),
+        about("cores", "Cores the node may use, e.g. to share a machine between nodes. Empty: all."),
     ] = []
-    reserved: Annotated[list[Core], about("cores", "left to the system and to other programs")] = []
+    reserved: Annotated[list[Core], about("cores", "Cores to leave to other programs.")] = []
 
 
 class WalSection(Struct, frozen=True):
     """The write-ahead log of each worker."""
 
     segment_bytes: Annotated[
-        int, Meta(ge=20 * MIB, le=1 * GIB), about("bytes", "zero-filled before use; recycled when compaction passed it")
+        int, Meta(ge=20 * MIB, le=1 * GIB), about("bytes", "Size of a log file. Files are pre-zeroed and recycled.")
     ] = 64 * MIB
     backend: Annotated[
-        Literal["auto", "uring", "thread"], about("choice", "auto = io_uring where it is allowed, else a thread")
+        Literal["auto", "uring", "thread"], about("choice", "auto: io_uring where allowed, otherwise a thread.")
     ] = "auto"
     floor_bytes: Annotated[
         int,
         Meta(ge=1 * MIB, le=1024 * GIB),
-        about("bytes", "free disk space below which writes are refused; deletes and the log's own marks go on"),
+        about("bytes", "Free disk space below which writes, except deletes, are refused."),
     ] = 128 * MIB
 
 
 class StoreSection(Struct, frozen=True):
-    """Rows in memory and on disk, of each worker."""
+    """Each worker's rows, in memory and on disk."""
 
     dirty_bytes_max: Annotated[
         int,
         Meta(ge=64 * KIB, le=64 * GIB),
-        about("bytes", "changed rows that start a checkpoint, per worker; less where memory is small"),
+        about("bytes", "Dirty rows per worker that trigger a checkpoint. Lower if memory is small."),
     ] = 64 * MIB
     memory_bytes_max: Annotated[
         Annotated[int, Meta(ge=1 * MIB, le=16_384 * GIB)] | Auto,
         about(
             "bytes",
-            "rows kept in memory per worker; when changed ones take it all, writes wait for the checkpoint; auto = "
-            "half of what machine and cgroup leave beside the processes themselves, shared by the workers",
+            "Rows cached per worker. Writes wait when dirty rows fill it. auto: half of the memory left after "
+            "the processes' own needs, divided among the workers.",
         ),
     ] = "auto"
     maxmemory: Annotated[
@@ -257,8 +249,7 @@ class StoreSection(Struct, frozen=True):
         Meta(ge=0, le=1 << 60),
         about(
             "bytes",
-            "keys and values of the node, in memory and on disk; maxmemory_policy says what happens above that; "
-            "0 = any number",
+            "Limit on the node's keys and values, in memory and on disk. 0: no limit.",
         ),
     ] = 0
     maxmemory_policy: Annotated[
@@ -272,75 +263,73 @@ class StoreSection(Struct, frozen=True):
             "volatile-random",
             "volatile-ttl",
         ],
-        about("choice", "which keys are deleted above maxmemory; noeviction refuses writes instead"),
+        about("choice", "Which keys to evict above maxmemory. noeviction refuses writes instead."),
     ] = "noeviction"
     log_bytes_max: Annotated[
         int,
         Meta(ge=1 * MIB, le=1024 * GIB),
-        about("bytes", "closed log segments that start a checkpoint, per worker; bounds what a restart reads"),
+        about("bytes", "Log size per worker that triggers a checkpoint. Bounds the restart time."),
     ] = 256 * MIB
     txn_rows_max: Annotated[
-        int, Meta(ge=100, le=1_000_000), about("rows", "of one checkpoint transaction; bounds its stall of the disk")
+        int, Meta(ge=100, le=1_000_000), about("rows", "Rows per checkpoint transaction. Bounds disk stalls.")
     ] = 10_000
     txn_bytes_max: Annotated[
         int,
         Meta(ge=64 * KIB, le=1 * GIB),
-        about("bytes", "of one checkpoint transaction; a vShard with more changed rows is staged and written twice"),
+        about("bytes", "Size of a checkpoint transaction. A vShard with more dirty rows is written twice."),
     ] = 32 * MIB
     pause_us: Annotated[
-        int, Meta(ge=0, le=1_000_000), about("µs", "rest between checkpoint transactions, left to the log's syncs")
+        int, Meta(ge=0, le=1_000_000), about("µs", "Pause between checkpoint transactions, for log syncs.")
     ] = 1_000
 
 
 class IndexSection(Struct, frozen=True):
-    """Search indexes, which a process beside each worker holds."""
+    """Search indexes, which each worker's sidecar process holds."""
 
     memory_bytes_max: Annotated[
         Annotated[int, Meta(ge=1 * MIB, le=16_384 * GIB)] | Auto,
         about(
             "bytes",
-            "all indexes of one worker; one that needs more answers no queries until it is made anew; auto = a quarter "
-            "of what the worker's rows may take",
+            "Memory for one worker's indexes. An index that exceeds it fails until it is recreated. auto: a "
+            "quarter of [store] memory_bytes_max.",
         ),
     ] = "auto"
 
 
 class SqlSection(Struct, frozen=True):
-    """Connections that speak the PostgreSQL protocol. They come to worker 0, and see the tables of all."""
+    """Connections that use the PostgreSQL protocol. Worker 0 serves them."""
 
-    bind: Annotated[str, about("address", "empty = as [clients] have it")] = ""
-    port: Annotated[
-        Port, about("port", "PostgreSQL's own is 5432; 0 = none: a node serves it only where it is wanted")
-    ] = 0
-    connections_max: Annotated[
-        int, Meta(ge=1, le=10_000), about("connections", "more are refused; PostgreSQL's clients keep a pool of them")
-    ] = 100
+    bind: Annotated[str, about("address", "Address to listen on. Empty: as for [clients].")] = ""
+    port: Annotated[Port, about("port", "Port for PostgreSQL clients, usually 5432. 0: off.")] = 0
+    connections_max: Annotated[int, Meta(ge=1, le=10_000), about("connections", "Limit on PostgreSQL connections.")] = (
+        100
+    )
 
 
 class SeriesSection(Struct, frozen=True):
-    """Time series, whose old samples may lie in object storage. All nodes of a cluster have the same."""
+    """Object storage for old time series samples. Use the same values on all nodes."""
 
     cold_url: Annotated[
         str,
         about(
             "url",
-            "where old samples go: file:///directory, which all nodes share, or s3://bucket/prefix; empty = they stay",
+            "Destination of old samples: s3://bucket/prefix, or a file:///directory shared by all nodes. Empty: off.",
         ),
     ] = ""
     cold_after_s: Annotated[
         int,
         Meta(ge=0, le=100 * 366 * 86_400),
-        about("s", "a sample is old when the series has one that is newer by so much; most questions are about days"),
+        about("s", "Age, relative to the newest sample of its series, at which a sample is moved."),
     ] = 30 * 86_400
     cold_keep_s: Annotated[
         int,
         Meta(ge=86_400, le=100 * 366 * 86_400),
-        about("s", "what no series needs any more stays in storage so long: backups need it as long as you keep them"),
+        about("s", "How long unreferenced objects are kept. Match it to your backup retention."),
     ] = 30 * 86_400
     cold_memory_bytes_max: Annotated[
         int,
         Meta(ge=1 * MIB, le=1024 * GIB),
-        about("bytes", "old samples that one worker keeps at hand; a command may need half of it"),
+        about("bytes", "Cache of old samples per worker. One command may use half of it."),
     ] = 128 * MIB
 
 
@@ -350,35 +339,35 @@ class RingSection(Struct, frozen=True):
     bytes: Annotated[
         int,
         Meta(ge=256 * KIB, le=64 * MIB),
-        about("bytes", "one ring; there is one per ordered pair of processes; power of two"),
+        about("bytes", "Size of each ring, a power of two. Each ordered pair of processes has one."),
     ] = 1 * MIB
     overflow_bytes: Annotated[
         int,
         Meta(ge=1 * MIB, le=4 * GIB),
         about(
             "bytes",
-            "waiting for a full ring, per peer; clients whose commands for a peer are above half of it unanswered wait",
+            "Queue per peer for a full ring. Clients pause when unanswered commands fill half of it.",
         ),
     ] = 64 * MIB
 
 
 class SuperviseSection(Struct, frozen=True):
-    """How the supervisor treats its children."""
+    """How the supervisor restarts and stops processes."""
 
     backoff_first_ms: Annotated[
-        int, Meta(ge=1, le=60_000), about("ms", "wait before the second restart in a row; the first is at once")
+        int, Meta(ge=1, le=60_000), about("ms", "Delay before the second consecutive restart. The first is immediate.")
     ] = 100
-    backoff_max_ms: Annotated[int, Meta(ge=1, le=600_000), about("ms", "the wait doubles up to this")] = 5_000
+    backoff_max_ms: Annotated[int, Meta(ge=1, le=600_000), about("ms", "The delay doubles up to this limit.")] = 5_000
     stable_ms: Annotated[
-        int, Meta(ge=100, le=3_600_000), about("ms", "a child that lived this long starts with no wait again")
+        int, Meta(ge=100, le=3_600_000), about("ms", "Uptime after which a process's restart delay is reset.")
     ] = 10_000
     stall_ms: Annotated[
         int,
         Meta(ge=1_000, le=600_000),
-        about("ms", "a child without a loop turn for this long is killed and restarted"),
+        about("ms", "A process whose loop is blocked for this long is restarted."),
     ] = 10_000
     drain_ms: Annotated[
-        int, Meta(ge=100, le=60_000), about("ms", "children that have not ended this long after SIGTERM are killed")
+        int, Meta(ge=100, le=60_000), about("ms", "Time from SIGTERM until remaining processes are killed.")
     ] = 8_000
 
 
@@ -386,20 +375,20 @@ class LogSection(Struct, frozen=True):
     """The log, on standard error."""
 
     level: Annotated[
-        Literal["debug", "info", "warning", "error"], about("choice", "info tells starts, stops, faults")
+        Literal["debug", "info", "warning", "error"], about("choice", "info logs starts, stops and faults.")
     ] = "info"
     format: Annotated[
-        Literal["logfmt", "json"], about("choice", "json = an object per line, for programs that collect logs")
+        Literal["logfmt", "json"], about("choice", "logfmt: name=value pairs. json: one object per line.")
     ] = "logfmt"
 
 
 class ReadsSection(Struct, frozen=True):
-    """Reads of clients that say READONLY."""
+    """Follower reads, for clients that send READONLY."""
 
     stale_ms: Annotated[
         int,
         Meta(ge=0, le=STALE_MS_MAX),
-        about("ms", "so old may values be that the connected node answers without the leader; 0 = they are the newest"),
+        about("ms", "Maximum staleness of a follower read. 0: always read from the leader."),
     ] = 0
 
 
@@ -515,7 +504,7 @@ def relations(config: Config) -> Iterator[str]:
     rules = (
         (
             not config.node.announce or spelling.is_host(config.node.announce),
-            f"[node] announce: {config.node.announce} is no name or address of this host; ports are not part of it",
+            f"[node] announce: {config.node.announce} is not a host name or address; do not include a port",
         ),
         (clients.query_bytes_max >= ENTRY_BYTES_MAX, "[clients] query_bytes_max must hold the largest command, 17 MiB"),
         (clients.output_bytes_max >= ENTRY_BYTES_MAX, "[clients] output_bytes_max must hold the largest value, 17 MiB"),
@@ -525,7 +514,7 @@ def relations(config: Config) -> Iterator[str]:
         ),
         (
             (config.http.tls_cert == "") == (config.http.tls_key == ""),
-            "[http] tls_cert and tls_key go together",
+            "[http] tls_cert and tls_key must be set together",
         ),
         (
             clients.tls == "off" or (clients.tls_cert != "" and clients.tls_key != ""),
@@ -546,7 +535,8 @@ def relations(config: Config) -> Iterator[str]:
         ),
         (
             store.memory_bytes_max == "auto" or store.memory_bytes_max >= 2 * store.dirty_bytes_max,
-            "[store] memory_bytes_max must be at least twice dirty_bytes_max: one half fills while one is written",
+            "[store] memory_bytes_max must be at least twice dirty_bytes_max: one half fills while the other is "
+            "written",
         ),
         (
             supervise.backoff_first_ms <= supervise.backoff_max_ms,
@@ -575,7 +565,7 @@ def _places(peers: PeersSection) -> Iterator[str]:
                 yield f"[peers] {name}: {error}"
             else:
                 if name == "multicast" and not MULTICAST.match(host):
-                    yield f"[peers] multicast: {host} is no multicast address (224.0.0.0 to 239.255.255.255)"
+                    yield f"[peers] multicast: {host} is not a multicast address (224.0.0.0 to 239.255.255.255)"
 
 
 def clashes(config: Config, workers: int) -> Iterator[str]:
@@ -595,7 +585,7 @@ def clashes(config: Config, workers: int) -> Iterator[str]:
             for other, other_host, other_first, other_count in ranges[:i]:
                 shared = range(max(first, other_first), min(first + count, other_first + other_count))
                 if first and other_first and shared and (host == other_host or {host, other_host} & ANYWHERE):
-                    yield f"{name} and {other} both take port {shared[0]}; each needs its own"
+                    yield f"{name} and {other} both use port {shared[0]}; each needs its own"
 
 
 def _from_file(text: str, file: str, problems: list[str]) -> Sections:
@@ -614,7 +604,7 @@ def _from_file(text: str, file: str, problems: list[str]) -> Sections:
         if not isinstance(pairs, dict):
             found = _elsewhere(section)
             below = found[0] if found else _near(section, SECTIONS) or "node"
-            problems.append(f"{where}: {section}: belongs below a line [{below}]")
+            problems.append(f"{where}: {section}: belongs in the section [{below}]")
             continue
         for name, value in pairs.items():
             where = f"{file} line {_line_of(text, section, name)}"

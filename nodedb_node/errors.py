@@ -24,10 +24,12 @@ class Kind(Enum):
     TRYAGAIN = "TRYAGAIN {what}; send it again"
     CLUSTERDOWN = "CLUSTERDOWN Hash slot not served"
     NO_LEADER = "CLUSTERDOWN Hash slot not served: {why}"
-    NO_VIEW = "CLUSTERDOWN this node does not know yet who serves the slots: ask another one, or soon again"
+    NO_VIEW = "CLUSTERDOWN this node does not know the slots' leaders yet: ask another node, or retry shortly"
     NEWER = "ERR some nodes may not know this command yet: upgrade all of them, then run nodedb-node upgrade finish"
     READONLY = "READONLY You can't write against a read only replica."
-    HALTED = "CLUSTERDOWN group {group} is halted here, others serve: {why}; see docs/runbook.md, Halted groups"
+    HALTED = (
+        "CLUSTERDOWN group {group} is halted here, other groups still work: {why}; see docs/runbook.md, Halted groups"
+    )
     MOVED = "MOVED {slot} {host}:{port}"
     CROSSSLOT = "CROSSSLOT Keys in request don't hash to the same slot: give them a common {{tag}}"
     GROUPS = (

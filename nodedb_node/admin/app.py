@@ -33,12 +33,12 @@ from nodedb_node.membership.rules import Refused
 ORDER_BYTES_MAX = 4096
 
 INDEX = """nodedb-node
-/         in a browser: a page that shows all of this
-/livez    200 while the control process turns its loop
-/readyz   200 while the node serves; ?verbose shows each check, ?exclude=NAME leaves one out
+/         the admin page (in a browser)
+/livez    200 while the control process is responsive
+/readyz   200 while the node serves; ?verbose shows each check, ?exclude=NAME skips one
 /metrics  Prometheus metrics
 /status   the status document, JSON
-/api/v1/write  takes the samples of Prometheus' remote_write
+/api/v1/write  Prometheus remote write
 """
 
 
@@ -90,11 +90,11 @@ class Endpoints:
         try:
             order = msgspec.json.decode(await _body(request), type=AnyOrder)
         except UNREADABLE as error:
-            return PlainTextResponse(f"not an order: {error}\n", status_code=400)
+            return PlainTextResponse(f"invalid request: {error}\n", status_code=400)
         try:
             return Response(msgspec.json.encode(await self._order(order)), media_type="application/json")
         except (Refused, TimeoutError) as error:
-            why = str(error) or "the cluster did not decide in time: look at nodedb-node status, and try again"
+            why = str(error) or "the cluster did not decide in time: check nodedb-node status, and try again"
             return PlainTextResponse(f"{why}\n", status_code=409)
 
     async def status(self, _: Request) -> Response:

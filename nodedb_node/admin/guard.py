@@ -49,7 +49,7 @@ class Guard:
             return
         self._refused(address)
         headers = {"www-authenticate": 'Bearer realm="nodedb-node"' + (f", {ASK_PASSWORD}" if known else "")}
-        why = "under a name that is not in [http] hosts" if local else "from elsewhere than loopback"
+        why = "under a name that is not in [http] hosts" if local else "from a remote address"
         why = why if asks else "for a change"
         text = f"{why} this needs the admin token: Authorization: Bearer TOKEN\n"
         await PlainTextResponse(text, status_code=401, headers=headers)(scope, receive, send)

@@ -97,7 +97,7 @@
 
   function heading(now) {
     const self = now.nodes.find((node) => node.here);
-    const which = self ? `node ${self.number} of ${now.nodes.length}` : "a node on its own";
+    const which = self ? `node ${self.number} of ${now.nodes.length}` : "single node";
     say(byId("state"), now.ready ? "ready" : "NOT READY");
     name(byId("state"), now.ready ? "pill good" : "pill bad");
     document.title = `${now.ready ? "" : "NOT READY: "}nodedb-node ${now.clients_host}:${now.clients_port}`;
@@ -111,7 +111,7 @@
   function notes(now) {
     const found = now.reasons.map((reason) => [reason, true]);
     if (now.limited_by.name !== "none") found.push([`Limited by ${now.limited_by.name}: ${now.limited_by.detail}`, false]);
-    if (now.peers.insecure) found.push(["Peers are not checked: anybody can be one, and read what it is told.", false]);
+    if (now.peers.insecure) found.push(["Peers are not authenticated: anyone can act as a node.", false]);
     const shown = children(byId("notes"), found.length, () => made("p"));
     found.forEach(([text, bad], at) => {
       say(shown[at], text);
@@ -186,9 +186,9 @@
     if (byId("legend").firstChild) return;
     const key = (style, text) => [made("i", style), text];
     byId("legend").append(
-      "Commands a second:",
+      "Commands per second:",
       ...["idle", "to 10", "to 100", "to 1,000", "to 10,000", "more"].flatMap((text, at) => key(`cell h${at}`, text)),
-      ...key("cell stuck", "does not move"),
+      ...key("cell stuck", "is stuck"),
       ...(several ? [...key("cell follows", "follows"), ". For other nodes: log entries a second."] : []),
     );
   }
@@ -222,7 +222,7 @@
     if (!node.number) return `${node.clients} · ${now.groups} groups`;
     const parts = [node.clients, `leads ${node.led} groups`];
     if (node.reached < now.workers.length)
-      parts.push(node.reached ? `${node.reached} of ${now.workers.length} workers reached` : "NOT REACHED");
+      parts.push(node.reached ? `${node.reached} of ${now.workers.length} workers reached` : "UNREACHABLE");
     if (node.behind) parts.push(`${count(node.behind)} entries behind`);
     if (node.report && !node.report.ready) parts.push(`NOT READY: ${node.report.reason}`);
     if (node.report?.commands_per_second != null) parts.push(`${count(node.report.commands_per_second)} commands/s`);
@@ -308,7 +308,7 @@
     if (now.nodes.length) rows.push(["bulk to other nodes", "", "", transfers ? `${transfers} under way` : "none under way"]);
     for (const job of now.jobs) {
       const each = job.runs ? time((1e6 * job.seconds) / job.runs) : "–";
-      rows.push([job.name, count(job.runs), each, job.errors ? [`${job.errors} failed, the last: ${job.last_error}`, true] : "no failure"]);
+      rows.push([job.name, count(job.runs), each, job.errors ? [`${job.errors} failed, most recently: ${job.last_error}`, true] : "no failure"]);
     }
     table(byId("jobs"), ["job", "runs", "time each", "now"], rows);
   }
@@ -320,8 +320,8 @@
     if (document.hidden) return;
     try {
       const answer = await fetch("/status", { cache: "no-store", signal: AbortSignal.timeout(PATIENCE_MS) });
-      if (answer.status === 401) throw new Error("it asks for the admin token: load the page again");
-      if (!answer.ok) throw new Error(`it answers ${answer.status}`);
+      if (answer.status === 401) throw new Error("it needs the admin token: reload the page");
+      if (!answer.ok) throw new Error(`HTTP status ${answer.status}`);
       const now = await answer.json();
       answeredAt = performance.now();
       for (const part of [heading, notes, tiles, map, processes, indexes, jobs]) part(now);
@@ -341,7 +341,7 @@
     name(byId("state"), "pill bad");
     name(document.body, "stale");
     const why = error.name === "TimeoutError" ? "nothing was heard in time" : error.message;
-    say(children(byId("notes"), 1, () => made("p"))[0], `The node's control process does not answer (${why}). Clients may be served all the same.`);
+    say(children(byId("notes"), 1, () => made("p"))[0], `The node's control process does not answer (${why}). Clients may still be served.`);
     name(byId("notes").firstChild, "note bad");
   }
 

@@ -85,7 +85,7 @@ def _loop(facts: NodeFacts, worker: ProcessFacts) -> str:
 
 def _wal(facts: NodeFacts, worker: ProcessFacts) -> str:
     if worker.counters.values["nospace"]:
-        return "refuses writes for lack of disk space: free some, it takes writes again by itself"
+        return "refuses writes for lack of disk space: free some, and writes resume automatically"
     if not worker.counters.values["wal_backend"]:
         return "log is not open"
     return ""

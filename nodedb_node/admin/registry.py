@@ -89,52 +89,52 @@ def _spread(name: str, source: str, unit: str, scale: float, exponents: range, t
 WORKER_METRICS: tuple[Metric, ...] = (
     _count("commands", "commands", "commands", "Commands answered."),
     _count("write_commands", "commands_write", "commands", "Commands that went through the log."),
-    _count("noop_commands", "commands_noop", "commands", "Writes that changed nothing: answered without the log."),
+    _count("noop_commands", "commands_noop", "commands", "Writes that changed nothing and were not logged."),
     _count("read_commands", "commands_read", "commands", "Commands that only read the store."),
-    _count("stale_reads", "commands_stale", "commands", "Those of them that were answered beside the keys' leader."),
+    _count("stale_reads", "commands_stale", "commands", "Reads served by a follower."),
     _count(
         "python_commands",
         "commands_python",
         "commands",
-        "Commands answered outside the C path (CLIENT, INFO and such).",
+        "Commands handled in Python, such as CLIENT and INFO.",
     ),
     _count(
-        "forwarded_commands", "commands_forwarded", "commands", "Commands sent on to the worker that owns their key."
+        "forwarded_commands", "commands_forwarded", "commands", "Commands forwarded to the worker that owns their key."
     ),
-    _count("peer_commands", "commands_served_for_peers", "commands", "Commands done for other workers of this node."),
-    _count("error_replies", "errors", "replies", "Replies that were an error."),
+    _count("peer_commands", "commands_served_for_peers", "commands", "Commands run for other workers of this node."),
+    _count("error_replies", "errors", "replies", "Error replies."),
     _count("overload_refusals", "overload_refusals", "commands", "Commands refused because a queue was full."),
     _count("halted_refusals", "halted_refusals", "commands", "Commands refused because their Raft group is halted."),
     _count("deadline_refusals", "deadline_refusals", "commands", "Commands refused because their deadline had passed."),
     _count("protocol_errors", "protocol_errors", "connections", "Connections closed for malformed RESP."),
-    _level("client_connections", "connections", "connections", "Client connections open now."),
-    _level("blocked_clients", "clients_blocked", "connections", "Clients that wait in BLPOP and its kin."),
+    _level("client_connections", "connections", "connections", "Open client connections."),
+    _level("blocked_clients", "clients_blocked", "connections", "Clients blocked in BLPOP and similar commands."),
     _count("accepted_connections", "connections_accepted", "connections", "Client connections accepted."),
     _count("closed_connections", "connections_closed", "connections", "Client connections closed, by either side."),
     _count(
         "output_limit_closed",
         "output_limit_closed",
         "connections",
-        "Connections cut because the client read too slowly.",
+        "Connections closed because the client read too slowly.",
     ),
-    _count("tls_handshakes", "tls_handshakes", "handshakes", "TLS handshakes of clients finished."),
-    _count("tls_handshake_failures", "tls_handshake_failures", "handshakes", "TLS handshakes of clients that failed."),
-    _count("tls_refusals", "tls_refusals", "connections", "Connections closed because too many handshakes went on."),
+    _count("tls_handshakes", "tls_handshakes", "handshakes", "Completed client TLS handshakes."),
+    _count("tls_handshake_failures", "tls_handshake_failures", "handshakes", "Failed client TLS handshakes."),
+    _count("tls_refusals", "tls_refusals", "connections", "Connections closed because of tls_handshakes_max."),
     _level(
         "tls_certificate_end_seconds",
         "tls_not_after",
         "seconds",
-        "When the certificate that clients are shown ends, seconds since 1970; 0 = no TLS.",
+        "Expiry of the certificate presented to clients, in Unix seconds; 0 without TLS.",
     ),
     _level(
         "tls_revocation_list_next_update_seconds",
         "tls_lists_end",
         "seconds",
-        "When the first list of [clients] tls_crl ends and clients are refused, seconds since 1970; 0 = none.",
+        "Earliest expiry of the lists in [clients] tls_crl, in Unix seconds; 0 if there is none.",
     ),
     _count("denied_commands", "commands_denied", "commands", "Commands refused: not authenticated, or not allowed."),
-    _count("auth_failures", "auth_failures", "attempts", "Authentications with a wrong name or password."),
-    _count("auth_refusals", "auth_refusals", "attempts", "Authentications refused unread after too many failures."),
+    _count("auth_failures", "auth_failures", "attempts", "Logins with a wrong name or password."),
+    _count("auth_refusals", "auth_refusals", "attempts", "Logins refused unchecked after too many failures."),
     _count("auth_timeouts", "auth_timeouts", "connections", "Connections closed because they never authenticated."),
     _count("protected_refusals", "protected_refusals", "connections", "Connections refused by protected mode."),
     _count("received_bytes", "bytes_in", "bytes", "Bytes read from clients."),
@@ -144,11 +144,11 @@ WORKER_METRICS: tuple[Metric, ...] = (
     _count("batch_bytes", "batch_bytes", "bytes", "Bytes of the batches proposed to the log."),
     _count("wal_appends", "wal_appends", "appends", "Appends to the write-ahead log; one write and one sync each."),
     _count("wal_appended_bytes", "wal_bytes", "bytes", "Bytes appended to the write-ahead log."),
-    _level("wal_backend", "wal_backend", "1", "What writes the log: 2 io_uring, 1 a thread, 0 not open yet."),
+    _level("wal_backend", "wal_backend", "1", "Log backend: 2 io_uring, 1 thread, 0 not open yet."),
     _level("wal_segments", "wal_segments", "files", "Segment files of the write-ahead log."),
     _level("wal_segment_bytes", "wal_segment_bytes", "bytes", "Disk space of the segment files."),
     _level("store_rows", "store_rows", "rows", "Rows in the store, on disk and in memory."),
-    _level("store_answers", "store_answers", "rows", "Answers that are kept for ONCE, beside the other rows."),
+    _level("store_answers", "store_answers", "rows", "Replies stored for ONCE."),
     _level("store_resident_rows", "store_resident_rows", "rows", "Rows held in memory."),
     _level("store_dirty_rows", "store_dirty_rows", "rows", "Rows changed since they were last checkpointed."),
     _level(
@@ -157,31 +157,31 @@ WORKER_METRICS: tuple[Metric, ...] = (
         "bytes",
         "Bytes of the rows changed since they were last checkpointed.",
     ),
-    _level("store_memory_bytes", "store_memory_bytes", "bytes", "Memory of the store."),
-    _level("store_data_bytes", "store_data_bytes", "bytes", "Keys and values of all rows, in memory and on disk."),
-    _count("keys_evicted", "keys_evicted", "keys", "Keys deleted because of maxmemory."),
+    _level("store_memory_bytes", "store_memory_bytes", "bytes", "Memory used by the store."),
+    _level("store_data_bytes", "store_data_bytes", "bytes", "Size of all keys and values, in memory and on disk."),
+    _count("keys_evicted", "keys_evicted", "keys", "Keys evicted because of maxmemory."),
     _count("store_checkpoints", "store_checkpoints", "checkpoints", "Checkpoints finished."),
-    _count("keyspace_hits", "keyspace_hits", "keys", "Keys that commands which only read have found."),
-    _count("keyspace_misses", "keyspace_misses", "keys", "Keys that commands which only read have not found."),
-    _count("store_cold_reads", "store_cold_reads", "reads", "Reads that had to look on disk."),
+    _count("keyspace_hits", "keyspace_hits", "keys", "Keys found by read-only commands."),
+    _count("keyspace_misses", "keyspace_misses", "keys", "Keys not found by read-only commands."),
+    _count("store_cold_reads", "store_cold_reads", "reads", "Reads that went to disk."),
     _count("store_evictions", "store_evictions", "rows", "Clean rows dropped from memory."),
-    _count("store_expired_rows", "store_expired", "rows", "Rows deleted because their time was over."),
-    _level("index_behind", "index_behind", "rows", "Changed rows that the index process has not been told yet."),
-    _level("tables_behind", "tables_behind", "rows", "Changed rows that the SQL process has not been told yet."),
-    _count("tables_starts", "tables_starts", "starts", "Starts of the SQL process; more than one: it has died."),
-    _count("index_starts", "index_starts", "starts", "Starts of the index process; more than one: it has died."),
+    _count("store_expired_rows", "store_expired", "rows", "Rows deleted because they expired."),
+    _level("index_behind", "index_behind", "rows", "Changed rows not yet sent to the index process."),
+    _level("tables_behind", "tables_behind", "rows", "Changed rows not yet sent to the SQL process."),
+    _count("tables_starts", "tables_starts", "starts", "Starts of the SQL process; more than one means that it died."),
+    _count("index_starts", "index_starts", "starts", "Starts of the index process; more than one means that it died."),
     _count("ring_full", "ring_tx_full", "messages", "Messages to another process that found its ring full."),
-    _count("core_moves", "core_moves", "moves", "Times a pinned worker left a crowded core or went home."),
+    _count("core_moves", "core_moves", "moves", "Times a pinned worker left its busy core or returned to it."),
     _level("nospace", "nospace", "1", "1 while writes are refused for lack of disk space."),
-    _clock("ahead", "The machine's clock is ahead of the median of the nodes' clocks by this."),
-    _clock("behind", "The machine's clock is behind the median of the nodes' clocks by this."),
+    _clock("ahead", "How far this clock is ahead of the cluster's median."),
+    _clock("behind", "How far this clock is behind the cluster's median."),
     _spread(
         "command_seconds",
         "command_us",
         "seconds",
         1e-6,
         range(4, 24),
-        "From a command parsed to its reply written; one sample per turn and batch.",
+        "Time from parsing a command to writing its reply; one sample per turn and batch.",
         steps=4,
     ),
     _spread(
@@ -190,7 +190,7 @@ WORKER_METRICS: tuple[Metric, ...] = (
         "seconds",
         1e-6,
         range(4, 24),
-        "From an append submitted to its bytes durable.",
+        "Time from submitting an append until it is durable.",
         steps=4,
     ),
     _spread("batch_commands", "batch_commands", "commands", 1.0, range(13), "Commands in a batch."),
@@ -200,7 +200,7 @@ WORKER_METRICS: tuple[Metric, ...] = (
         "seconds",
         1e-6,
         range(6, 24),
-        "How late the loop looked at a timer: one of 1 ms while a checkpoint runs, one of 100 or 250 ms always.",
+        "Event loop delay, sampled every 100 or 250 ms, and every 1 ms during a checkpoint.",
         steps=4,
     ),
     _spread("checkpoint_seconds", "checkpoint_ms", "seconds", 1e-3, range(3, 20), "Duration of a checkpoint."),
@@ -225,14 +225,12 @@ def _process(name: str, kind: Kind, source: str, unit: str, text: str) -> Metric
 
 PROCESS_METRICS: tuple[Metric, ...] = (
     _process("up", Kind.GAUGE, "up", "1", "1 while the process serves, 0 while it starts, drains or is gone."),
-    _process("generation", Kind.GAUGE, "generation", "1", "How often the process was started since the node was."),
-    _process("restarts", Kind.COUNTER, "restarts", "restarts", "How often the process was started again."),
+    _process("generation", Kind.GAUGE, "generation", "1", "Starts of the process since the node started."),
+    _process("restarts", Kind.COUNTER, "restarts", "restarts", "Restarts of the process."),
     _process(
-        "heartbeat_age_seconds", Kind.GAUGE, "heartbeat_age", "seconds", "Time since the process's loop last turned."
+        "heartbeat_age_seconds", Kind.GAUGE, "heartbeat_age", "seconds", "Time since the process's event loop last ran."
     ),
-    _process(
-        "start_time_seconds", Kind.GAUGE, "start_time", "seconds", "When the process was started, seconds since 1970."
-    ),
+    _process("start_time_seconds", Kind.GAUGE, "start_time", "seconds", "Start time of the process, in Unix seconds."),
     _process("cpu_seconds", Kind.COUNTER, "cpu_seconds", "seconds", "User and system time of the running process."),
     _process(
         "resident_bytes", Kind.GAUGE, "resident_bytes", "bytes", "Resident memory; shared pages count in each process."
@@ -254,22 +252,24 @@ def _node(name: str, unit: str, text: str, labels: tuple[str, ...] = ()) -> Metr
 
 
 INFO = _node(
-    "info", "1", "Always 1; its labels say which node and version answers.", ("version", "node_id", "cluster_id")
+    "info", "1", "Always 1; the labels identify the node and its version.", ("version", "node_id", "cluster_id")
 )
 READY = _node("ready", "1", "1 while /readyz answers 200.")
 READY_CHECK = _node("ready_check", "1", "1 while the named readiness check passes.", ("check",))
-START_TIME = _node("start_time_seconds", "seconds", "When the node was started, seconds since 1970.")
+START_TIME = _node("start_time_seconds", "seconds", "Start time of the node, in Unix seconds.")
 DISK_SIZE = _node("disk_size_bytes", "bytes", "Size of the data directory's file system.")
-DISK_FREE = _node("disk_free_bytes", "bytes", "Space a node may still use on the data directory's file system.")
+DISK_FREE = _node("disk_free_bytes", "bytes", "Free space on the data directory's file system.")
 DISK_FLOOR = _node("disk_floor_bytes", "bytes", "Free space below which writes are refused.")
 GROUPS_THIN = _node(
-    "groups_without_spare", "groups", "Groups led here that stop if one more node fails, of three or more."
+    "groups_without_spare",
+    "groups",
+    "Groups led here that would stop if one more node failed (clusters of three or more).",
 )
 ADMIN_REFUSALS = Metric(
     name="admin_refusals",
     kind=Kind.COUNTER,
     unit="requests",
-    help="Admin requests from elsewhere than loopback that were refused for lack of the token (401).",
+    help="HTTP requests refused for lack of the admin token (401).",
     source="admin_refusals",
     labels=(),
 )
@@ -277,33 +277,33 @@ NODE_METRICS: tuple[Metric, ...] = (
     *(INFO, READY, READY_CHECK, START_TIME, DISK_SIZE, DISK_FREE, DISK_FLOOR, GROUPS_THIN, ADMIN_REFUSALS),
 )
 
-PEERS_INSECURE = _node(
-    "peers_insecure", "1", "1 while peers are not checked: anybody can be one, and read what it is told."
-)
+PEERS_INSECURE = _node("peers_insecure", "1", "1 while peers are not authenticated.")
 PEERS_INSECURE_WARNINGS = Metric(
     name="peers_insecure_warnings",
     kind=Kind.COUNTER,
     unit="warnings",
-    help="Warnings that peers are not checked: one at the start and one each minute.",
+    help="Warnings about insecure mode: one at startup and one per minute.",
     source="insecure_warnings",
     labels=(),
 )
 PEER_CERTIFICATE = _node(
-    "peer_certificate_not_after_seconds", "seconds", "When this node's certificate ends, seconds since 1970; 0 = none."
+    "peer_certificate_not_after_seconds",
+    "seconds",
+    "Expiry of this node's certificate, in Unix seconds; 0 if there is none.",
 )
 PEER_AUTHORITY = _node(
     "peer_authority_not_after_seconds",
     "seconds",
-    "When the authority that ends last ends, seconds since 1970; 0 = none.",
+    "Latest expiry of the trusted CAs, in Unix seconds; 0 if there is none.",
 )
 PEER_LIST = _node(
     "peer_revocation_list_next_update_seconds",
     "seconds",
-    "When the revocation list that is due first must have been replaced, seconds since 1970; 0 = none.",
+    "Earliest due date of the revocation lists, in Unix seconds; 0 if there is none.",
 )
-PEER_AUTHORITIES = _node("peer_authorities", "authorities", "Authorities that are trusted: 1, or 2 during a rotation.")
+PEER_AUTHORITIES = _node("peer_authorities", "authorities", "Trusted CAs: 1, or 2 during a rotation.")
 PEER_TRUST_GENERATION = _node(
-    "peer_trust_generation", "1", "Number of the state of certificates, pins and lists that peers are judged by."
+    "peer_trust_generation", "1", "Version of the certificates, pins and lists that peers are verified against."
 )
 PEER_METRICS: tuple[Metric, ...] = (
     PEERS_INSECURE,
@@ -331,18 +331,18 @@ def _followed(what: str, name: str, source: str, unit: str, text: str, scale: fl
 _index, _table = partial(_followed, "index"), partial(_followed, "table")
 
 INDEX_METRICS = (
-    _index("documents", "held", "documents", "Documents in the search index, also of replicas."),
+    _index("documents", "held", "documents", "Documents in the search index, including replicas."),
     _index("refused", "refused", "documents", "Documents whose values did not fit their fields."),
     _index("bytes", "bytes", "bytes", "Memory of the search index."),
-    _index("scanned_ratio", "scanned_percent", "1", "Part of the rows that the index has been filled from.", 0.01),
-    _index("ready", "ready", "1", "1 while the index answers; not while it is filled, full or down."),
+    _index("scanned_ratio", "scanned_percent", "1", "Fraction of the rows scanned to build the index.", 0.01),
+    _index("ready", "ready", "1", "1 while the index serves queries; 0 while it is building, full or down."),
 )
 TABLE_METRICS = (
-    _table("rows", "held", "rows", "Rows of the SQL table, also of replicas."),
-    _table("refused", "refused", "values", "Values that are NULL as they do not fit their column's type."),
+    _table("rows", "held", "rows", "Rows in the SQL table, including replicas."),
+    _table("refused", "refused", "values", "Values that are NULL because they do not fit their column's type."),
     _table("bytes", "bytes", "bytes", "Memory of the SQL table."),
-    _table("scanned_ratio", "scanned_percent", "1", "Part of the rows that the table has been filled from.", 0.01),
-    _table("ready", "ready", "1", "1 while the table answers; not while it is filled, full or down."),
+    _table("scanned_ratio", "scanned_percent", "1", "Fraction of the rows scanned to build the table.", 0.01),
+    _table("ready", "ready", "1", "1 while the table serves queries; 0 while it is building, full or down."),
 )
 
 GROUP = ("core", "group")
@@ -361,7 +361,7 @@ def _group(name: str, source: str, unit: str, text: str) -> Metric:
 
 
 GROUP_METRICS: tuple[Metric, ...] = (
-    _group("role", "role", "1", "Of the replica here: 0 follower, 1 asks for votes in advance, 2 candidate, 3 leader."),
+    _group("role", "role", "1", "Role of the local replica: 0 follower, 1 pre-candidate, 2 candidate, 3 leader."),
     _group("term", "term", "1", "Raft term."),
     _group("leader", "leader", "1", "Number of the node that leads the group, 0 = not known."),
     _group("commit_index", "commit", "entries", "Entries of the group's log known to be committed."),
@@ -373,7 +373,7 @@ MEMBER_BEHIND = Metric(
     name="member_behind",
     kind=Kind.GAUGE,
     unit="entries",
-    help="Entries that a node has not acknowledged, of the group led here where these are most.",
+    help="Largest number of entries that a node has not acknowledged, over the groups led here.",
     source="behind",
     labels=("core", "node"),
 )
@@ -391,15 +391,17 @@ COMMAND_SECONDS = Metric(
     name="command_run_seconds",
     kind=Kind.COUNTER,
     unit="seconds",
-    help="Time that commands of this name ran, by those runs that were timed.",
+    help="Execution time by command, for the calls that were timed.",
     source="seconds",
     labels=COMMAND,
 )
 COMMAND_METRICS: tuple[Metric, ...] = (COMMAND_CALLS, COMMAND_SECONDS)
 
 GROUPS_LED = _level("groups_led", "led", "groups", "Raft groups that this worker leads.")
-GROUPS_STUCK = _level("groups_stuck", "stuck", "groups", "Raft groups here that do not move: no leader, or worse.")
-GROUPS_HALTED = _level("groups_halted", "halted", "groups", "Raft groups here that serve no more, while others do.")
+GROUPS_STUCK = _level(
+    "groups_stuck", "stuck", "groups", "Raft groups that are stuck: leaderless, halted, quarantined or stalled."
+)
+GROUPS_HALTED = _level("groups_halted", "halted", "groups", "Raft groups that are halted.")
 GROUP_SUMS: tuple[Metric, ...] = (GROUPS_LED, GROUPS_STUCK, GROUPS_HALTED)
 
 LOOP = ("loop",)
@@ -407,7 +409,7 @@ LOOP_RUNS = Metric(
     name="loop_runs",
     kind=Kind.COUNTER,
     unit="runs",
-    help="Times a control loop did its work.",
+    help="Runs of a control loop.",
     source="runs",
     labels=LOOP,
 )
@@ -434,24 +436,28 @@ def _lane(name: str, unit: str, text: str, kind: Kind = Kind.COUNTER) -> Metric:
 
 
 LANE_METRICS: tuple[Metric, ...] = (
-    _lane("sessions", "sessions", "Sessions with processes of other nodes that stand now.", Kind.GAUGE),
-    _lane("sessions_begun", "sessions", "Sessions that began: certificate, greeting and generation were right."),
-    _lane("sessions_lost", "sessions", "Sessions that ended, in order or not."),
-    _lane("dials", "connections", "Connections that this process began."),
-    _lane("refused_peers", "connections", "Connections that this process refused: certificate, greeting, generation."),
+    _lane("sessions", "sessions", "Open sessions with processes of other nodes.", Kind.GAUGE),
+    _lane("sessions_begun", "sessions", "Sessions established."),
+    _lane("sessions_lost", "sessions", "Sessions ended, cleanly or not."),
+    _lane("dials", "connections", "Connections that this process dialled."),
+    _lane(
+        "refused_peers",
+        "connections",
+        "Connections that this process refused for their certificate, greeting or generation.",
+    ),
     _lane("refused_by_peers", "connections", "Connections of this process that a peer refused or cut off."),
     _lane("frames_in", "frames", "Frames received from peers."),
-    _lane("frames_out", "frames", "Frames given to connections with peers."),
+    _lane("frames_out", "frames", "Frames sent to peers."),
     _lane("bytes_in", "bytes", "Bytes of streams received from peers."),
-    _lane("bytes_out", "bytes", "Bytes of frames given to connections with peers, bulk apart."),
+    _lane("bytes_out", "bytes", "Bytes of frames sent to peers, excluding bulk transfers."),
     _lane("datagrams_in", "datagrams", "UDP datagrams received."),
     _lane("datagrams_out", "datagrams", "UDP datagrams sent."),
-    _lane("packets_lost", "packets", "QUIC packets declared lost, of connections that have ended."),
+    _lane("packets_lost", "packets", "QUIC packets lost on connections that have ended."),
     _lane("calls", "calls", "Requests to peers."),
-    _lane("calls_unknown", "calls", "Requests whose outcome is not known: the session ended first."),
+    _lane("calls_unknown", "calls", "Requests whose outcome is unknown because the session ended."),
     _lane("calls_late", "calls", "Requests not answered within their deadline."),
-    _lane("full", "messages", "Messages and requests refused because a queue was full or no session stood."),
-    _lane("requests_repeated", "requests", "Requests that a peer asked again and that were not done again."),
+    _lane("full", "messages", "Messages and requests refused because a queue was full or there was no session."),
+    _lane("requests_repeated", "requests", "Requests that a peer resent and that were not run again."),
     _lane("bulk_bytes_in", "bytes", "Bytes of bulk transfers received."),
     _lane("bulk_bytes_out", "bytes", "Bytes of bulk transfers sent."),
 )

@@ -28,7 +28,7 @@ SECONDS_MAX = 25.0  # senders wait for 30
 KIND = re.compile(r"application/x-protobuf(?:;\s*proto=(prometheus\.WriteRequest|io\.prometheus\.write\.v2\.Request))?")
 SPAN = re.compile(r"(\d{1,9})(ms|s|m|h|d|w|y)")
 SPANS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000, "y": 31_536_000_000}
-TOO_LARGE = f"a body may hold {BYTES_MAX >> 20} MiB: have the sender send fewer samples at once"
+TOO_LARGE = f"a body may hold {BYTES_MAX >> 20} MiB: send fewer samples per request"
 ASK_PASSWORD = 'Basic realm="nodedb-node: a user of the node", charset="UTF-8"'
 NEEDS_TLS = "with [clients] tls = only a password must come over HTTPS: set [http] tls_cert and tls_key"
 NO_SERIES = b"ERR TSDB: the key does not exist"
@@ -133,7 +133,7 @@ def _second(request: Request) -> bool:
     """Whether the body is of version 2 of the protocol."""
     kind = KIND.fullmatch(request.headers.get("content-type", ""))
     if kind is None or request.headers.get("content-encoding") != "snappy":
-        raise Answer(415, "the body is to be of type application/x-protobuf, packed with snappy")
+        raise Answer(415, "the body must be application/x-protobuf, compressed with snappy")
     return (kind[1] or "").startswith("io.")
 
 
@@ -152,7 +152,7 @@ def _read(body: bytes, second: bool, retention_ms: int) -> Metrics:
     except TooLarge:
         raise Answer(413, TOO_LARGE) from None
     except ValueError:
-        raise Answer(400, "the body is no write request of Prometheus, or is damaged") from None
+        raise Answer(400, "the body is not a Prometheus write request, or is damaged") from None
 
 
 def _retention_ms(request: Request) -> int:

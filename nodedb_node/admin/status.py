@@ -491,7 +491,7 @@ DISK_NEAR = 2
 
 def limiting(now: NodeFacts, pairs: Pairs) -> Limiting:
     """The first thing in order of severity that bounds the node; `none` when nothing known does."""
-    return next(_limits(now, pairs), Limiting("none", "nothing known limits this node"))
+    return next(_limits(now, pairs), Limiting("none", "no known bottleneck"))
 
 
 def _limits(now: NodeFacts, pairs: Pairs) -> Iterator[Limiting]:
@@ -505,7 +505,7 @@ def _limits(now: NodeFacts, pairs: Pairs) -> Iterator[Limiting]:
         (
             "overload",
             "overload_refusals",
-            "commands were refused because a queue was full: more workers, or fewer clients",
+            "commands were refused because a queue was full: add workers or reduce the load",
         ),
         (
             "ring_full",
@@ -522,7 +522,7 @@ def _limits(now: NodeFacts, pairs: Pairs) -> Iterator[Limiting]:
             "cpu",
             "loop_stall_us",
             STALL_US_SLOW,
-            "the loop is up to {ms} ms late (p99): the core is shared or too small",
+            "the loop is up to {ms} ms late (p99): the worker is short of CPU",
         ),
     ):
         for worker, earlier in pairs:

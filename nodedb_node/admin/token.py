@@ -37,7 +37,7 @@ class AdminToken:
             try:
                 self._token = read(self.path)
             except StartError as error:
-                log.error("the admin token cannot be used; the one before counts still", reason=error)
+                log.error("the admin token cannot be used; the previous one stays valid", reason=error)
         return hmac.compare_digest(shown, self._token)
 
 

@@ -10,41 +10,45 @@ from nodedb_node.config import SECTIONS, Key, keys, strangers, to_toml, toml_val
 
 INTRODUCTION = """# Configuration
 
-Made from nodedb_node/config.py by `nodedb-node config doc`; a test compares the two.
+Generated from nodedb_node/config.py by `python -m tools.docs`.
 
-A node needs no configuration. Settings come from, each winning over the one before: the default; one TOML file
-(`--config FILE` or `NODEDB_CONFIG`); variables named `NODEDB_SECTION_KEY`, such as `NODEDB_CLIENTS_PORT=6380`;
-the options of `nodedb-node start`: `--data-dir` ([node] data_dir), `--bind` ([node] bind),
-`--port` ([clients] port), `--worker-port` ([clients] worker_port), `--http-port` ([http] port), `--peer-port` ([peers]
-port), `--peer-worker-port` ([peers] worker_port), `--peers` ([peers] security), `--workers` ([cpu] workers),
-`--cores` ([cpu] cores), `--log-level` ([log] level).
+A node needs no configuration. Each of these sources overrides the one before it:
 
-Numbers may have a unit, as text: sizes `"64MB"`, `"1 GiB"`, `"512k"` (always of 1024), times `"5s"`, `"10 min"`. Cores
-are a list or text as the kernel writes it, `"0-3,8"`. Capitals do not matter where there is a choice, and `"yes"` and
-`"on"` are `true`. Files are UTF-8, or UTF-16 with a byte-order mark.
+1. The defaults below.
+2. A TOML file, named by `--config FILE` or `NODEDB_CONFIG`. It can be UTF-8, or UTF-16 with a byte-order mark.
+3. Environment variables named `NODEDB_SECTION_KEY`, such as `NODEDB_CLIENTS_PORT=6380`.
+4. The options of `nodedb-node start`: `--data-dir` ([node] data_dir), `--bind` ([node] bind),
+   `--port` ([clients] port), `--worker-port` ([clients] worker_port), `--http-port` ([http] port),
+   `--peer-port` ([peers] port), `--peer-worker-port` ([peers] worker_port), `--peers` ([peers] security),
+   `--workers` ([cpu] workers), `--cores` ([cpu] cores) and `--log-level` ([log] level).
 
-What is unknown or wrong is refused with its place, what was expected and the nearest known name; exit code 78. Passed
-over are variables that Kubernetes makes for a service named `nodedb…`, such as `NODEDB_PORT=tcp://10.0.0.1:6379`, and,
-with a warning, others that are not near a setting, such as `NODEDB_VERSION`.
-`nodedb-node config lint FILE` checks without starting, `nodedb-node config print` shows what a node would run
-with.
+Sizes and times can be strings with a unit: `"64MB"`, `"1 GiB"`, `"512k"` (always powers of 1024), `"5s"`, `"10 min"`.
+Cores are a list, or a string such as `"0-3,8"`. Choices are case-insensitive, and `"yes"` and `"on"` mean `true`.
 
-Relations between limits, checked at every start: `query_bytes_max`, `output_bytes_max` and `segment_bytes` hold the
-largest command (17 MiB), `overflow_bytes` two of them; `memory_bytes_max` >= 2 x `dirty_bytes_max`;
-`backoff_first_ms` <= `backoff_max_ms`; `control_core` is not reserved; no port is used twice. Sizes that belong to a
-format (key 64 KiB, value 16 MiB, entry 17 MiB, batch 1 MiB or 4096 commands) are not settings.
+`nodedb-node config lint FILE` checks a file, and `nodedb-node config print` shows the effective configuration. An
+unknown or invalid setting is an error (exit code 78) that names its location and the closest valid name. Variables that
+Kubernetes creates for a service, such as `NODEDB_PORT=tcp://10.0.0.1:6379`, are ignored. Other variables that resemble
+no setting, such as `NODEDB_VERSION`, are ignored with a warning.
+
+These rules are checked at every start:
+
+- `query_bytes_max`, `output_bytes_max` and `segment_bytes` hold the largest command (17 MiB), and `overflow_bytes` two.
+- `memory_bytes_max` is at least twice `dirty_bytes_max`, and `backoff_first_ms` at most `backoff_max_ms`.
+- `control_core` is not reserved, and no port is used twice.
+
+The sizes of keys, values and log entries are [fixed](limits.md), as is the size of a batch (1 MiB or 4,096 commands).
 """
 
 
 @click.group("config")
 def command() -> None:
-    """Print or check a configuration."""
+    """Print or check the configuration."""
 
 
 @command.command("print")
-@click.option("--config", "config_file", metavar="FILE", help="TOML file; also $NODEDB_CONFIG")
+@click.option("--config", "config_file", metavar="FILE", help="TOML configuration file (or set $NODEDB_CONFIG).")
 def print_config(config_file: str | None) -> int:
-    """The configuration that results from defaults, file and environment, as a file, with units and reasons."""
+    """Print the effective configuration as a commented TOML file."""
     click.echo(to_toml(read_config(config_file, {})), nl=False)
     return 0
 
@@ -52,17 +56,17 @@ def print_config(config_file: str | None) -> int:
 @command.command("lint")
 @click.argument("file", required=False)
 def lint(file: str | None) -> int:
-    """Check a file (and the environment): one line per problem, exit code 78 when there is one."""
+    """Check a file and the environment. Prints each problem and exits with 78 if there is any."""
     read_config(file, {})
     for name in strangers(os.environ):
-        click.echo(f"{name} is no setting and is passed over")
+        click.echo(f"{name} is not a setting and is ignored")
     click.echo("ok")
     return 0
 
 
 @command.command("doc")
 def doc() -> int:
-    """The table of all keys, as docs/configuration.md has it."""
+    """Print the reference of all settings (docs/configuration.md)."""
     click.echo(document(), nl=False)
     return 0
 
@@ -72,7 +76,8 @@ def document() -> str:
     parts = [INTRODUCTION]
     for section, kind in SECTIONS.items():
         parts.append(
-            f"\n## [{section}]\n\n{kind.__doc__}\n\n| key | default | unit | values | why |\n|---|---|---|---|---|\n"
+            f"\n## [{section}]\n\n{kind.__doc__}\n\n| Key | Default | Unit | Values | Description "
+            "|\n|---|---|---|---|---|\n"
         )
         parts += [_row(key) for key in keys() if key.section == section]
     return "".join(parts)

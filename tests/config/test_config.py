@@ -72,7 +72,7 @@ def test_printed_configuration_resolves_to_itself() -> None:
         ("[cpu]\nreserved = 3", "node.toml line 2: [cpu] reserved: expected a list of: an integer 0..4095, got 3"),
         ("[clients]\nmode = 'x'", 'node.toml line 2: [clients] mode: expected "forward" or "moved", got "x"'),
         ("[node]\ndata_dir = ''", 'node.toml line 2: [node] data_dir: expected a string that is not empty, got ""'),
-        ("port = 1", "node.toml line 1: port: belongs below a line [clients]"),
+        ("port = 1", "node.toml line 1: port: belongs in the section [clients]"),
     ],
 )
 def test_words_about_a_file(text: str, line: str) -> None:

@@ -78,7 +78,7 @@ def test_values_of_another_type_that_can_mean_one_thing_only() -> None:
 
 
 def test_a_key_outside_of_its_section_is_told_where_it_belongs() -> None:
-    with pytest.raises(ConfigError, match=r"node.toml line 1: port: belongs below a line \[clients\]"):
+    with pytest.raises(ConfigError, match=r"node.toml line 1: port: belongs in the section \[clients\]"):
         resolve("port = 7000", "node.toml", {}, {})
 
 

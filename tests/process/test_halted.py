@@ -94,7 +94,7 @@ def look(one: Node, client: redis.Redis, groups: dict[str, int], broken: int, wh
             assert client.get(key) == value and client.set(key, "new") and client.get(key) == b"new"
     for command in (("GET", "key:0"), ("SET", "key:0", "lost"), ("DEL", "key:0")):
         said = refusal(client, *command)
-        assert f"group {broken} is halted here, others serve" in said and why in said and "runbook.md" in said
+        assert f"group {broken} is halted here" in said and why in said and "runbook.md" in said
     pipe = client.pipeline(transaction=False)
     for key in KEYS:
         pipe.set(key, "new")

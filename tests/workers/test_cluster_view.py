@@ -22,6 +22,6 @@ def asked(verb: str, groups: range, is_new: bool) -> bytes:
 @pytest.mark.parametrize("verb", ["slots", "shards"])
 def test_who_does_not_know_yet_refuses(verb: str) -> None:
     for groups, is_new in ((range(0), True), (range(0), False), (range(7), True)):
-        assert asked(verb, groups, is_new).startswith(b"-CLUSTERDOWN this node does not know yet")
+        assert asked(verb, groups, is_new).startswith(b"-CLUSTERDOWN this node does not know the slots")
     assert asked(verb, range(8), is_new=True).startswith(b"*")
     assert asked(verb, range(7), is_new=False).startswith(b"*"), "a group that stays without a leader is no reason"

@@ -32,79 +32,79 @@ def _p99(metric: str) -> str:
 
 ALERTS = (
     Alert("NodedbNotAnswering", 'up{{job="nodedb"}} == 0', 2, "critical", "the node or its control process is down"),
-    Alert("NodedbNotReady", "{ready} == 0", 2, "critical", "/readyz says no: see /readyz?verbose"),
-    Alert("NodedbWorkerDown", "{process_up} == 0", 1, "critical", "{{ $labels.process }} does not serve"),
+    Alert("NodedbNotReady", "{ready} == 0", 2, "critical", "the node is not ready: see /readyz?verbose"),
+    Alert("NodedbWorkerDown", "{process_up} == 0", 1, "critical", "{{ $labels.process }} is not serving"),
     Alert(
         "NodedbGroupsStuck", "{groups_stuck} > 0", 1, "critical",
-        "Raft groups of worker {{ $labels.core }} do not move: no leader, halted, or a disk that does not answer",
+        "Raft groups of worker {{ $labels.core }} are stuck: no leader, halted, or an unresponsive disk",
     ),
     Alert(
         "NodedbNoSpareNode", "{groups_without_spare} > 0", 15, "warning",
-        "one more lost node stops the writes of {{ $value }} groups",
+        "losing one more node would stop writes to {{ $value }} groups",
     ),
     Alert(
         "NodedbProcessRestarts", "increase({process_restarts}[30m]) > 2", 0, "warning",
-        "{{ $labels.process }} was started again more than twice in half an hour",
+        "{{ $labels.process }} restarted more than twice in half an hour",
     ),
     Alert(
         "NodedbWritesRefused", "{nospace} == 1", 0, "critical", "worker {{ $labels.core }} refuses writes: disk full"
     ),
     Alert(
         "NodedbDiskNearlyFull", "{disk_free_bytes} < 4 * {disk_floor_bytes}", 10, "warning",
-        "free disk space nears the floor below which writes are refused",
+        "free disk space is close to the floor, below which writes are refused",
     ),
     Alert(
         "NodedbDiskFillsUp", "predict_linear({disk_free_bytes}[6h], 86400) < {disk_floor_bytes}", 60, "warning",
-        "at this rate writes are refused within a day",
+        "at the current rate, the disk will be full within a day",
     ),
     Alert(
         "NodedbClientCertificateEnds",
         "{tls_certificate_end_seconds} > 0 and {tls_certificate_end_seconds} - time() < 14 * 86400",
-        60, "warning", "the certificate that clients of worker {{ $labels.core }} are shown ends within two weeks",
+        60, "warning", "the TLS certificate of worker {{ $labels.core }} expires within two weeks",
     ),
     Alert(
         "NodedbClientRevocationsEnd",
         "{tls_revocation_list_next_update_seconds} > 0 and {tls_revocation_list_next_update_seconds} - time() < 86400",
-        60, "critical", "worker {{ $labels.core }} refuses clients' certificates from when tls_crl ends, in a day",
+        60, "critical", "tls_crl expires within a day: worker {{ $labels.core }} will refuse client certificates",
     ),
     Alert(
         "NodedbClockWrong", "{clock_ahead_seconds} + {clock_behind_seconds} > 0.5", 1, "warning",
-        "the node's clock is {{ $value }} s off the other nodes': others lead meanwhile",
+        "the node's clock is off by {{ $value }} s, so other nodes lead its groups",
     ),
     Alert(
         "NodedbPasswordsGuessed", "increase({auth_refusals}[10m]) > 0", 0, "warning",
-        "an address failed to authenticate so often that worker {{ $labels.core }} refuses it",
+        "worker {{ $labels.core }} is refusing an address after too many failed logins",
     ),
     Alert(
         "NodedbPeersInsecure", "{peers_insecure} == 1", 5, "warning",
-        "nodes are not checked: anybody can be a peer, and read what it is told",
+        "peers are not authenticated: anyone can act as a node",
     ),
     Alert(
         "NodedbCertificateEnds",
         "{peer_certificate_not_after_seconds} > 0 and {peer_certificate_not_after_seconds} - time() < 5 * 86400",
-        60, "critical", "the node's certificate ends within five days: it should have been renewed long ago",
+        60, "critical", "the node's certificate expires within five days, and automatic renewal has failed",
     ),
     Alert(
         "NodedbAuthorityEnds",
         "{peer_authority_not_after_seconds} > 0 and {peer_authority_not_after_seconds} - time() < 90 * 86400",
-        60, "warning", "the cluster's certificate authority ends within 90 days",
+        60, "warning", "the cluster's CA expires within 90 days",
     ),
     Alert(
         "NodedbRevocationsStale",
         "{peer_revocation_list_next_update_seconds} > 0 and {peer_revocation_list_next_update_seconds} < time()",
-        5, "warning", "a revocation list was not replaced in time: newer revocations are not known to this node",
+        5, "warning", "the revocation list has expired, so this node may miss newer revocations",
     ),
     Alert(
         "NodedbSlowSyncs", _p99("wal_sync_seconds") + " > 0.05", 10, "warning",
-        "log syncs of worker {{ $labels.core }} take above 50 ms (p99): the disk is slow or shared",
+        "log syncs of worker {{ $labels.core }} take over 50 ms (p99): the disk is slow or shared",
     ),
     Alert(
         "NodedbLoopStalls", _p99("loop_stall_seconds") + " > 0.05", 10, "warning",
-        "the loop of worker {{ $labels.core }} is above 50 ms late (p99): its core is shared or too small",
+        "the event loop of worker {{ $labels.core }} runs over 50 ms late (p99): it is short of CPU",
     ),
     Alert(
         "NodedbHeartbeatOld", "{process_heartbeat_age_seconds} > 5", 0, "critical",
-        "the loop of {{ $labels.process }} does not turn",
+        "the event loop of {{ $labels.process }} is blocked",
     ),
     Alert(
         "NodedbOverload", "rate({overload_refusals}[5m]) > 0", 5, "warning",
@@ -116,12 +116,12 @@ ALERTS = (
     ),
     Alert(
         "NodedbSlowReaders", "increase({output_limit_closed}[10m]) > 0", 0, "info",
-        "clients of worker {{ $labels.core }} were cut because they read too slowly",
+        "worker {{ $labels.core }} disconnected clients that read too slowly",
     ),
     Alert(
         "NodedbCheckpointBehind",
         "{store_dirty_bytes} > 256 * 1024 * 1024 and increase({store_checkpoints}[15m]) == 0", 15, "warning",
-        "changed rows of worker {{ $labels.core }} pile up and no checkpoint finishes: a restart will take long",
+        "worker {{ $labels.core }} has many dirty rows and finishes no checkpoint: a restart will be slow",
     ),
     Alert(
         "NodedbDescriptorsHigh", "{process_open_files} > 15000", 10, "warning",
@@ -139,8 +139,8 @@ ALERTS = (
 def document() -> str:
     """The whole file, in YAML."""
     lines = [
-        "# Prometheus alert rules. Made from tools/docs/alerts.py by `python -m tools.docs`; a test compares the two.",
-        f"# The metrics' prefix is {registry.PREFIX}; the scrape job is expected to be called nodedb.",
+        "# Prometheus alert rules. Generated from tools/docs/alerts.py by `python -m tools.docs`.",
+        f"# Metric names start with {registry.PREFIX}. The scrape job must be named nodedb.",
         "groups:",
         "  - name: nodedb-node",
         "    rules:",

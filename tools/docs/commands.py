@@ -11,43 +11,41 @@ FAMILIES = {
     "set": "Sets",
     "sorted-set": "Sorted sets",
     "list": "Lists",
-    "geo": "Places",
-    "hyperloglog": "Counting different elements",
+    "geo": "Geospatial indexes",
+    "hyperloglog": "HyperLogLog",
     "stream": "Streams",
     "search": "Search",
     "vectorset": "Vector sets",
     "sql": "SQL",
     "generic": "Keys of any type",
     "transactions": "Transactions",
-    "pubsub": "Channels",
-    "connection": "The connection",
-    "server": "The server and all keys",
+    "pubsub": "Publish/subscribe",
+    "connection": "Connection",
+    "server": "Server and keyspace",
 }
 
 
 # The commands that the node lacks, by the first words of their names -> why.
 MISSING = {
-    "script": "there is no debugger",
-    "replicaof slaveof psync failover": "nodes join with a token and choose their leaders",
-    "cluster asking restore-asking": "slots are given out by the node ([clusters.md](clusters.md))",
-    "latency memory": "figures are at `/metrics`",
-    "debug pfdebug pfselftest lolwut": "for the tests of Redis itself",
-    "module": "there are no modules",
-    "migrate": "`DUMP` and `RESTORE` carry a key, `nodedb-node import` all of them",
+    "script": "There is no script debugger.",
+    "replicaof slaveof psync failover": "Nodes join with a token and elect their leaders.",
+    "cluster asking restore-asking": "The cluster assigns slots itself ([clusters](clusters.md)).",
+    "latency memory": "Use the [metrics](metrics.md).",
+    "debug pfdebug pfselftest lolwut": "These exist for testing Redis itself.",
+    "module": "Modules cannot be loaded.",
+    "migrate": "Use `DUMP` and `RESTORE`, or `nodedb-node import`.",
 }
 
 
 def document() -> str:
     """The whole document."""
     parts = [
-        "# Commands\n\nMade from the command table (workers/commands) by `python -m tools.docs`; "
-        "a test compares the two.\n"
-        "Arity counts the name; negative means at least. What differs from Redis is in "
-        "[differences.md](differences.md).\n"
+        "# Commands\n\nGenerated from workers/commands/ by `python -m tools.docs`.\nArity includes the command "
+        "name, and a negative arity is a minimum. See also the [differences from Redis](differences.md).\n"
     ]
     for family, title in FAMILIES.items():
         lines = [_line(row) for row in ROWS if row.family == family and not _only_container(row)]
-        head = "| command | arity | keys | kind | what it does |\n|---|---|---|---|---|\n"
+        head = "| Command | Arity | Keys | Kind | Summary |\n|---|---|---|---|---|\n"
         parts.append(f"\n## {title}\n\n{head}{''.join(lines)}")
     return "".join([*parts, _missing()])
 
@@ -61,7 +59,7 @@ def _missing() -> str:
         left -= set(found)
         lines.append(f"| {', '.join(name.replace('|', ' ').upper() for name in found)} | {why} |\n")
     assert not left, f"say why {left} are not here"
-    head = "| commands of Redis 7.0.15 | why |\n|---|---|\n"
+    head = "| Commands of Redis 7.0.15 | Reason |\n|---|---|\n"
     return f"\n## Unsupported commands\n\n{head}{''.join(lines)}"
 
 

@@ -44,23 +44,23 @@ def _p99(title: str, metric: str) -> Panel:
 CORE, PROCESS = "{{instance}} {{core}}", "{{instance}} {{process}}"
 PANELS = (
     Panel("Ready", "bool_yes_no", "{ready}", "{{instance}}"),
-    Panel("Groups that do not move", "short", "{groups_stuck}", CORE),
+    Panel("Stuck groups", "short", "{groups_stuck}", CORE),
     Panel("Groups led", "short", "{groups_led}", CORE),
     _rate("Commands", "ops", "commands"),
     _rate("Writes", "ops", "write_commands"),
-    _rate("Errors told to clients", "ops", "error_replies"),
+    _rate("Errors sent to clients", "ops", "error_replies"),
     _p99("Commands, p99", "command_seconds"),
     _p99("Log syncs, p99", "wal_sync_seconds"),
-    _p99("Lateness of the loop, p99", "loop_stall_seconds"),
+    _p99("Event loop delay, p99", "loop_stall_seconds"),
     Panel("Clients", "short", "{client_connections}", CORE),
     Panel("Rows", "short", "{store_rows}", CORE),
-    Panel("Changed since the last checkpoint", "bytes", "{store_dirty_bytes}", CORE),
+    Panel("Dirty rows", "bytes", "{store_dirty_bytes}", CORE),
     _rate("CPU", "percentunit", "process_cpu_seconds", "instance, process", PROCESS),
     Panel("Memory", "bytes", "{process_pss_bytes}", PROCESS),
     Panel("Log on disk", "bytes", "{wal_segment_bytes}", CORE),
     Panel("Free disk space above the floor", "bytes", "{disk_free_bytes} - {disk_floor_bytes}", "{{instance}}"),
-    Panel("Entries that another node lacks", "short", "{member_behind}", "{{instance}} {{core}}, node {{node}}"),
-    Panel("Restarts of processes", "short", "increase({process_restarts}[1h])", PROCESS),
+    Panel("Follower lag, in entries", "short", "{member_behind}", "{{instance}} {{core}}, node {{node}}"),
+    Panel("Process restarts", "short", "increase({process_restarts}[1h])", PROCESS),
 )
 
 

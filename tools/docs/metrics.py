@@ -5,26 +5,25 @@ from nodedb_node.admin.registry import Kind, Metric
 
 HEAD = """# Metrics
 
-Made from nodedb_node/admin/registry.py by `python -m tools.docs`; a test compares the two.
+Generated from nodedb_node/admin/registry.py by `python -m tools.docs`.
 
-`GET /metrics` on the HTTP port (default 127.0.0.1:6480) answers in Prometheus's text format, or in OpenMetrics 1.0
-where the scraper asks for it. Counters lie in memory that a worker shares with control: a scrape reads them there and
-never disturbs a worker. Most go on over the restart of a worker or of control, those of the log and the store begin
-at zero with their worker; all begin at zero with the node. A process that is not running keeps its counters and has
-no usage.
+`GET /metrics` on the HTTP port (127.0.0.1:6480 by default) replies in Prometheus's text format, or in OpenMetrics 1.0
+on request. Counters are kept in shared memory, so a scrape never disturbs a worker. Most survive the restart of a
+worker or of control, but those of the log and the store restart with their worker, and all restart with the node. A
+process that is down keeps its counters and reports no resource usage.
 
-Histograms have bounds that are powers of two (of microseconds, milliseconds, bytes or commands, given in base units):
-a value counted below a bound was below it, and a quantile is exact to a factor of two. `{core}` is a worker's number,
-`{process}` is `control` or `worker-N`, `{loop}` a loop of the control process.
+Histogram bounds are powers of two of microseconds, milliseconds, bytes or commands, exposed in base units, so quantiles
+are accurate to a factor of two. The label `core` is a worker's number, `process` is `control` or `worker-N`, and `loop`
+is a background task of the control process.
 
-Alert rules over these names are in [alerts.yml](alerts.yml), what to do about them in [runbook.md](runbook.md).
+See also the [alert rules](alerts.yml) and the [runbook](runbook.md#alerts).
 """
 
 PARTS = (
     ("The node", registry.NODE_METRICS),
     ("Peers", registry.PEER_METRICS),
     ("Processes", registry.PROCESS_METRICS),
-    ("Lanes: sessions with processes of other nodes", registry.LANE_METRICS),
+    ("Lanes: connections to other nodes", registry.LANE_METRICS),
     ("Workers", registry.WORKER_METRICS),
     ("Search indexes", registry.INDEX_METRICS),
     ("SQL tables", registry.TABLE_METRICS),
@@ -38,7 +37,7 @@ def document() -> str:
     """The whole file."""
     lines = [HEAD]
     for title, metrics in PARTS:
-        lines += [f"## {title}", "", "| metric | kind | unit | labels | what |", "|---|---|---|---|---|"]
+        lines += [f"## {title}", "", "| Metric | Kind | Unit | Labels | Description |", "|---|---|---|---|---|"]
         lines += [row(metric) for metric in metrics]
         lines.append("")
     return "\n".join(lines)

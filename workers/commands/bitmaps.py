@@ -8,12 +8,12 @@ row = partial(make_row, family="bitmap")
 
 # fmt: off
 ROWS = (
-    row("setbit", 64, 4, "write denyoom", "2.2.0", "Sets one bit of a value and returns what it was.",
+    row("setbit", 64, 4, "write denyoom", "2.2.0", "Sets one bit and returns its old value.",
         function="setbit", keys="RW access update", more_flags=Flag.GROWS),
-    row("getbit", 65, 3, "readonly fast", "2.2.0", "One bit of a value.", function="getbit", keys="RO access"),
-    row("bitcount", 66, -2, "readonly", "2.6.0", "The number of set bits in a value or a part of it.",
+    row("getbit", 65, 3, "readonly fast", "2.2.0", "Returns one bit of a value.", function="getbit", keys="RO access"),
+    row("bitcount", 66, -2, "readonly", "2.6.0", "Counts the set bits in a value or a range of it.",
         function="bitcount", keys="RO access"),
-    row("bitpos", 67, -3, "readonly", "2.8.7", "The first bit of a given kind in a value or a part of it.",
+    row("bitpos", 67, -3, "readonly", "2.8.7", "Finds the first 0 or 1 bit in a value or a range of it.",
         function="bitpos", keys="RO access"),
     row("bitop", 68, -4, "write denyoom", "2.6.0", "Stores the bitwise combination of values.", function="bitop",
         specs=(KeySpec(2, 2, 1, "OW update"), KeySpec(3, -1, 1, "RO access")), more_flags=Flag.GROWS),

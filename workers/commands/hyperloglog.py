@@ -8,11 +8,12 @@ row = partial(make_row, family="hyperloglog", level=2)
 
 # fmt: off
 ROWS = (
-    row("pfadd", 240, -2, "write denyoom fast", "2.8.9", "Counts elements; returns whether the estimate may differ.",
+    row("pfadd", 240, -2, "write denyoom fast", "2.8.9",
+        "Adds elements; returns whether the estimate may have changed.",
         function="pfadd", keys="RW insert"),
-    row("pfcount", 241, -2, "readonly", "2.8.9", "About how many different elements were counted.",
+    row("pfcount", 241, -2, "readonly", "2.8.9", "Estimates the number of distinct elements.",
         function="pfcount", keys="RW access", at=(1, -1, 1)),
-    row("pfmerge", 242, -2, "write denyoom", "2.8.9", "Counts what others have counted.", function="pfmerge",
+    row("pfmerge", 242, -2, "write denyoom", "2.8.9", "Merges HyperLogLogs.", function="pfmerge",
         specs=(KeySpec(1, 1, 1, "RW access insert"), KeySpec(2, -1, 1, "RO access"))),
 )
 # fmt: on

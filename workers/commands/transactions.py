@@ -11,10 +11,10 @@ MARKS = "noscript loading stale fast allow_busy"
 ROWS = (
     row("multi", 448, 1, MARKS, "1.2.0", "Begins a transaction: commands are queued until EXEC."),
     row("exec", 449, 1, "noscript loading stale skip_slowlog", "1.2.0",
-        "Does the queued commands together, with nothing of others between them."),
-    row("discard", 450, 1, MARKS, "2.0.0", "Forgets the queued commands and the watched keys."),
-    row("watch", 451, -2, MARKS, "2.2.0", "Lets the next EXEC do nothing if one of the keys has changed by then.",
+        "Runs the queued commands atomically."),
+    row("discard", 450, 1, MARKS, "2.0.0", "Discards the queued commands and unwatches all keys."),
+    row("watch", 451, -2, MARKS, "2.2.0", "Aborts the next EXEC if one of the keys changes before it.",
         keys="RO", at=(1, -1, 1), more_flags=Flag.SESSION | Flag.SPLIT),
-    row("unwatch", 452, 1, MARKS, "2.2.0", "Forgets the watched keys."),
+    row("unwatch", 452, 1, MARKS, "2.2.0", "Unwatches all keys."),
 )
 # fmt: on
