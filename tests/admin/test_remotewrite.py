@@ -48,7 +48,7 @@ class Worker:
 
 def send(worker: Worker, body: bytes = BODY, path: str = PATH, **headers: str) -> httpx.Response:
     async def once() -> httpx.Response:
-        endpoint = RemoteWrite(worker.enter)
+        endpoint = RemoteWrite(worker.enter, only_tls=False)
         transport = httpx.ASGITransport(app=Starlette(routes=[Route(PATH, endpoint.write, methods=["POST"])]))
         async with httpx.AsyncClient(transport=transport, base_url="http://127.0.0.1") as client:
             wanted = made.FIRST | {name.replace("_", "-"): value for name, value in headers.items()}
@@ -119,4 +119,4 @@ def test_a_sender_that_leaves_is_no_fault_of_the_node() -> None:
 
     headers = [(name.encode(), value.encode()) for name, value in made.FIRST.items()]
     scope = {"type": "http", "method": "POST", "headers": headers, "query_string": b"", "client": None}
-    asyncio.run(RemoteWrite(Worker(b"a").enter).write(Request(scope, leave)))
+    asyncio.run(RemoteWrite(Worker(b"a").enter, only_tls=False).write(Request(scope, leave)))
