@@ -20,7 +20,7 @@ CSRC = Path(__file__).resolve().parent
 ROOT = CSRC.parent
 BUILD = ROOT / "build"
 EXTENSION_OBJECTS = BUILD / "extension"
-LIBRARIES = ["lmdb", "uring", "ssl", "crypto", "lua5.1", "pthread", "m"]
+LIBRARIES = ["lmdb", "uring", "ssl", "crypto", "lua5.1", "utf8proc", "pthread", "m"]
 QUIC_LIBRARIES = ["ngtcp2_crypto_gnutls", "ngtcp2", "gnutls"]
 MAKE_WORD = re.compile(r"(?:\\.|[^\s\\])+")
 

@@ -9,6 +9,7 @@ REQUIRED = (
     ("openssl/ssl.h", "libssl-dev"),
     ("lua5.1/lua.h", "liblua5.1-0-dev"),
     ("xxhash.h", "libxxhash-dev"),
+    ("utf8proc.h", "libutf8proc-dev"),
 )
 
 

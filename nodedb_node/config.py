@@ -290,8 +290,8 @@ class IndexSection(Struct, frozen=True):
         Annotated[int, Meta(ge=1 * MIB, le=16_384 * GIB)] | Auto,
         about(
             "bytes",
-            "Memory for one worker's indexes. An index that exceeds it fails until it is recreated. auto: a "
-            "quarter of [store] memory_bytes_max.",
+            "Memory for the indexes of one worker, and again for its SQL tables. Above it, queries get OVERLOAD. auto "
+            "is a quarter of the rows' memory, within the node's budget. A number is not checked against the budget.",
         ),
     ] = "auto"
 

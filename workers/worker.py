@@ -55,6 +55,7 @@ from workers.shard.cluster_documents import Documents
 from workers.shard.eviction import Eviction
 from workers.shard.reclaim import Reclaimer
 from workers.shard.turn import Turns
+from workers.sidecar.memory import SidecarMemory
 
 if TYPE_CHECKING:
     from nodedb_node.transport.quic import Endpoint
@@ -155,6 +156,7 @@ class Worker:
         """Recover, then listen."""
         boot = self.boot
         self.store = recovery.open_store(boot, self.groups)
+        self.sidecar_memory = SidecarMemory(self.memory, self.store.limit)
         self.engine = self._engine()
         self.log = recovery.open_log(
             boot, self.groups, self.store, self.engine, now_us, native.histogram(self.metrics, "wal_sync_us")
@@ -589,6 +591,7 @@ class Worker:
                 self.engine.refuse_writes(-1)
         self.turns.on_deadlines(late_us > TICK_S * 1e6)
         self.eviction.look()
+        self.sidecar_memory.look()
         self.sessions.local_admin.look_at_syncs(self.metrics.wal_sync_us)
         if self.documents is not None and self.boot.cluster is not None:
             self.documents.look()

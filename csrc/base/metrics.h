@@ -41,9 +41,9 @@ typedef struct nd_halt_row {
 } nd_halt_row;
 
 /* A search index or a table as the process beside this one has it; states of nodedb_node/native/metrics.py. */
-#define ND_INDEX_ROWS 64
+#define ND_INDEX_ROWS 1000
 typedef struct nd_index_row {
-    uint64_t state; /* 0 = the row says nothing */
+    uint64_t state; /* 0 = this row and all later ones are unused */
     uint64_t held, refused, bytes;
     uint64_t left, parts; /* vShards still to be scanned, of how many */
     char name[64];
@@ -95,9 +95,9 @@ typedef struct nd_metrics {
     nd_hist ring_depth_bytes;
     nd_halt_row halts[ND_HALTS_MAX]; /* the first halted groups; the reason of more is in the log */
     nd_member_row members[ND_MEMBERS_MAX];
+    nd_group_row groups[ND_GROUPS_MAX];
     nd_index_row indexes[ND_INDEX_ROWS];
     nd_index_row tables[ND_INDEX_ROWS];
-    nd_group_row groups[ND_GROUPS_MAX];
     nd_command_row by_command[ND_COMMAND_ROWS]; /* last: those who look often leave it out */
 } nd_metrics;
 /* cffi:end */

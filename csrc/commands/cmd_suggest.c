@@ -7,7 +7,7 @@
 #include <math.h>
 
 #include "commands/zset.h"
-#include "search/text.h"
+#include "search/text_legacy.h"
 
 #define TEXT_BYTES_MAX 4096
 #define SHOWN 5             /* without MAX */
@@ -45,7 +45,7 @@ static uint8_t *member_head(nd_cmd *c, const nd_arg *text, uint32_t more, uint32
     uint8_t *p = malloc(*len + SCORE_BYTES + (size_t)more);
     ND_ASSERT(p);
     memcpy(p, text->ptr, text->len);
-    nd_text_fold(p, text->len);
+    legacy_fold(p, text->len);
     p[text->len] = 0;
     memcpy(p + text->len + 1, text->ptr, text->len);
     p[2 * text->len + 1] = 0;
@@ -277,7 +277,7 @@ static void read_wish(nd_cmd *c, wish *w)
         return;
     }
     memcpy(w->text, text->ptr, text->len);
-    nd_text_fold(w->text, text->len);
+    legacy_fold(w->text, text->len);
     w->len = text->len;
     w->letters = letters_in(w->text, w->len);
     w->max = SHOWN;

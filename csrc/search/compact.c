@@ -19,6 +19,7 @@ static uint32_t *renumber(const nd_index *x)
 static void compact_term(term *t, const uint32_t *to)
 {
     const buffer posts = t->posts;
+    const uint64_t width = position_bytes(t);
     uint32_t at = 0, number = 0, place = 0, placed = 0;
     uint64_t out = 0;
     t->last = NONE;
@@ -38,7 +39,7 @@ static void compact_term(term *t, const uint32_t *to)
             posts.p[out++] = field;
             posts.p[out++] = many;
             if (t->places.len)
-                memmove(t->places.p + 2ull * placed, t->places.p + 2ull * place, 2ull * many);
+                memmove(t->places.p + width * placed, t->places.p + width * place, width * many);
             placed += many;
             t->last = to[number];
             t->last_field = field;
@@ -47,7 +48,17 @@ static void compact_term(term *t, const uint32_t *to)
         place += many;
     }
     t->posts.len = out;
-    t->places.len = t->places.len ? 2ull * placed : 0;
+    t->places.len = t->places.len ? width * placed : 0;
+}
+
+/* Frees the unused part of a buffer that is less than half full. */
+static void trim(buffer *b)
+{
+    if (b->len == 0 || 2 * b->len + 8 >= b->cap)
+        return;
+    b->cap = b->len + b->len / 2;
+    b->p = realloc(b->p, b->cap);
+    ND_ASSERT(b->p);
 }
 
 /* Terms that no document has any more go, with their texts. */
@@ -57,14 +68,19 @@ static void compact_terms(nd_index *x, const uint32_t *to)
     uint64_t texts = 0;
     for (uint32_t i = 0; i < x->terms_n; i++) {
         term t = x->terms[i];
+        x->bytes -= t.posts.cap + t.places.cap + t.skips.cap;
         compact_term(&t, to);
         if (t.entries == 0 && !t.stopped) {
-            x->bytes -= t.posts.cap + t.places.cap + t.skips.cap + t.len;
+            x->bytes -= t.len;
             free(t.posts.p);
             free(t.places.p);
             free(t.skips.p);
             continue;
         }
+        trim(&t.posts);
+        trim(&t.places);
+        trim(&t.skips);
+        x->bytes += t.posts.cap + t.places.cap + t.skips.cap;
         memmove(x->texts.p + texts, x->texts.p + t.text, t.len);
         t.text = texts;
         texts += t.len;
@@ -72,7 +88,21 @@ static void compact_terms(nd_index *x, const uint32_t *to)
     }
     x->terms_n = n;
     x->texts.len = texts;
-    search_place_terms(x);
+    trim(&x->texts);
+    uint64_t cap = TERMS_MIN;
+    while (cap < n)
+        cap *= 2;
+    index_resize_terms(x, cap);
+}
+
+/* Copies kept bytes to the new buffer, and returns where they are now. */
+static uint64_t move_kept(const nd_index *x, uint64_t was, buffer *kept)
+{
+    const uint64_t at = kept->len, len = was & 0xFFFFFF;
+    if (!was)
+        return 0;
+    search_add(kept, x->kept.p + (was >> 24), len);
+    return at << 24 | len;
 }
 
 static void compact_columns(nd_index *x, const uint32_t *to, buffer *kept)
@@ -95,12 +125,10 @@ static void compact_columns(nd_index *x, const uint32_t *to, buffer *kept)
             }
             if (c->node)
                 c->node[to[i]] = c->node[i];
-            if (!c->kept)
-                continue;
-            const uint64_t was = c->kept[i], len = was & 0xFFFFFF;
-            c->kept[to[i]] = was ? kept->len << 24 | len : 0;
-            if (was)
-                search_add(kept, x->kept.p + (was >> 24), len);
+            if (c->kept)
+                c->kept[to[i]] = move_kept(x, c->kept[i], kept);
+            if (c->more)
+                c->more[to[i]] = move_kept(x, c->more[i], kept);
         }
     }
 }
@@ -113,9 +141,9 @@ void index_compact(nd_index *x)
     compact_terms(x, to);
     compact_columns(x, to, &kept);
     index_renumber_nodes(x, to);
-    memset(x->alive, 0, x->documents_cap / 8);
-    memset(x->served, 0, x->documents_cap / 8);
-    memset(x->timed, 0, x->documents_cap / 8);
+    memset(x->alive, 0, bitmap_bytes(x->documents_cap));
+    memset(x->served, 0, bitmap_bytes(x->documents_cap));
+    memset(x->timed, 0, bitmap_bytes(x->documents_cap));
     for (uint32_t i = 0; i < x->documents_n; i++) {
         if (to[i] == NONE)
             continue;
@@ -137,6 +165,9 @@ void index_compact(nd_index *x)
     x->keys = keys;
     x->kept = kept;
     x->documents_n = x->living;
+    x->dead_size = 0;
+    if (x->documents_cap > x->living + x->living / 2 + 4ull)
+        index_resize(x, x->living + x->living / 4 + 4ull);
     x->compactions++;
     x->buried++;
     free(to);

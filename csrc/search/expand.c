@@ -3,8 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "search/index_impl.h"
-#include "search/query.h"
+#include "search/query_impl.h"
 
 uint32_t search_step(const buffer *posts, uint32_t *at)
 {
@@ -37,16 +36,20 @@ uint32_t nd_index_frequency(nd_index *x, const uint8_t *text, uint32_t len)
 static bool fits_pattern(const uint8_t *p, uint32_t p_len, const uint8_t *t, uint32_t t_len)
 {
     uint32_t i = 0, k = 0, star = NONE, from = 0;
+    int32_t code;
     while (k < t_len) {
         if (i < p_len && p[i] == '*') {
             star = i++;
             from = k;
-        } else if (i < p_len && (p[i] == '?' || p[i] == t[k])) {
+        } else if (i < p_len && p[i] == '?') {
+            i++;
+            k += text_character(t + k, t_len - k, &code);
+        } else if (i < p_len && p[i] == t[k]) {
             i++;
             k++;
         } else if (star != NONE) {
             i = star + 1;
-            k = ++from;
+            k = from += text_character(t + from, t_len - from, &code);
         } else {
             return false;
         }
@@ -60,15 +63,24 @@ static uint32_t least(uint32_t a, uint32_t b) { return a < b ? a : b; }
 
 int nd_word_close(const uint8_t *a, uint32_t a_len, const uint8_t *b, uint32_t b_len, uint32_t most)
 {
-    uint32_t row[ND_WORD_BYTES_MAX + 1];
-    if (a_len + most < b_len || b_len + most < a_len || b_len > ND_WORD_BYTES_MAX)
+    int32_t word[ND_FUZZY_CHARS_MAX], code;
+    uint32_t row[ND_FUZZY_CHARS_MAX + 1], n = 0;
+    if (a_len + 4 * most < b_len || b_len + 4 * most < a_len) /* a character has at most four bytes */
         return false;
-    for (uint32_t k = 0; k <= b_len; k++)
+    for (uint32_t at = 0; at < a_len; n++) {
+        if (n == ND_FUZZY_CHARS_MAX)
+            return false;
+        at += text_character(a + at, a_len - at, &word[n]);
+    }
+    if (b_len + most < n)
+        return false;
+    for (uint32_t k = 0; k <= n; k++)
         row[k] = k;
-    for (uint32_t i = 1; i <= a_len; i++) {
+    for (uint32_t i = 1, at = 0; at < b_len; i++) {
         uint32_t before = row[0], best = row[0] = i;
-        for (uint32_t k = 1; k <= b_len; k++) {
-            const uint32_t changed = before + (a[i - 1] != b[k - 1]);
+        at += text_character(b + at, b_len - at, &code);
+        for (uint32_t k = 1; k <= n; k++) {
+            const uint32_t changed = before + (code != word[k - 1]);
             before = row[k];
             row[k] = least(changed, 1 + least(row[k], row[k - 1]));
             best = least(best, row[k]);
@@ -76,7 +88,7 @@ int nd_word_close(const uint8_t *a, uint32_t a_len, const uint8_t *b, uint32_t b
         if (best > most)
             return false;
     }
-    return row[b_len] <= most;
+    return row[n] <= most;
 }
 
 static bool is_meant(uint32_t how, const uint8_t *p, uint32_t p_len, const uint8_t *t, uint32_t t_len)
@@ -90,6 +102,29 @@ static bool is_meant(uint32_t how, const uint8_t *p, uint32_t p_len, const uint8
     if (how == ND_EXPAND_INFIX)
         return p_len == 0 || memmem(t, t_len, p, p_len) != NULL;
     return memcmp(how == ND_EXPAND_SUFFIX ? t + t_len - p_len : t, p, p_len) == 0;
+}
+
+static bool term_matches(const nd_index *x, const term *t, uint32_t how, const uint8_t *pattern, uint32_t len,
+                         uint32_t head)
+{
+    const uint8_t *text = x->texts.p + t->text;
+    if (t->entries == 0 || t->len < head || (head ? memcmp(text, pattern, head) != 0 : text[0] == TAG_MARK))
+        return false;
+    return is_meant(how, pattern + head, len - head, text + head, t->len - head);
+}
+
+void pattern_documents(const nd_index *x, const nd_node *n, uint64_t *bits)
+{
+    for (uint32_t i = 0; i < x->terms_n; i++) {
+        const term *t = &x->terms[i];
+        if (!term_matches(x, t, (uint32_t)n->low, n->text, n->text_len, (uint32_t)n->high))
+            continue;
+        for (uint32_t at = 0, number = 0; at < t->posts.len; at += 2) {
+            number += search_step(&t->posts, &at);
+            if (n->fields >> t->posts.p[at] & 1)
+                set_bit(bits, number);
+        }
+    }
 }
 
 typedef struct meant {
@@ -112,8 +147,7 @@ uint32_t nd_index_expand(const nd_index *x, uint32_t how, const uint8_t *pattern
     for (uint32_t i = 0; i < x->terms_n; i++) {
         const term *t = &x->terms[i];
         const uint8_t *text = x->texts.p + t->text;
-        if (t->entries == 0 || t->len < head || (head ? memcmp(text, pattern, head) != 0 : text[0] == TAG_MARK) ||
-            !is_meant(how, pattern + head, len - head, text + head, t->len - head))
+        if (!term_matches(x, t, how, pattern, len, head))
             continue;
         if (found == cap) {
             cap = cap * 2 + 64;

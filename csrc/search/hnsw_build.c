@@ -113,9 +113,7 @@ static bool tend(nd_index *x, uint32_t field, uint64_t room)
 
 int nd_indexes_tend(nd_index *const *places, uint32_t n, uint64_t bytes_max)
 {
-    uint64_t bytes = 0;
-    for (uint32_t i = 0; i < n; i++)
-        bytes += places[i] ? places[i]->bytes : 0;
+    const uint64_t bytes = nd_indexes_bytes(places, n);
     const uint64_t room = bytes < bytes_max ? bytes_max - bytes : 0;
     for (uint32_t i = 0; i < n; i++)
         for (uint32_t f = 0; places[i] && f < places[i]->fields_n; f++)

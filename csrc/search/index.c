@@ -10,9 +10,9 @@
 #include "search/query.h"
 #include "search/record.h"
 
-#define FIELD_GAP 2 /* positions between two fields: no phrase goes from one to the next */
-#define PLACE_MAX 65000
-#define DEAD_MIN 8192 /* fewer are not worth a compaction */
+#define FIELD_GAP 2           /* positions between two fields: no phrase goes from one to the next */
+#define DEAD_MIN 8192         /* fewer dead documents are not worth a compaction, */
+#define DEAD_SIZE_MIN 1048576 /* unless their records had this many bytes */
 #define KEPT_BYTES_MAX ((1u << 24) - 1)
 
 /* ---- memory ---- */
@@ -70,6 +70,7 @@ void nd_index_free(nd_index *x)
         free(x->columns[i].number);
         free(x->columns[i].latitude);
         free(x->columns[i].kept);
+        free(x->columns[i].more);
         free(x->columns[i].given);
         free(x->columns[i].vector);
         free(x->columns[i].node);
@@ -93,19 +94,24 @@ void nd_index_free(nd_index *x)
     free(x);
 }
 
-/* Room for another document in everything that goes by number. */
-static void grow(nd_index *x)
+static uint64_t *resized_bitmap(nd_index *x, uint64_t *bits, uint64_t cap)
 {
-    const uint64_t old = x->documents_cap, cap = old + old / 2 / WINDOW * WINDOW + WINDOW;
+    const uint64_t before = bitmap_bytes(x->documents_cap), after = bitmap_bytes(cap);
+    bits = more(x, bits, before, after);
+    if (after > before)
+        memset(bits + before / 8, 0, after - before);
+    return bits;
+}
+
+void index_resize(nd_index *x, uint64_t cap)
+{
+    const uint64_t old = x->documents_cap;
     x->documents = more(x, x->documents, old * sizeof(document), cap * sizeof(document));
-    x->alive = more(x, x->alive, old / 8, cap / 8);
-    x->served = more(x, x->served, old / 8, cap / 8);
-    x->timed = more(x, x->timed, old / 8, cap / 8);
+    x->alive = resized_bitmap(x, x->alive, cap);
+    x->served = resized_bitmap(x, x->served, cap);
+    x->timed = resized_bitmap(x, x->timed, cap);
     x->words = more(x, x->words, old * sizeof *x->words, cap * sizeof *x->words);
     x->most = more(x, x->most, old * sizeof *x->most, cap * sizeof *x->most);
-    memset(x->alive + old / 64, 0, (cap - old) / 8);
-    memset(x->served + old / 64, 0, (cap - old) / 8);
-    memset(x->timed + old / 64, 0, (cap - old) / 8);
     for (uint32_t i = 0; i < x->fields_n; i++) {
         const nd_index_field *f = &x->fields[i];
         column *c = &x->columns[i];
@@ -113,12 +119,12 @@ static void grow(nd_index *x)
             c->number = more(x, c->number, old * sizeof(double), cap * sizeof(double));
         if (f->kind == ND_INDEX_GEO)
             c->latitude = more(x, c->latitude, old * sizeof(double), cap * sizeof(double));
-        if (f->kind == ND_INDEX_TEXT) {
-            c->given = more(x, c->given, old / 8, cap / 8);
-            memset(c->given + old / 64, 0, (cap - old) / 8);
-        }
+        if (f->kind == ND_INDEX_TEXT)
+            c->given = resized_bitmap(x, c->given, cap);
         if (f->flags & ND_INDEX_KEPT)
             c->kept = more(x, c->kept, old * sizeof(uint64_t), cap * sizeof(uint64_t));
+        if (f->flags & ND_INDEX_MULTI)
+            c->more = more(x, c->more, old * sizeof(uint64_t), cap * sizeof(uint64_t));
         if (f->kind == ND_INDEX_VECTOR)
             c->vector = more(x, c->vector, old * f->dimension * sizeof(float), cap * f->dimension * sizeof(float));
         if (f->links)
@@ -153,28 +159,22 @@ uint32_t search_term(const nd_index *x, const uint8_t *text, uint32_t len)
     return x->term_table ? *term_slot(x, text, len) : NONE;
 }
 
-void search_place_terms(nd_index *x)
+void index_resize_terms(nd_index *x, uint64_t cap)
 {
-    if (x->term_table) /* there may never have been a word */
-        memset(x->term_table, 0xFF, (x->term_mask + 1ull) * sizeof *x->term_table);
-    for (uint32_t i = 0; i < x->terms_n; i++)
-        *term_slot(x, x->texts.p + x->terms[i].text, x->terms[i].len) = i;
-}
-
-static void grow_terms(nd_index *x)
-{
-    const uint64_t old = x->terms_cap, cap = old ? old * 2 : 512;
+    const uint64_t old = x->terms_cap;
     x->terms = more(x, x->terms, old * sizeof(term), cap * sizeof(term));
     x->term_table = more(x, x->term_table, old * 2 * 4, cap * 2 * 4); /* half full at most */
     x->term_mask = (uint32_t)(cap * 2 - 1);
     x->terms_cap = (uint32_t)cap;
-    search_place_terms(x);
+    memset(x->term_table, 0xFF, cap * 2 * sizeof *x->term_table);
+    for (uint32_t i = 0; i < x->terms_n; i++)
+        *term_slot(x, x->texts.p + x->terms[i].text, x->terms[i].len) = i;
 }
 
 static term *term_of(nd_index *x, const uint8_t *text, uint32_t len)
 {
     if (x->terms_n == x->terms_cap)
-        grow_terms(x);
+        index_resize_terms(x, x->terms_cap ? 2ull * x->terms_cap : TERMS_MIN);
     uint32_t *slot = term_slot(x, text, len);
     if (*slot == NONE) {
         x->terms[x->terms_n] =
@@ -188,13 +188,28 @@ static term *term_of(nd_index *x, const uint8_t *text, uint32_t len)
 
 void nd_index_stop(nd_index *x, const uint8_t *word, uint32_t len) { term_of(x, word, len)->stopped = true; }
 
+static void add_position(term *t, uint32_t position)
+{
+    if (position > UINT16_MAX && !t->wide) {
+        buffer wide = {0};
+        for (uint32_t i = 0; i < t->places.len / 2; i++)
+            search_add(&wide, &(uint32_t){position_at(t, i)}, 4);
+        free(t->places.p);
+        t->places = wide;
+        t->wide = true;
+    }
+    if (t->wide)
+        search_add(&t->places, &position, 4);
+    else
+        search_add(&t->places, &(uint16_t){(uint16_t)position}, 2);
+}
+
 /* The term stands in the document once more. place < 0: positions do not matter. False: it is one that is passed over. */
 static bool occurs(nd_index *x, const uint8_t *text, uint32_t len, uint32_t number, uint8_t field, int32_t place)
 {
     term *t = term_of(x, text, len);
     if (t->stopped)
         return false;
-    const uint16_t at = (uint16_t)(place < PLACE_MAX ? place : PLACE_MAX);
     const uint64_t before = t->posts.cap + t->places.cap + t->skips.cap;
     t->often = (t->last == number ? t->often : 0) + (float)x->text_weight[field];
     if (place >= 0 && t->often > x->most[number])
@@ -203,7 +218,8 @@ static bool occurs(nd_index *x, const uint8_t *text, uint32_t len, uint32_t numb
         t->posts.p[t->posts.len - 1]++;
     } else {
         if (t->entries && t->entries % SKIP_EVERY == 0)
-            search_add(&t->skips, &(skip){t->last, (uint32_t)t->posts.len, (uint32_t)(t->places.len / 2)},
+            search_add(&t->skips,
+                       &(skip){t->last, (uint32_t)t->posts.len, (uint32_t)(t->places.len / position_bytes(t))},
                        sizeof(skip));
         uint8_t entry[8], n = 0;
         uint32_t step = number - (t->last == NONE ? 0 : t->last);
@@ -218,7 +234,7 @@ static bool occurs(nd_index *x, const uint8_t *text, uint32_t len, uint32_t numb
     t->last = number;
     t->last_field = field;
     if (place >= 0)
-        search_add(&t->places, &at, 2);
+        add_position(t, (uint32_t)place);
     x->bytes += t->posts.cap + t->places.cap + t->skips.cap - before;
     return true;
 }
@@ -245,7 +261,7 @@ uint32_t search_document(const nd_index *x, const uint8_t *key, uint32_t len)
 /* Dead documents keep their places until then: their keys are likely to come again. */
 static void grow_keys(nd_index *x)
 {
-    uint64_t slots = 1024;
+    uint64_t slots = 64;
     while (slots < 4ull * x->living + 4)
         slots *= 2;
     x->key_table = more(x, x->key_table, x->key_table ? (x->key_mask + 1ull) * 4 : 0, slots * 4);
@@ -263,9 +279,24 @@ static void bury(nd_index *x, uint32_t number)
     x->alive[number / 64] &= ~(1ull << number % 64);
     x->served[number / 64] &= ~(1ull << number % 64);
     x->living--;
+    x->living_size -= d->size;
+    x->dead_size += d->size;
     x->buried++;
     x->in_vshard[d->vshard]--;
     x->words_in_vshard[d->vshard] -= x->words[number];
+}
+
+static void compact(nd_index *x)
+{
+    index_compact(x);
+    grow_keys(x);
+}
+
+/* Compacts once a quarter of the documents, or of their bytes, is dead. */
+static void compact_if_due(nd_index *x)
+{
+    if (x->documents_n - x->living > x->living / 3 + DEAD_MIN || x->dead_size > x->living_size / 3 + DEAD_SIZE_MIN)
+        compact(x);
 }
 
 static void forget(nd_index *x, uint32_t vshard)
@@ -273,6 +304,7 @@ static void forget(nd_index *x, uint32_t vshard)
     for (uint32_t i = 0; i < x->documents_n && x->in_vshard[vshard]; i++)
         if (has_bit(x->alive, i) && x->documents[i].vshard == vshard)
             bury(x, i);
+    compact_if_due(x);
 }
 
 void nd_index_serve(nd_index *x, const uint8_t vshards[128])
@@ -365,6 +397,40 @@ static bool take_vector(const nd_index_field *f, const value *v, float *out)
     return whole;
 }
 
+/* Adds a number, or a place, to the next document. The first one goes into the column, where sorting reads it. The values of a field
+ * follow each other in a record, so the others lie side by side in x->kept. */
+static bool add_to_several(nd_index *x, column *c, const double numbers[2])
+{
+    const uint32_t n = x->documents_n, size = c->latitude ? 16 : 8;
+    if (isnan(c->number[n])) {
+        c->number[n] = numbers[0];
+        if (c->latitude)
+            c->latitude[n] = numbers[1];
+        return true;
+    }
+    if ((c->more[n] & KEPT_BYTES_MAX) + size > KEPT_BYTES_MAX)
+        return false;
+    c->more[n] = (c->more[n] ? c->more[n] : x->kept.len << 24) + size;
+    search_add(&x->kept, numbers, size);
+    x->bytes += size;
+    return true;
+}
+
+static bool take_several(nd_index *x, column *c, const value *v)
+{
+    double numbers[2] = {0};
+    if (c->latitude)
+        return take_place(v, &numbers[0], &numbers[1]) && add_to_several(x, c, numbers);
+    if (v->kind != RECORD_NUMBERS)
+        return take_number(v, numbers) && add_to_several(x, c, numbers);
+    for (uint32_t at = 0; at + 8 <= v->len; at += 8) {
+        memcpy(numbers, v->p + at, 8);
+        if (!add_to_several(x, c, numbers))
+            return false;
+    }
+    return true;
+}
+
 /* Values that are columns, of the document that comes next. False: one does not fit. */
 static bool take_columns(nd_index *x, const uint8_t *record, uint32_t size, uint32_t at)
 {
@@ -376,6 +442,8 @@ static bool take_columns(nd_index *x, const uint8_t *record, uint32_t size, uint
             x->columns[i].number[n] = NAN;
         if (x->columns[i].kept)
             x->columns[i].kept[n] = 0;
+        if (x->columns[i].more)
+            x->columns[i].more[n] = 0;
         if (x->columns[i].given)
             x->columns[i].given[n / 64] &= ~(1ull << n % 64);
         if (x->columns[i].vector)
@@ -386,10 +454,13 @@ static bool take_columns(nd_index *x, const uint8_t *record, uint32_t size, uint
     while (next_value(record, size, &at, &field, &v)) {
         const nd_index_field *f = &x->fields[field];
         column *c = &x->columns[field];
-        const bool fits = f->kind == ND_INDEX_NUMERIC  ? take_number(&v, &c->number[n])
-                          : f->kind == ND_INDEX_GEO    ? take_place(&v, &c->number[n], &c->latitude[n])
-                          : f->kind == ND_INDEX_VECTOR ? take_vector(f, &v, c->vector + (uint64_t)n * f->dimension)
-                                                       : v.kind == RECORD_TEXT;
+        if (v.kind == RECORD_NONE)
+            continue;
+        const bool fits = f->flags & ND_INDEX_MULTI     ? take_several(x, c, &v)
+                          : f->kind == ND_INDEX_NUMERIC ? take_number(&v, &c->number[n])
+                          : f->kind == ND_INDEX_GEO     ? take_place(&v, &c->number[n], &c->latitude[n])
+                          : f->kind == ND_INDEX_VECTOR  ? take_vector(f, &v, c->vector + (uint64_t)n * f->dimension)
+                                                        : v.kind == RECORD_TEXT;
         if (!fits)
             return false;
     }
@@ -409,13 +480,17 @@ static void keep_text(nd_index *x, uint64_t *kept, const value *v)
 /* Texts and tags; returns how many words there are. */
 static uint32_t take_terms(nd_index *x, const uint8_t *record, uint32_t size, uint32_t at)
 {
-    uint8_t text[ND_WORD_BYTES_MAX + 2] = {TAG_MARK};
+    uint8_t *text = malloc(2 + (uint64_t)ND_TEXT_GROWTH * size);
+    ND_ASSERT(text);
+    text[0] = TAG_MARK;
     uint32_t field, len, words = 0;
     int32_t place = 0;
     value v;
     x->most[x->documents_n] = 0;
     while (next_value(record, size, &at, &field, &v)) {
         const nd_index_field *f = &x->fields[field];
+        if (v.kind == RECORD_NONE)
+            continue;
         if (f->flags & ND_INDEX_KEPT)
             keep_text(x, &x->columns[field].kept[x->documents_n], &v);
         if (x->columns[field].given)
@@ -426,19 +501,20 @@ static uint32_t take_terms(nd_index *x, const uint8_t *record, uint32_t size, ui
         if (v.len == 0) /* found as an empty tag, also a text */
             occurs(x, text, 2, x->documents_n, 0, -1);
         place += FIELD_GAP;
-        for (uint32_t i = 0;
-             f->kind == ND_INDEX_TEXT && (len = text_word(v.p, v.len, &i, f->flags & ND_INDEX_SIGNS, text + 2)) != 0;) {
+        nd_span span = {0};
+        while (f->kind == ND_INDEX_TEXT && (len = nd_text_word(v.p, v.len, f->flags, &span, text + 2)) != 0) {
             if (occurs(x, text + 2, len, x->documents_n, x->columns[field].text, place)) {
                 place++;
                 words++;
             }
         }
         for (uint32_t i = 0; f->kind == ND_INDEX_TAG && i <= v.len;) {
-            len = text_tag(v.p, v.len, &i, f->separator, !(f->flags & ND_INDEX_EXACT), text + 2);
+            len = text_tag(v.p, v.len, &i, f->separator, f->flags, text + 2);
             if (len)
                 occurs(x, text, len + 2, x->documents_n, 0, -1);
         }
     }
+    free(text);
     return words;
 }
 
@@ -454,7 +530,9 @@ static bool is_record(const nd_index *x, const uint8_t *p, uint32_t size, uint32
     return true;
 }
 
-int nd_index_take(nd_index *x, const uint8_t *p, uint32_t size)
+/* Takes one record. Returns 1 if the document is in the index, 0 if it is not, or -EBADMSG. A value that does not fit its field keeps
+ * the document out, and is counted. only_deletes: the old version of the document goes, and the new one is left out. */
+static int take(nd_index *x, const uint8_t *p, uint32_t size, bool only_deletes)
 {
     uint32_t key_len = 0;
     uint16_t vshard = ND_VSHARDS;
@@ -473,17 +551,24 @@ int nd_index_take(nd_index *x, const uint8_t *p, uint32_t size)
     const uint32_t gone = *slot != NONE && has_bit(x->alive, *slot) ? *slot : NONE;
     if (gone != NONE)
         bury(x, gone);
-    if (fields == size)
+    x->full |= only_deletes && fields < size;
+    if (fields == size || only_deletes)
         return 0;
     if (x->documents_n == x->documents_cap)
-        grow(x);
+        index_resize(x, x->documents_cap + x->documents_cap / 4 + 4ull);
+    const uint64_t kept = x->kept.len;
     if (!take_columns(x, p, size, fields)) {
+        x->bytes -= x->kept.len - kept;
+        x->kept.len = kept;
         x->refused++;
         return 0;
     }
     const uint32_t n = x->documents_n;
     document *d = &x->documents[n];
-    *d = (document){.key = *slot == NONE ? x->keys.len : x->documents[*slot].key, .key_len = key_len, .vshard = vshard};
+    *d = (document){.key = *slot == NONE ? x->keys.len : x->documents[*slot].key,
+                    .key_len = key_len,
+                    .size = size,
+                    .vshard = vshard};
     memcpy(&d->expire_ms, p + 8, 8);
     if (*slot == NONE) {
         search_add(&x->keys, key, key_len);
@@ -501,20 +586,42 @@ int nd_index_take(nd_index *x, const uint8_t *p, uint32_t size)
     if (x->vshards[vshard / 8] >> vshard % 8 & 1)
         x->served[n / 64] |= 1ull << n % 64;
     x->living++;
+    x->living_size += size;
     x->in_vshard[vshard]++;
     x->words_in_vshard[vshard] += x->words[n];
-    if (x->documents_n - x->living > x->living / 3 + DEAD_MIN) {
-        index_compact(x);
-        grow_keys(x);
-    }
     return 1;
 }
 
-int nd_indexes_take(nd_index *const *places, uint32_t n, const uint8_t *p, uint64_t len, uint64_t bytes_max)
+uint64_t nd_indexes_bytes(nd_index *const *places, uint32_t n)
 {
     uint64_t bytes = 0;
     for (uint32_t i = 0; i < n; i++)
         bytes += places[i] ? places[i]->bytes : 0;
+    return bytes;
+}
+
+/* Gives up dead documents, then spare capacity and graphs, until the indexes fit. Returns their bytes. The lower bounds keep an index
+ * at its limit from being rewritten for every record. */
+static uint64_t reclaim(nd_index *const *places, uint32_t n, uint64_t bytes_max)
+{
+    for (uint32_t i = 0; i < n; i++)
+        if (places[i] && places[i]->dead_size > places[i]->living_size / 32)
+            compact(places[i]);
+    if (nd_indexes_bytes(places, n) > bytes_max)
+        for (uint32_t i = 0; i < n; i++) {
+            nd_index *x = places[i];
+            if (!x)
+                continue;
+            index_drop_graphs(x);
+            if (x->documents_cap > x->documents_n + x->documents_n / 16 + 1)
+                index_resize(x, x->documents_n + x->documents_n / 32 + 1);
+        }
+    return nd_indexes_bytes(places, n);
+}
+
+int nd_indexes_take(nd_index *const *places, uint32_t n, const uint8_t *p, uint64_t len, uint64_t bytes_max)
+{
+    uint64_t bytes = nd_indexes_bytes(places, n);
     while (len >= RECORD_HEADER) {
         uint32_t size;
         uint16_t place, vshard;
@@ -524,27 +631,39 @@ int nd_indexes_take(nd_index *const *places, uint32_t n, const uint8_t *p, uint6
         vshard &= (uint16_t)~RECORD_SCANNED;
         if (size < RECORD_HEADER || size > len || vshard >= ND_VSHARDS)
             return -EBADMSG;
-        for (uint32_t i = 0; place == RECORD_ALL && i < n; i++)
-            if (places[i])
-                forget(places[i], vshard);
-        nd_index *x = place < n ? places[place] : NULL;
-        for (uint32_t i = 0; bytes > bytes_max && i < n; i++) { /* documents come first */
-            const uint64_t all = places[i] ? places[i]->bytes : 0;
-            if (places[i])
-                index_drop_graphs(places[i]);
-            bytes -= places[i] ? all - places[i]->bytes : 0;
+        if (place == RECORD_ALL) {
+            for (uint32_t i = 0; i < n; i++)
+                if (places[i])
+                    forget(places[i], vshard);
+            bytes = nd_indexes_bytes(places, n);
         }
-        const uint64_t before = x ? x->bytes : 0;
-        if (x && bytes > bytes_max)
-            x->full = true;
-        else if (x && nd_index_take(x, p, size) < 0)
-            return -EBADMSG;
-        bytes += x ? x->bytes - before : 0;
+        nd_index *x = place < n ? places[place] : NULL;
+        if (x) {
+            if (bytes > bytes_max)
+                bytes = reclaim(places, n, bytes_max);
+            const uint64_t before = x->bytes;
+            if (take(x, p, size, bytes > bytes_max) < 0)
+                return -EBADMSG;
+            compact_if_due(x);
+            if (x->full && x->dead_size > x->living_size / 8) /* so that its owner sees when there is room again */
+                compact(x);
+            bytes += x->bytes - before;
+        }
         p += size;
         len -= size;
     }
     return len ? -EBADMSG : 0;
 }
+
+int nd_indexes_full(nd_index *const *places, uint32_t n)
+{
+    for (uint32_t i = 0; i < n; i++)
+        if (places[i] && places[i]->full)
+            return 1;
+    return 0;
+}
+
+void nd_index_retry(nd_index *x) { x->full = false; }
 
 void nd_index_stats_get(const nd_index *x, nd_index_stats *out)
 {

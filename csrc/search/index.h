@@ -17,13 +17,14 @@
 #define ND_INDEX_SHAPE 6 /* whoever asks compares shapes, and looks for the keys that it found */
 #define ND_INDEX_FIELDS_MAX 250
 #define ND_INDEX_TEXTS_MAX 64 /* text fields: words remember theirs as a bit */
-#define ND_INDEX_SILENT 1     /* a field's flags: its values can be sorted by, not looked for */
-#define ND_INDEX_EXACT 2      /* tags keep large and small letters */
-#define ND_INDEX_KEPT 4       /* texts and tags are kept, to sort and group by */
-#define ND_INDEX_SIGNS 8      /* each Chinese or Japanese character of a text is a word */
-#define ND_METRIC_L2 0        /* the square of the distance */
-#define ND_METRIC_IP 1        /* 1 - the inner product */
-#define ND_METRIC_COSINE 2    /* 1 - the cosine */
+/* A field's flags are these and the rules of text.h. */
+#define ND_INDEX_SILENT 1    /* its values can be sorted by, but not searched */
+#define ND_INDEX_KEPT 4      /* its texts are kept, to sort and group by */
+#define ND_INDEX_CASELESS 32 /* its texts sort without regard to case */
+#define ND_INDEX_MULTI 64    /* a document may have several numbers or places in it */
+#define ND_METRIC_L2 0       /* the square of the distance */
+#define ND_METRIC_IP 1       /* 1 - the inner product */
+#define ND_METRIC_COSINE 2   /* 1 - the cosine */
 
 typedef struct nd_index_field {
     uint8_t kind, flags;
@@ -41,12 +42,13 @@ nd_index *nd_index_new(const nd_index_field *fields, uint32_t n);
 void nd_index_free(nd_index *x);
 /* Words that are passed over in documents. */
 void nd_index_stop(nd_index *x, const uint8_t *word, uint32_t len);
-/* One record (record.h): 1 = the document is in, 0 = it is gone, -EBADMSG = it is no record. A value that does not fit its field keeps the
- * document out, and is counted. */
-int nd_index_take(nd_index *x, const uint8_t *record, uint32_t len);
-/* Records one behind the other, for the indexes in their places; NULL: there is none. While they have more than bytes_max together they take
- * nothing, and an index that misses something is full. 0, or -EBADMSG. */
+/* Records one behind the other, for the indexes in their places; NULL: there is none. While they have more than bytes_max together, even without
+ * their dead documents, they only take deletions, and an index that misses a document is full. 0, or -EBADMSG. */
 int nd_indexes_take(nd_index *const *places, uint32_t n, const uint8_t *records, uint64_t len, uint64_t bytes_max);
+uint64_t nd_indexes_bytes(nd_index *const *places, uint32_t n); /* the memory of all of them */
+int nd_indexes_full(nd_index *const *places, uint32_t n);       /* whether any of them is full */
+/* Clears the index's `full` flag, because all rows are about to be sent again. */
+void nd_index_retry(nd_index *x);
 /* Some of the work on graphs, which no query waits for: a millisecond at most. 0: nothing is left to do now. */
 int nd_indexes_tend(nd_index *const *places, uint32_t n, uint64_t bytes_max);
 /* Queries are about these vShards, as 1024 bits; at first about all. */

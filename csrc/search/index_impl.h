@@ -4,7 +4,8 @@
 #include "search/hnsw.h"
 #include "search/index.h"
 
-#define WINDOW 4096u /* documents that a query looks at in one go */
+#define WINDOW 4096u  /* documents that a query looks at in one go */
+#define TERMS_MIN 64u /* the initial capacity for terms */
 #define SKIP_EVERY 128
 #define NONE UINT32_MAX
 #define EXACT_MAX \
@@ -24,7 +25,7 @@ typedef struct frequency { /* of a term, up to an entry: it holds while no docum
     uint32_t found, at, last, buried;
 } frequency;
 
-/* posts: {varint step of the document's number, u8 text field, u8 how often}; places: u16 positions of all of these, in their order. */
+/* posts: {varint step of the document's number, u8 text field, u8 how often}; places: the positions of all of these, in their order. */
 typedef struct term {
     uint64_t text; /* in index.texts */
     uint32_t len;
@@ -32,6 +33,7 @@ typedef struct term {
     uint8_t last_field;
     float often;  /* how often it stands in the last document, by the fields' weights */
     bool stopped; /* a word that is passed over */
+    bool wide;    /* its positions are u32; they are u16 until one needs more */
     frequency counted;
     buffer posts, places, skips;
 } term;
@@ -39,6 +41,7 @@ typedef struct term {
 typedef struct document {
     uint64_t key; /* in index.keys */
     uint32_t key_len;
+    uint32_t size; /* of its record, as a measure of the memory that it takes */
     int64_t expire_ms;
     uint32_t vshard;
 } document;
@@ -47,6 +50,7 @@ typedef struct column { /* of a field, by document */
     double *number;     /* also a place's longitude; NaN = none */
     double *latitude;
     uint64_t *kept;  /* in index.kept: where the text is << 24 | its length; 0 = none */
+    uint64_t *more;  /* like `kept`, of ND_INDEX_MULTI: further numbers, or pairs of them, as doubles */
     uint64_t *given; /* of texts, as bits: documents that have one */
     float *vector;   /* `dimension` numbers each, the first one NaN = none */
     hnsw *hnsw;      /* of vectors; NULL = there are few, or no memory for it */
@@ -66,6 +70,7 @@ struct nd_index {
     uint32_t terms_n, terms_cap;
     uint32_t *term_table, term_mask;
     buffer texts, keys, kept;
+    uint64_t living_size, dead_size; /* sums of the documents' sizes */
     document *documents;
     uint32_t *words; /* of each document */
     float *most;     /* how often a word stands in each that stands there most often */
@@ -86,11 +91,22 @@ struct nd_index {
 };
 
 void search_add(buffer *b, const void *p, uint64_t n);
-void search_place_terms(nd_index *x);                                          /* anew, in the table that finds them */
 uint32_t search_term(const nd_index *x, const uint8_t *text, uint32_t len);    /* NONE */
 uint32_t search_document(const nd_index *x, const uint8_t *key, uint32_t len); /* NONE; it may be dead */
 uint32_t search_step(const buffer *posts, uint32_t *at);
 static inline bool has_bit(const uint64_t *bits, uint32_t i) { return bits[i / 64] >> (i % 64) & 1; }
+/* The bytes of a bitmap over this many documents. Queries read whole windows of it. */
+static inline uint64_t bitmap_bytes(uint64_t documents) { return (documents + WINDOW - 1) / WINDOW * (WINDOW / 8); }
+static inline uint32_t position_bytes(const term *t) { return t->wide ? 4 : 2; }
+static inline uint32_t position_at(const term *t, uint32_t i)
+{
+    const void *p = t->places.p;
+    return t->wide ? ((const uint32_t *)p)[i] : ((const uint16_t *)p)[i];
+}
+/* Changes the capacity of everything that is indexed by document number. */
+void index_resize(nd_index *x, uint64_t cap);
+/* Changes the capacity for terms, a power of two, and rebuilds the table that finds them. */
+void index_resize_terms(nd_index *x, uint64_t cap);
 void best_free(nd_index *x);
 /* Graphs of vectors (hnsw_build.c): a document with the vector of another one that has gone takes its node; */
 void index_keep_nodes(nd_index *x, uint32_t gone, uint32_t number);

@@ -44,7 +44,7 @@ int near_run(nd_query *q, uint32_t windows)
 {
     const uint32_t end = q->x->documents_n;
     if (!q->matches) {
-        q->matches = calloc(q->x->documents_cap / 64 + 1, sizeof *q->matches);
+        q->matches = calloc(bitmap_bytes(q->x->documents_cap) / 8 + 1, sizeof *q->matches);
         ND_ASSERT(q->matches);
     }
     for (; windows && q->first < end; q->first += WINDOW, windows--)

@@ -29,6 +29,19 @@ static bool is_missing(const nd_index *x, uint32_t field, uint32_t number)
     return c->kept && c->kept[number] == 0;
 }
 
+/* Whether one of a document's further numbers is in the range, or one of its further places in the circle. */
+static bool another_holds(const nd_index *x, const nd_node *n, uint64_t more)
+{
+    const uint8_t *p = x->kept.p + (more >> 24), *end = p + (more & 0xFFFFFF);
+    const size_t size = n->op == ND_NODE_CIRCLE ? 16 : 8;
+    for (double v[2] = {0}; p < end; p += size) {
+        memcpy(v, p, size);
+        if (size == 16 ? metres(n->low, n->high, v[0], v[1]) <= n->radius : v[0] >= n->low && v[0] <= n->high)
+            return true;
+    }
+    return false;
+}
+
 static void eval_column(const nd_query *q, const nd_node *n, uint64_t *out)
 {
     const nd_index *x = q->x;
@@ -51,15 +64,21 @@ static void eval_column(const nd_query *q, const nd_node *n, uint64_t *out)
             holds = metres(n->low, n->high, c->number[i], c->latitude[i]) <= n->radius;
         else
             holds = vector_distance(metric, c->vector + (uint64_t)i * size, n->vector, size) <= n->radius;
+        if (!holds && c->more && c->more[i] && n->op != ND_NODE_MISSING)
+            holds = another_holds(x, n, c->more[i]);
         out[d / 64] |= (uint64_t)holds << d % 64;
     }
 }
 
-/* Documents with the keys, as bits. */
+/* The documents of a KEYS or PATTERN node, as bits. */
 static uint64_t *listed(const nd_index *x, const nd_node *n)
 {
-    uint64_t *found = calloc(x->documents_cap / 64 + 1, sizeof *found);
+    uint64_t *found = calloc(bitmap_bytes(x->documents_cap) / 8 + 1, sizeof *found);
     ND_ASSERT(found);
+    if (n->op == ND_NODE_PATTERN) {
+        pattern_documents(x, n, found);
+        return found;
+    }
     for (uint32_t at = 0, len; at + 4 <= n->text_len; at += 4 + len) {
         memcpy(&len, n->text + at, 4);
         const uint32_t i = search_document(x, n->text + at + 4, len);
@@ -140,7 +159,10 @@ static void eval(nd_query *q, uint32_t i, uint64_t *out, double *scores)
         memset(out, 0xFF, WINDOW / 8);
         return;
     case ND_NODE_KEYS:
+    case ND_NODE_PATTERN:
         memcpy(out, q->cursors[i].listed + q->first / 64, WINDOW / 8);
+        for (uint32_t d = 0; scores && q->nodes[i].weight != 0 && d < WINDOW; d++)
+            scores[d] += has_bit(out, d) ? q->nodes[i].weight : 0;
         return;
     case ND_NODE_ALL:
         memset(out, 0xFF, WINDOW / 8);
@@ -175,6 +197,8 @@ int query_compare(const nd_query *q, const nd_hit *a, const nd_hit *b)
         const int64_t r_len = nd_index_kept(q->x, b->document, w->field, &r);
         if (l_len < 0 || r_len < 0)
             order = (l_len < 0) - (r_len < 0);
+        else if (q->x->fields[w->field].flags & ND_INDEX_CASELESS)
+            order = (w->down ? -1 : 1) * text_compare_folded(l, (uint32_t)l_len, r, (uint32_t)r_len);
         else
             order = w->down ? by_text(r, r_len, l, l_len) : by_text(l, l_len, r, r_len);
     } else if (isnan(a->order) || isnan(b->order)) {
@@ -260,7 +284,7 @@ nd_query *nd_query_new(nd_index *x, const nd_node *nodes, uint32_t n, const nd_w
     }
     for (uint32_t i = 0; i < n; i++) {
         prepare_word(q, i);
-        if (nodes[i].op == ND_NODE_KEYS)
+        if (nodes[i].op == ND_NODE_KEYS || nodes[i].op == ND_NODE_PATTERN)
             q->cursors[i].listed = listed(x, &nodes[i]);
         if (i < phrase_end && q->cursors[i].term != NONE && x->terms[q->cursors[i].term].places.len == 0)
             q->cursors[i].term = NONE; /* a tag, which stands nowhere */

@@ -21,6 +21,9 @@
 #define ND_NODE_NEAR 9     /* a vector at most `radius` from `vector` */
 #define ND_NODE_KEYS 10    /* documents with the keys in text: {u32 length, bytes} */
 #define ND_NODE_MISSING 11 /* documents without the field */
+/* Documents with any term that the pattern in text matches. low: an ND_EXPAND_* kind; high: the bytes of its head, as nd_index_expand
+ * takes them. Each such document scores `weight`. Versions below apply level 8 do not know it. */
+#define ND_NODE_PATTERN 12
 
 typedef struct nd_node {
     uint32_t op, size; /* size: of nodes in this subtree, itself included */
@@ -70,16 +73,17 @@ void nd_query_free(nd_query *q);
 
 /* In how many of the documents that are served a term stands. */
 uint32_t nd_index_frequency(nd_index *x, const uint8_t *text, uint32_t len);
+#define ND_FUZZY_CHARS_MAX 250 /* of the word that similar ones are sought for */
 #define ND_EXPAND_PREFIX 0
 #define ND_EXPAND_SUFFIX 1
 #define ND_EXPAND_INFIX 2
-#define ND_EXPAND_PATTERN 3 /* ? is one byte, * any number */
+#define ND_EXPAND_PATTERN 3 /* ? is one character, * any number */
 #define ND_EXPAND_FUZZY 4   /* + how many letters may differ */
 /* The first terms, by their bytes, that the pattern means; `head`: its first bytes, which they must begin with (a tag's field). Returns
  * how many of at most n. */
 uint32_t nd_index_expand(const nd_index *x, uint32_t how, const uint8_t *pattern, uint32_t len, uint32_t head,
                          uint32_t *terms, uint32_t n);
-/* Whether at most `most` letters are added, left out or changed. */
+/* Whether the edit distance, in characters, is at most `most`. False if `a` has more than ND_FUZZY_CHARS_MAX. */
 int nd_word_close(const uint8_t *a, uint32_t a_len, const uint8_t *b, uint32_t b_len, uint32_t most);
 uint32_t nd_index_term(const nd_index *x, uint32_t term, const uint8_t **text);
 

@@ -8,7 +8,7 @@
 
 typedef struct cursor { /* in a term's entries; number: of the document of the entry before `at` */
     uint32_t number, at, place, entry, term;
-    uint64_t *listed; /* of KEYS: all documents that have them */
+    uint64_t *listed; /* of KEYS and PATTERN: all documents that match */
     double *gains;    /* of a frequent word: by how often it stands in a document, and how many words that has */
 } cursor;
 
@@ -50,6 +50,8 @@ bool best_of_words(nd_query *q);
 void query_match(nd_query *q, uint64_t *out);
 /* A document that they leave is a hit, if it is one of the first ones. */
 void query_offer(nd_query *q, uint32_t document);
+/* Sets the bits of all documents that an ND_NODE_PATTERN matches (expand.c). */
+void pattern_documents(const nd_index *x, const nd_node *n, uint64_t *bits);
 /* nd_query_run for near vectors, which may be asked of a graph (near.c). */
 bool near_applies(const nd_query *q);
 int near_run(nd_query *q, uint32_t windows);

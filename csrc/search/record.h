@@ -4,7 +4,7 @@
  * A field:   u8 number, u8 kind, u16 0, u32 length, bytes
  *
  * The vShard has the bit RECORD_SCANNED when the row is told because all rows are, and may be as it was.
- * A record says how the row is now. Without fields the document is gone: the key, its type or all declared fields.
+ * A record says how the row is now. Without fields the document is gone, or its key has another type.
  */
 #ifndef ND_RECORD_H
 #define ND_RECORD_H
@@ -19,4 +19,5 @@
 #define RECORD_TEXT 1    /* as it stands in a hash, or a string of a JSON document */
 #define RECORD_NUMBERS 2 /* doubles: a number of a JSON document, or an array of them */
 #define RECORD_WRONG 3   /* a JSON value of a type that no field takes */
+#define RECORD_NONE 4    /* the only field of a document that exists, but has none of the declared ones */
 #endif

@@ -4,76 +4,105 @@
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
+#include <utf8proc.h>
+
+#include "search/text_legacy.h"
 
 #define NUMBER_CHARS 64
 
-static bool is_letter(uint8_t c)
+typedef enum char_class {
+    SEPARATOR,
+    LETTER,
+    EXTENDER, /* continues a word, but does not begin one */
+    SINGLE,   /* is a word by itself */
+} char_class;
+
+uint32_t text_character(const uint8_t *p, uint32_t len, int32_t *code)
 {
-    return c >= 128 || c == '_' || (uint8_t)((c | 32) - 'a') < 26 || (uint8_t)(c - '0') < 10;
+    *code = p[0];
+    if (p[0] < 128)
+        return 1;
+    const utf8proc_ssize_t size = utf8proc_iterate(p, len, code);
+    if (size > 0)
+        return (uint32_t)size;
+    *code = -p[0];
+    return 1;
 }
 
-/* The small letter of a character of two bytes; most scripts have no others. */
-static uint32_t small_letter(uint32_t c)
+static char_class class_of(int32_t code, uint32_t rules)
 {
-    if ((c >= 0xC0 && c <= 0xDE && c != 0xD7) || (c >= 0x391 && c <= 0x3A9) || (c >= 0x410 && c <= 0x42F))
-        return c + 32;
-    if (c >= 0x400 && c <= 0x40F)
-        return c + 80;
-    const bool odd = (c >= 0x139 && c <= 0x148) || (c >= 0x179 && c <= 0x17E);
-    if (odd)
-        return c + (c & 1);
-    const bool even =
-        (c >= 0x100 && c <= 0x137 && c != 0x130) || (c >= 0x14A && c <= 0x177) || (c >= 0x460 && c <= 0x481);
-    return even ? c | 1 : c;
+    if (code < 0)
+        return LETTER;
+    if (code < 128)
+        return code == '_' || (uint32_t)((code | 32) - 'a') < 26 || (uint32_t)(code - '0') < 10 ? LETTER : SEPARATOR;
+    const utf8proc_property_t *of = utf8proc_get_property(code);
+    const int category = of->category; /* the values of each major class are consecutive */
+    if (category == UTF8PROC_CATEGORY_LO || category == UTF8PROC_CATEGORY_LM)
+        return rules & ND_TEXT_IDEOGRAPHS && of->charwidth == 2 ? SINGLE : LETTER;
+    if (category >= UTF8PROC_CATEGORY_MN && category <= UTF8PROC_CATEGORY_ME)
+        return EXTENDER;
+    if (category >= UTF8PROC_CATEGORY_SM && category <= UTF8PROC_CATEGORY_SO)
+        return SINGLE;
+    if (category == UTF8PROC_CATEGORY_CF) /* the zero-width joiners are part of the spelling in Persian and Hindi */
+        return of->boundclass == UTF8PROC_BOUNDCLASS_EXTEND || of->boundclass == UTF8PROC_BOUNDCLASS_ZWJ ? EXTENDER
+                                                                                                         : SEPARATOR;
+    return category >= UTF8PROC_CATEGORY_PC && category <= UTF8PROC_CATEGORY_CC ? SEPARATOR : LETTER;
 }
 
-void nd_text_fold(uint8_t *p, uint32_t len)
+/* Writes the folded character and returns its size. One that full folding would expand, such as ß, is only lowercased. */
+static uint32_t put_folded(int32_t code, uint8_t *out)
 {
-    for (uint32_t i = 0; i < len; i++) {
-        if ((uint8_t)(p[i] - 'A') < 26) {
-            p[i] |= 32;
-        } else if (p[i] >= 0xC3 && p[i] <= 0xDF && i + 1 < len && (p[i + 1] & 0xC0) == 0x80) {
-            const uint32_t c = small_letter((uint32_t)(p[i] & 31) << 6 | (p[i + 1] & 63));
-            p[i] = (uint8_t)(0xC0 | c >> 6);
-            p[++i] = (uint8_t)(0x80 | (c & 63));
-        }
+    if (code < 128) {
+        *out = (uint8_t)(code < 0 ? -code : (uint32_t)(code - 'A') < 26 ? code | 32 : code);
+        return 1;
     }
+    int32_t folded[4];
+    int unused = 0;
+    const bool simple = utf8proc_decompose_char(code, folded, 4, UTF8PROC_CASEFOLD, &unused) == 1;
+    return (uint32_t)utf8proc_encode_char(simple ? folded[0] : utf8proc_tolower(code), out);
 }
 
-/* Whether a sign of Chinese or Japanese stands there: U+3000 to U+9FFF, of which the first 64 are punctuation. */
-static bool is_sign(const uint8_t *p, uint32_t left) { return left >= 3 && p[0] >= 0xE3 && p[0] <= 0xE9; }
-
-uint32_t text_word(const uint8_t *p, uint32_t len, uint32_t *at, bool signs, uint8_t word[ND_WORD_BYTES_MAX])
+uint32_t nd_text_fold(const uint8_t *p, uint32_t len, uint32_t rules, uint8_t *out)
 {
-    uint32_t i = *at, n = 0;
-    for (; i < len; i++) {
-        if (signs && is_sign(p + i, len - i)) {
-            if (n == 0 && (p[i] != 0xE3 || p[i + 1] != 0x80)) {
-                memcpy(word, p + i, n = 3);
-                i += 3;
-            }
-            if (n)
-                break;
-            i += 2;
-            continue;
-        }
-        const bool escaped = p[i] == '\\' && i + 1 < len;
-        if (escaped)
-            i++;
-        if ((escaped && p[i] >= ' ') || is_letter(p[i])) {
-            if (n < ND_WORD_BYTES_MAX)
-                word[n++] = p[i];
-        } else if (n) {
-            break;
-        }
+    uint32_t n = 0;
+    int32_t code;
+    if (rules & (ND_TEXT_EXACT | ND_TEXT_LEGACY)) {
+        n = rules & ND_TEXT_LEGACY && len > LEGACY_BYTES_MAX ? LEGACY_BYTES_MAX : len;
+        memcpy(out, p, n);
+        if (!(rules & ND_TEXT_EXACT))
+            legacy_fold(out, n);
+        return n;
     }
-    *at = i;
-    nd_text_fold(word, n);
+    for (uint32_t i = 0; i < len; n += put_folded(code, out + n))
+        i += text_character(p + i, len - i, &code);
     return n;
 }
 
-uint32_t text_tag(const uint8_t *p, uint32_t len, uint32_t *at, uint8_t separator, bool folds,
-                  uint8_t tag[ND_WORD_BYTES_MAX])
+uint32_t nd_text_word(const uint8_t *p, uint32_t len, uint32_t rules, nd_span *span, uint8_t *out)
+{
+    if (rules & ND_TEXT_LEGACY)
+        return legacy_word(p, len, rules & ND_TEXT_IDEOGRAPHS, span, out);
+    uint32_t i = span->end, n = 0;
+    while (i < len) {
+        int32_t code;
+        const uint32_t escaped = p[i] == '\\' && i + 1 < len && p[i + 1] >= ' ';
+        const uint32_t size = escaped + text_character(p + i + escaped, len - i - escaped, &code);
+        const char_class class = escaped ? LETTER : class_of(code, rules);
+        if (n && (class == SEPARATOR || class == SINGLE))
+            break;
+        if (n == 0)
+            span->begin = i;
+        i += size;
+        if (n || class == LETTER || class == SINGLE)
+            n += put_folded(code, out + n);
+        if (class == SINGLE)
+            break;
+    }
+    span->end = i;
+    return n;
+}
+
+uint32_t text_tag(const uint8_t *p, uint32_t len, uint32_t *at, uint8_t separator, uint32_t rules, uint8_t *out)
 {
     uint32_t from = *at, end = from;
     while (end < len && (p[end] != separator || !separator))
@@ -83,11 +112,37 @@ uint32_t text_tag(const uint8_t *p, uint32_t len, uint32_t *at, uint8_t separato
         from++;
     while (end > from && p[end - 1] == ' ')
         end--;
-    const uint32_t n = end - from < ND_WORD_BYTES_MAX ? end - from : ND_WORD_BYTES_MAX;
-    memcpy(tag, p + from, n);
-    if (folds)
-        nd_text_fold(tag, n);
-    return n;
+    return nd_text_fold(p + from, end - from, rules, out);
+}
+
+typedef struct folder { /* yields the bytes of a folded text */
+    const uint8_t *p, *end;
+    uint8_t bytes[4];
+    uint32_t at, n;
+} folder;
+
+/* Returns -1 at the end. */
+static int next_folded(folder *f)
+{
+    if (f->at == f->n) {
+        int32_t code;
+        if (f->p == f->end)
+            return -1;
+        f->p += text_character(f->p, (uint32_t)(f->end - f->p), &code);
+        f->n = put_folded(code, f->bytes);
+        f->at = 0;
+    }
+    return f->bytes[f->at++];
+}
+
+int text_compare_folded(const uint8_t *a, uint32_t a_len, const uint8_t *b, uint32_t b_len)
+{
+    folder left = {.p = a, .end = a + a_len}, right = {.p = b, .end = b + b_len};
+    for (;;) {
+        const int l = next_folded(&left), r = next_folded(&right);
+        if (l != r || l < 0)
+            return l - r;
+    }
 }
 
 bool text_number(const uint8_t *p, uint32_t len, double *out)

@@ -168,7 +168,7 @@ static void eval_term(nd_query *q, uint32_t i, uint64_t *out, double *scores, ui
 /* Whether the words stand in their order, with at most `slack` others between them. */
 static bool stands(const nd_query *q, uint32_t i, uint32_t d, uint32_t words, uint32_t slack)
 {
-#define AT(w, k) (((const uint16_t *)(const void *)q->x->terms[q->cursors[i + 1 + (w)].term].places.p)[k])
+#define AT(w, k) position_at(&q->x->terms[q->cursors[i + 1 + (w)].term], k)
     uint32_t (*where)[WINDOW][2] = (void *)q->places;
     for (uint32_t a = 0; a < where[0][d][1]; a++) {
         const uint32_t begin = AT(0, where[0][d][0] + a);
@@ -197,8 +197,7 @@ static bool stands_near(const nd_query *q, uint32_t i, uint32_t d, uint32_t word
         for (uint32_t w = 0; w < words; w++) {
             if (where[w][d][1] == 0)
                 return false;
-            const uint32_t at =
-                ((const uint16_t *)(const void *)q->x->terms[q->cursors[i + 1 + w].term].places.p)[where[w][d][0]];
+            const uint32_t at = position_at(&q->x->terms[q->cursors[i + 1 + w].term], where[w][d][0]);
             first = at < low ? w : first;
             low = at < low ? at : low;
             high = at > high ? at : high;

@@ -174,6 +174,8 @@ int nd_store_is_full(const nd_store *s)
 
 void nd_store_room(nd_store *s, uint64_t bytes) { s->room = bytes; }
 
+void nd_store_limit(nd_store *s, uint64_t bytes) { s->cfg.memory_bytes_max = bytes; }
+
 int nd_store_changed(nd_store *s)
 {
     for (uint32_t i = 0; i < ND_VSHARDS; i++)

@@ -34,7 +34,7 @@ static bool is_fcall(const nd_cmdrow *row) { return row->name[0] == 'f'; }
 bool eval_asks(nd_engine *e, conn *c, const nd_cmdrow *row, script_call *call)
 {
     if (!call->script)
-        return !c->asked && (is_fcall(row) ? !e->script->functions : e->cfg.workers > 1);
+        return !c->asked && (is_fcall(row) || e->cfg.workers > 1);
     const dest to = front_dest(e, c);
     return keyspace_lacks(e, c, call, &to);
 }

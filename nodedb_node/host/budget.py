@@ -1,13 +1,14 @@
-"""How a node's memory is shared out: what each worker may use for rows, checkpoints, writes under way and its clients.
+"""Divides a node's memory among each worker's rows, checkpoints, writes in flight, clients and sidecar processes.
 
-Invariant: pure. The shares of all workers, and what the processes take besides, stay below what machine and cgroup
-allow, so that the system never has to kill one; where that is too little for any use, each share is the least that
-works. A setting that names a number is taken as it is.
+Invariant: pure. The shares of all workers, plus what the processes themselves take, stay below what the machine and the
+cgroup allow, so that the kernel never has to kill one. Where that is too little, each share is the least that works. A
+setting that names a number is taken as it is. Sidecars borrow from the rows, which are only a cache of the store
+(workers/sidecar/memory.py), so a node without them loses nothing.
 """
 
 from typing import NamedTuple
 
-from nodedb_node.config import ENTRY_BYTES_MAX, MIB, StoreSection
+from nodedb_node.config import ENTRY_BYTES_MAX, MIB, IndexSection, StoreSection
 
 NODE_BYTES = 56 * MIB  # supervisor and control, and what the processes share
 WORKER_BYTES = 48 * MIB  # a worker without rows and clients
@@ -25,9 +26,14 @@ class Budget(NamedTuple):
     transaction: int  # of a checkpoint: the store holds its pages until it is written
     gather: int  # writes on their way to the log
     clients: int  # commands half read, replies not sent
+    spare: int  # what the shares above leave
+    sidecars: int | None  # all sidecar processes together: the spare bytes and half of the rows'; None = no limit
+    sidecar_data: int  # the indexes, tables or other data that one sidecar may hold
 
 
-def budget(allowed: int | None, process: int | None, workers: int, store: StoreSection) -> Budget:
+def budget(
+    allowed: int | None, process: int | None, workers: int, store: StoreSection, index: IndexSection | None = None
+) -> Budget:
     """allowed: what machine and cgroup let the node have, None = not known; process: what one process may have, None =
     any."""
     share = max(0, (allowed or 0) - NODE_BYTES) // workers
@@ -39,7 +45,10 @@ def budget(allowed: int | None, process: int | None, workers: int, store: StoreS
         rows = max((free - (clients - free // 4)) // 2, ROWS_BYTES_MIN)
         dirty, transaction = min(dirty, rows // 4), min(transaction, rows // 16)
     gather = min(GATHER_BYTES_MAX, max(GATHER_BYTES_MIN, free // 32))
-    return Budget(rows, dirty, transaction, gather, clients)
+    spare = max(0, share - WORKER_BYTES - rows - clients - 2 * gather - 2 * transaction)
+    data = "auto" if index is None else index.memory_bytes_max
+    sidecars = spare + rows // 2 if data == "auto" and allowed is not None else None
+    return Budget(rows, dirty, transaction, gather, clients, spare, sidecars, rows // 4 if data == "auto" else data)
 
 
 def least_bytes(workers: int) -> int:

@@ -40,6 +40,15 @@ class FeedEngine:
         """VShards still to be scanned for the index."""
         return int(lib.nd_engine_feed_left(self._handle, self._of, place))
 
+    def unscanned(self) -> int:
+        """VShards still to be scanned for any index."""
+        return int(lib.nd_engine_feed_unscanned(self._handle, self._of))
+
+    @staticmethod
+    def is_valid(followed: bytes) -> bool:
+        """Whether `open` would take this declaration."""
+        return bool(lib.nd_feed_is_valid(followed, len(followed)))
+
     def hold(self, held: bool) -> None:
         """Writes wait, or go on."""
         lib.nd_engine_feed_hold(self._handle, self._of, held)

@@ -6,7 +6,7 @@ Invariant: a C index is freed exactly once, and no document is taken in while a 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -97,11 +97,16 @@ class Index:
         self._served = vshards
         lib.nd_index_serve(self.handle, vshards)
 
+    def retry(self) -> None:
+        """Clears `full`: all rows are about to be sent again."""
+        lib.nd_index_retry(self.handle)
+
     def frequency(self, term: bytes) -> int:
         return int(lib.nd_index_frequency(self.handle, term, len(term)))
 
     def expand(self, how: int, pattern: bytes, head: int, most: int) -> list[bytes]:
         """The first terms that the pattern means (csrc/search/query.h)."""
+        most = min(most, self.stats().terms)
         terms = ffi.new("uint32_t[]", most)
         n = lib.nd_index_expand(self.handle, how, pattern, len(pattern), head, terms, most)
         return [self.term(terms[i]) for i in range(n)]
@@ -192,16 +197,39 @@ class Places:
         if lib.nd_indexes_take(self._handles, PLACES, ffi.from_buffer(records), len(records), bytes_max):
             raise ValueError("bad records")
 
+    def size(self) -> int:
+        """The memory of all indexes together."""
+        return int(lib.nd_indexes_bytes(self._handles, PLACES))
+
+    def is_full(self) -> bool:
+        """Whether any index has missed a document."""
+        return bool(lib.nd_indexes_full(self._handles, PLACES))
+
     def tend(self, bytes_max: int) -> bool:
         """A little work on graphs of vectors. False: there is none now."""
         return bool(lib.nd_indexes_tend(self._handles, PLACES, bytes_max))
 
 
-def fold(text: str) -> bytes:
-    """In small letters, as words and tags of documents are; cut where they are."""
-    raw = bytearray(text.encode("utf-8", "surrogateescape")[: lib.ND_WORD_BYTES_MAX])
-    lib.nd_text_fold(ffi.from_buffer(raw), len(raw))
-    return bytes(raw)
+def fold(text: str, rules: int = 0) -> bytes:
+    """The text as the index stores a word or tag. rules: ND_TEXT_* flags (csrc/search/text.h)."""
+    data = text.encode("utf-8", "surrogateescape")
+    out = ffi.new("uint8_t[]", lib.ND_TEXT_GROWTH * len(data) + 1)
+    return bytes(ffi.buffer(out, lib.nd_text_fold(data, len(data), rules, out)))
+
+
+class Word(NamedTuple):
+    """A word of a text, with its byte offsets."""
+
+    begin: int
+    end: int
+    folded: bytes
+
+
+def tokenize(data: bytes, rules: int = 0) -> Iterator[Word]:
+    """The words that the index finds in the text."""
+    span, out = ffi.new("nd_span *"), ffi.new("uint8_t[]", lib.ND_TEXT_GROWTH * len(data) + 1)
+    while size := lib.nd_text_word(data, len(data), rules, span, out):
+        yield Word(span.begin, span.end, bytes(ffi.buffer(out, size)))
 
 
 def is_close(a: bytes, b: bytes, most: int) -> bool:

@@ -28,7 +28,8 @@ WORDS: Mapping[str, int] = {name: field.offset for name, field in _BLOCK.fields 
 HISTOGRAMS: Mapping[str, int] = {name: field.offset for name, field in _BLOCK.fields if field.type is _HISTOGRAM}
 _COMMANDS_AT: int = next(field.offset for name, field in _BLOCK.fields if name == "by_command")
 _COMMAND_WORDS = struct.Struct("=4Q32s")
-_BLOCK_WORDS = struct.Struct(f"={_COMMANDS_AT // 8}Q")
+_INDEXES_AT: int = next(field.offset for name, field in _BLOCK.fields if name == "indexes")
+_BLOCK_WORDS = struct.Struct(f"={_INDEXES_AT // 8}Q")
 _HALT_WORDS = struct.Struct("=2Q")
 _HISTOGRAM_WORDS: int = ffi.sizeof(_HISTOGRAM) // 8
 _GROUPS_AT: int = next(field.offset for name, field in _BLOCK.fields if name == "groups") // 8
@@ -40,7 +41,6 @@ _HALTS_AT: int = next(field.offset for name, field in _BLOCK.fields if name == "
 _HALT_BYTES: int = ffi.sizeof(_HALT)
 _WHY_AT: int = next(field.offset for name, field in _HALT.fields if name == "why")
 _HALTS_MAX: int = lib.ND_HALTS_MAX
-_INDEXES_AT: int = next(field.offset for name, field in _BLOCK.fields if name == "indexes")
 _TABLES_AT: int = next(field.offset for name, field in _BLOCK.fields if name == "tables")
 _INDEX_WORDS = struct.Struct("=6Q64s160s")
 _INDEXES_MAX: int = lib.ND_INDEX_ROWS
@@ -205,8 +205,9 @@ def _followed(raw: bytes | memoryview, first: int) -> Iterator[IndexRow]:
     for at in range(first, first + _INDEXES_MAX * _INDEX_WORDS.size, _INDEX_WORDS.size):
         *figures, name, why = _INDEX_WORDS.unpack_from(raw, at)
         state, held, refused, size, left, parts = figures
-        if state:
-            yield IndexRow(_text(name), IndexState(state), held, refused, size, left, parts, _text(why))
+        if not state:
+            return
+        yield IndexRow(_text(name), IndexState(state), held, refused, size, left, parts, _text(why))
 
 
 def _text(raw: bytes) -> str:
@@ -232,8 +233,8 @@ def _show(metrics: Any, first: int, followed: Iterable[IndexRow]) -> None:
         )
         for row in followed
     ]
-    size = _INDEXES_MAX * _INDEX_WORDS.size
-    raw[first : first + size] = b"".join(rows)[:size].ljust(size, b"\0")
+    data = b"".join([*rows, bytes(_INDEX_WORDS.size)][:_INDEXES_MAX])
+    raw[first : first + len(data)] = data
 
 
 def _halts(raw: bytes | memoryview) -> Iterator[tuple[int, str]]:

@@ -136,6 +136,10 @@ class Store:
         """How many bytes of changed rows the disk can take: above them writes wait for a checkpoint."""
         lib.nd_store_room(self.handle, size)
 
+    def limit(self, size: int) -> None:
+        """Changes how many bytes of rows are kept in memory; housekeep evicts the rest."""
+        lib.nd_store_limit(self.handle, size)
+
     def changed(self) -> bool:
         """A checkpoint would have rows to write or to delete."""
         return bool(lib.nd_store_changed(self.handle))

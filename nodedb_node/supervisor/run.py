@@ -12,7 +12,7 @@ import signal
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import Any
 
 import msgspec
@@ -139,10 +139,11 @@ def run_offline(program: str, config: Config, data: DataDir, **more: Any) -> int
 def spawn(module: str, boot: Boot, name: str) -> int:
     """fork and exec, with the Boot in a memfd. Descriptors are close-on-exec but those the Boot names."""
     try:
-        with open(os.memfd_create(name, 0), "wb", buffering=0) as file:
+        with open(os.memfd_create(name, 0), "wb", buffering=0) as file, ExitStack() as undo:
             file.write(encode(boot))
             for descriptor in inherited(boot):
                 os.set_inheritable(descriptor, True)
+                undo.callback(os.set_inheritable, descriptor, False)  # or every later child would get it too
             argv = [sys.executable, "-P", "-m", module, "--boot-fd", str(file.fileno())]
             # A process group of its own: Ctrl-C in a terminal reaches the supervisor alone, which drains in order.
             env = {**HEAP, **os.environ, "PYTHONPATH": ROOT}

@@ -14,7 +14,8 @@ def test_all_shares_together_are_less_than_the_node_may_have(allowed: int, worke
     assert share.clients >= 2 * ENTRY_BYTES_MAX and share.rows >= 4 * share.dirty and share.transaction <= share.dirty
     if allowed >= least_bytes(workers):
         each = WORKER_BYTES + share.rows + share.clients + 2 * share.gather + 2 * share.transaction
-        assert NODE_BYTES + workers * each <= allowed
+        assert NODE_BYTES + workers * (each + share.spare) <= allowed
+        assert share.sidecars - share.spare <= share.rows // 2
 
 
 def test_half_of_a_large_machine_is_for_rows() -> None:

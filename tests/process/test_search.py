@@ -8,6 +8,7 @@ import struct
 import sys
 import urllib.request
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
@@ -136,6 +137,7 @@ def test_an_index_survives_a_restart_and_the_death_of_its_process(tmp_path: Path
         found = node.client().ft("idx")
         assert patiently(lambda: found.search("word @price:[0 9]").total) == 10
         process = next(pid for pid in children(node.pids()["worker-0"]))
+        assert not set(descriptors(process)) & set(descriptors(node.pids()["worker-0"]))
         os.kill(process, signal.SIGKILL)
         patiently(lambda: node.client().hset("a:new", mapping={"title": "word", "price": 5}))
         assert patiently(lambda: found.search("word @price:[0 9]").total) == 11
@@ -186,6 +188,18 @@ def test_operators_see_each_index_and_why_one_is_down(tmp_path: Path) -> None:
 def status(node: Node) -> Any:
     with urllib.request.urlopen(f"http://127.0.0.1:{node.http_port}/status", timeout=10) as answer:
         return json.load(answer)
+
+
+def descriptors(pid: int) -> Iterator[str]:
+    """The sockets and files that the process has open, besides its standard streams."""
+    for path in Path(f"/proc/{pid}/fd").iterdir():
+        with suppress(FileNotFoundError):
+            if (
+                int(path.name) > 2
+                and (target := os.readlink(path)).startswith(("socket:", "/"))
+                and target != "/dev/null"
+            ):
+                yield target
 
 
 def children(pid: int) -> list[int]:
@@ -355,3 +369,70 @@ def test_indexes_that_are_filled_at_the_same_time(node: Node) -> None:
     pipe.execute()
     found = [index(client, f"fill{number}", "{one}:") for number in range(4)]
     assert [one.search("word").total for one in found] == [5000] * 4
+
+
+def test_an_index_over_unreadable_keys_is_out_of_reach(node: Node) -> None:
+    client = node.client()
+    index(client, "theirs", "theirs:", GeoField("at"))
+    index(client, "mine", "mine:", GeoField("at"))
+    square = "POLYGON((0 0,1 0,1 1,0 1,0 0))"
+    client.execute_command("FT.ALIASADD", "live", "theirs")
+    client.execute_command("FENCE.SET", "gate", "theirs", "at", square)
+    client.acl_setuser("tenant", enabled=True, nopass=True, commands=["+@all"], keys=["mine:*"])
+    tenant = node.client(username="tenant", password="x", decode_responses=True)
+    for command in (
+        *("FT.INFO theirs", "FT.SYNDUMP theirs", "FT.SYNUPDATE theirs g a b", "FT.ALTER live SCHEMA ADD w TEXT"),
+        *("FT.ALIASUPDATE live mine", "FT.ALIASDEL live", "FT.ALIASADD other theirs", "FT.ALIASLIST theirs"),
+        *("FT.DROPINDEX theirs", "FT.CREATE more PREFIX 1 theirs: SCHEMA t TEXT", "FENCE.DEL gate"),
+        f"FENCE.SET gate mine at {square}",
+    ):
+        with pytest.raises(redis.exceptions.NoPermissionError):
+            tenant.execute_command(*command.split(maxsplit=4 if "POLYGON" in command else -1))
+    with pytest.raises(redis.ResponseError, match="already exists"):
+        tenant.execute_command("FT.ALIASUPDATE", "theirs", "mine")
+    assert tenant.execute_command("FT._LIST") == ["mine"] and tenant.execute_command("FENCE.LIST") == []
+
+
+def test_documents_without_fields_and_with_several_values(node: Node) -> None:
+    client = node.client()
+    client.json().set("several:1", "$", {"tags": "a,b", "sizes": [1, 5, 9], "at": ["1,1", "50,50"]})
+    client.json().set("several:2", "$", {"other": 1})
+    client.hset("several:3", "other", 1)
+    schema = "$.tags AS split TAG SEPARATOR , $.tags AS whole TAG $.sizes AS size NUMERIC $.at[*] AS at GEO"
+    client.execute_command(*f"FT.CREATE several ON JSON PREFIX 1 several: SCHEMA {schema}".split())
+    found = client.ft("several")
+    for query in ("@split:{b}", r"@whole:{a\,b}", "@size:[1 1]", "@size:[4 6]", "@at:[1 1 1 km]", "@at:[50 50 1 km]"):
+        assert keys(patiently(partial(found.search, query))) == {"several:1"}, query
+    assert found.search("@whole:{b} | @size:[2 4]").total == 0
+    assert keys(found.search("ismissing(@size)")) == {"several:2"}
+    assert keys(index(client, "several-hashes", "several:").search("ismissing(@tag)")) == {"several:3"}
+
+
+def test_each_of_many_indexes_gets_exactly_its_keys(node: Node) -> None:
+    """Prefixes such as 1, 12 and 121 contain each other, and each index has a second one that adds nothing."""
+    client, numbers = node.client(), range(1, 131)
+    for number in numbers:
+        client.hset(f"n{number}", "tag", "before")
+    for number in numbers:
+        client.execute_command(
+            "FT.CREATE", f"n{number}", "PREFIX", 2, f"n{number}", f"n{number}0", "SCHEMA", "tag", "TAG"
+        )
+        client.hset(f"n{number}:x", "tag", "after")
+    for number in numbers:
+        covered = {f"n{other}{end}" for other in numbers for end in ("", ":x") if str(other).startswith(str(number))}
+        assert keys(patiently(partial(client.ft(f"n{number}").search, Query("*").paging(0, 200)))) == covered
+    shown = {f"n{number}" for number in numbers}
+    wait_for(lambda: shown <= {one["name"] for one in status(node)["indexes"]}, "the status of each", 60)
+    client.flushall()
+
+
+def test_a_full_index_answers_again_after_deletes(tmp_path: Path) -> None:
+    with Node(tmp_path, {"index.memory_bytes_max": 1 << 20}, workers=1) as node:
+        client = node.start().client()
+        found = index(client, "idx", "a:", TextField("title", sortable=True))
+        for number in range(40):
+            client.hset(f"a:{number}", "title", "word " * 10_000)
+        with pytest.raises(redis.ResponseError, match="OVERLOAD"):
+            found.search("word")
+        client.delete(*(f"a:{number}" for number in range(35)))
+        assert patiently(lambda: found.search(Query("word").no_content()).total) == 5

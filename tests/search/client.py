@@ -20,15 +20,17 @@ NOBODY, EVERYBODY = bytes(128), b"\xff" * 128
 class Client:
     """Answers what the processes ask their workers."""
 
-    def __init__(self, declaration: str, processes: int = 3, lexicon: Lexicon | None = None) -> None:
+    def __init__(
+        self, declaration: str, processes: int = 3, lexicon: Lexicon | None = None, legacy: bool = False
+    ) -> None:
         """declaration: the words of FT.CREATE behind the name."""
         self.schema: Schema = msgspec.structs.replace(
-            parse_create([b"", b"idx", *declaration.encode().split()]), number=1
+            parse_create([b"", b"idx", *declaration.encode().split()]), number=1, legacy=legacy
         )
         self.documents = dict[bytes, dict[str, bytes]]()
         self.processes = [Process(Begin("index", 1, n, 60_000, "info", "text", 1 << 40, [])) for n in range(processes)]
         for process in self.processes:
-            process.shelf.open({0: self.schema})
+            process.indexes.open({0: self.schema})
             process.lexicon = lexicon or Lexicon()
             process.link = self
 
@@ -43,12 +45,14 @@ class Client:
         )
         vshard = sum(key.encode()) % 1024
         head = struct.pack("<IHHqI", 20 + len(key.encode()) + len(body), 0, vshard, 0, len(key.encode()))
-        self.processes[vshard % len(self.processes)].shelf.take(head + key.encode() + body)
+        self.processes[vshard % len(self.processes)].indexes.take(head + key.encode() + body)
 
     async def call(self, asked: Any, answer: Any) -> Any:
         if isinstance(asked, Scatter):
             question: Question = msgspec.msgpack.decode(asked.question, type=Question)
-            parts = [self.processes[share.worker].shelf.answer(question, 1 << 62, EVERYBODY) for share in asked.shares]
+            parts = [
+                self.processes[share.worker].indexes.answer(question, 1 << 62, EVERYBODY) for share in asked.shares
+            ]
             return [msgspec.msgpack.encode(part) for part in parts]
         assert isinstance(asked, Fetch)
         return [([*range(len(asked.keys))], [self.content(key, asked.names) for key in asked.keys])]

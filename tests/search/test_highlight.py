@@ -27,14 +27,14 @@ def meant(query: str, verbatim: bool = False) -> Meant:
 def test_words_are_highlighted(query: str, shown: str) -> None:
     text = "Running, she runs to a doctor"
     expected = shown.replace("she runs to", "she [runs] to") if query == "run" else shown
-    assert Highlight(None, "[", "]").apply(text, meant(query)) == expected
+    assert Highlight(None, "[", "]").apply(text.encode(), meant(query), 0).decode() == expected
 
 
 def test_the_parts_with_most_hits_make_the_summary() -> None:
     text = " ".join(f"w{number}" if number % 40 else "hit" for number in range(200)) + " hit hit"
-    shown = Summary(None, parts=2, words=4, separator="|").apply(text, meant("hit"))
-    assert shown == "hit w1|w199 hit hit|"
-    assert Summary(None, 1, 3, "").apply("one two three four", meant("five")) == "one two three"
+    shown = Summary(None, parts=2, words=4, separator="|").apply(text.encode(), meant("hit"), 0)
+    assert shown == b"hit w1|w199 hit hit|"
+    assert Summary(None, 1, 3, "").apply(b"one two three four", meant("five"), 0) == b"one two three"
 
 
 def test_what_declarations_refuse_by_name() -> None:
@@ -54,11 +54,11 @@ def test_what_declarations_refuse_by_name() -> None:
             parse_create([b"ft.create", b"idx", *map(raw, words)])
     for option in ("EXPLAINSCORE", "EXPANDER none", "NOSUCH"):
         with pytest.raises(SchemaError, match=f"(?i){option.split()[0]}"):
-            parse_search([b"a b", *option.encode().split()]).parsed()
+            parse_search([b"a b", *option.encode().split()]).parsed(SCHEMA)
 
 
 def test_names_of_indexes() -> None:
-    schemas = EngineCatalog().added(SCHEMA).named("also", "idx")
+    schemas = EngineCatalog().added(SCHEMA, 50).named("also", "idx")
     assert schemas.find("also") == schemas.find("idx") is not None
     altered = schemas.altered(schemas.indexes[0], [Field("tag", "tag", "TAG")])
     assert [index.number for index in altered.indexes] == [2] and altered.find("also") == altered.indexes[0]

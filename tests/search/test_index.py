@@ -46,15 +46,15 @@ class Group:
     """One process's index."""
 
     def __init__(self) -> None:
-        self.shelf = Indexes(EVER, lambda: 0)
-        self.shelf.open({0: SCHEMA})
-        self.index = self.shelf.find(1).index
+        self.indexes = Indexes(EVER, lambda: 0)
+        self.indexes.open({0: SCHEMA})
+        self.index = self.indexes.find(1).index
 
     def put(self, key: bytes, row: Row, **more: int) -> None:
-        self.shelf.take(record(key, row, **more))
+        self.indexes.take(record(key, row, **more))
 
     def known(self, patterns: list[Pattern]) -> Known:
-        found: Known = self.shelf.answer(Count(1, patterns), 0, ALL)
+        found: Known = self.indexes.answer(Count(1, patterns), 0, ALL)
         return found
 
 
@@ -148,11 +148,11 @@ def test_any_number_of_groups_finds_what_a_model_does_with_the_same_scores() -> 
 
 
 def test_an_index_without_any_word_leaves_dead_documents_out() -> None:
-    shelf = Indexes(EVER, lambda: 0)
-    shelf.open({0: structs.replace(SCHEMA, stopwords=[])})
+    indexes = Indexes(EVER, lambda: 0)
+    indexes.open({0: structs.replace(SCHEMA, stopwords=[])})
     for number in range(10_000):
-        shelf.take(record(b"a", {"price": b"%d" % number}))
-    stats = shelf.find(1).index.stats()
+        indexes.take(record(b"a", {"price": b"%d" % number}))
+    stats = indexes.find(1).index.stats()
     assert (stats.held, stats.compactions) == (1, 1)
 
 
@@ -209,15 +209,15 @@ def test_the_best_documents_of_a_word_are_known_through_all_changes() -> None:
 
 
 def test_documents_whose_word_counts_nothing_come_by_their_keys() -> None:
-    rng, shelf = random.Random(run_seed()), Indexes(EVER, lambda: 0)
-    shelf.open(
+    rng, indexes = random.Random(run_seed()), Indexes(EVER, lambda: 0)
+    indexes.open(
         {0: Schema("text", 1, "HASH", [""], [Field("title", "", "TEXT", weight=0), Field("body", "", "TEXT")], [])}
     )
     for number in range(1000):
         text, key = b"w " + b"x " * rng.randrange(50) + b"rare" * (number % 100 == 0), b"%d" % number
         parts = b"".join(struct.pack("<BBHI", at, 1, 0, len(text)) + text for at in (0, 1))
-        shelf.take(struct.pack("<IHHqI", 20 + len(key) + len(parts), 0, 0, 0, len(key)) + key + parts)
-    index, wanted = shelf.find(1).index, Wanted(hits_max=EVER, average=50.0)
+        indexes.take(struct.pack("<IHHqI", 20 + len(key) + len(parts), 0, 0, 0, len(key)) + key + parts)
+    index, wanted = indexes.find(1).index, Wanted(hits_max=EVER, average=50.0)
     word, rare = (Condition(lib.ND_NODE_TERM, text=text, fields=2, weight=1.0) for text in (b"w", b"rare"))
     any_ = Condition(lib.ND_NODE_OR, 3)
     for tree in ([word._replace(fields=1)], [any_, word._replace(weight=0.0), rare]):
@@ -270,12 +270,12 @@ def test_what_has_expired_or_belongs_to_others_is_not_found() -> None:
     group.index.serve(bytes([1, *bytes(127)]))
     plan = Plan(SCHEMA, parse("*", {})[0]).conditions(Known())
     assert group.index.search(plan, Wanted(hits_max=EVER), lambda: True)[0] == group.index.stats().documents == 1
-    group.shelf.take(struct.pack("<IHHqI", 20, 0xFFFF, 0, 0, 0))
+    group.indexes.take(struct.pack("<IHHqI", 20, 0xFFFF, 0, 0, 0))
     assert set(find([group], "word")) == {b"b"}
 
 
 def test_tags_with_large_letters_are_found_by_them_alone() -> None:
-    group, long = Group(), "L" * 300  # longer than a tag that is kept
+    group, long = Group(), "L" * 300
     group.put(b"a", {"code": b"Abc"})
     group.put(b"b", {"code": long.encode()})
     for query, found in (("Abc", b"a"), ("Ab*", b"a"), ("*Bc", None), ("*bc", b"a"), ("abc", None), (long, b"b")):
@@ -298,23 +298,23 @@ def test_bytes_that_are_no_text_are_found_as_they_are() -> None:
 
 
 def test_a_question_ends_when_its_time_has_passed() -> None:
-    shelf = Indexes(EVER, lambda: 2)
-    shelf.open({0: SCHEMA})
+    indexes = Indexes(EVER, lambda: 2)
+    indexes.open({0: SCHEMA})
     with pytest.raises(Refused, match="DEADLINE"):
-        shelf.answer(Count(1, [Pattern(lib.ND_EXPAND_FUZZY + 1, b"word")]), 1, ALL)
+        indexes.answer(Count(1, [Pattern(lib.ND_EXPAND_FUZZY + 1, b"word")]), 1, ALL)
 
 
 def test_records_that_are_none_are_refused() -> None:
     group, whole = Group(), record(b"key", {"title": b"word"})
     for bad in (whole[:-1], whole + b"x", b"\xff" * 40, whole[:4] + b"\0\0\xff\xff" + whole[8:]):
         with pytest.raises(ValueError, match="bad records"):
-            group.shelf.take(bad)
+            group.indexes.take(bad)
 
 
 def test_an_index_without_memory_says_so() -> None:
     group = Group()
-    group.shelf = Indexes(100_000, lambda: 0)
-    group.shelf.open({0: SCHEMA})
+    group.indexes = Indexes(100_000, lambda: 0)
+    group.indexes.open({0: SCHEMA})
     for number in range(3000):
         group.put(b"%d" % number, {"title": b"word%d" % number})
     with pytest.raises(Refused, match=r"OVERLOAD.*memory_bytes_max"):
@@ -322,10 +322,10 @@ def test_an_index_without_memory_says_so() -> None:
 
 
 def test_frequent_words_and_tags_are_found_and_count_like_others() -> None:
-    rng, shelf = random.Random(run_seed()), Indexes(EVER, lambda: 0)
+    rng, indexes = random.Random(run_seed()), Indexes(EVER, lambda: 0)
     fields = [Field("title", "title", "TEXT", weight=2), Field("body", "body", "TEXT"), Field("tag", "tag", "TAG")]
     text, tags = Schema("text", 1, "HASH", [""], fields, []), Schema("tags", 2, "HASH", [""], fields[2:], [])
-    shelf.open({0: text, 1: tags})
+    indexes.open({0: text, 1: tags})
     rows = dict[bytes, tuple[int, int, int]]()  # how often the word stands in title and body, and all words
     for number in range(20_000):
         title, body, more = rng.randrange(3), rng.randrange(40), rng.randrange(300 if number % 50 == 0 else 5)
@@ -334,10 +334,10 @@ def test_frequent_words_and_tags_are_found_and_count_like_others() -> None:
         for place, of in enumerate((values, values[2:])):
             parts = b"".join(struct.pack("<BBHI", at, 1, 0, len(value)) + value for at, value in enumerate(of))
             head = struct.pack("<IHHqI", 20 + len(key) + len(parts), place, 0, 0, len(key))
-            shelf.take(head + key + parts)
+            indexes.take(head + key + parts)
     word = [Condition(lib.ND_NODE_TERM, text=b"w", fields=3, weight=0.7)]
     wanted = Wanted(hits_max=EVER, average=20.0)
-    index = shelf.find(1).index
+    index = indexes.find(1).index
     total, hits = index.search(word, wanted, lambda: True)
     found = {index.key(hit.document): hit.score for hit in hits}
     assert total == len(hits) and found.keys() == {key for key, (title, body, _) in rows.items() if title or body}
@@ -349,4 +349,30 @@ def test_frequent_words_and_tags_are_found_and_count_like_others() -> None:
     only_title = [Condition(lib.ND_NODE_TERM, text=b"w", fields=1)]
     assert index.search(only_title, wanted, lambda: True)[0] == sum(title > 0 for title, _, _ in rows.values())
     tag = [Condition(lib.ND_NODE_TERM, text=b"\x01\x01t", fields=(1 << 64) - 1)]
-    assert shelf.find(2).index.search(tag, wanted, lambda: True)[0] == 20_000
+    assert indexes.find(2).index.search(tag, wanted, lambda: True)[0] == 20_000
+
+
+def test_rewritten_documents_do_not_fill_an_index() -> None:
+    """Their 400 KB are written thirty times, into an index that may take 1 MB."""
+    indexes = Indexes(1 << 20, lambda: 0)
+    indexes.open({0: Schema("idx", 1, "HASH", [""], [Field("v", "v", "VECTOR", dimension=1000)], [])})
+    for number in range(3000):
+        key, value = b"%02d" % (number % 100), struct.pack("<BBHI", 0, 1, 0, 4000) + bytes(4000)
+        indexes.take(struct.pack("<IHHqI", 22 + len(value), 0, 0, 0, 2) + key + value)
+    assert indexes.answer(Count(1, []), 0, ALL).documents == 100
+
+
+def test_a_full_index_asks_for_its_rows_once_there_is_room() -> None:
+    indexes = Indexes(100_000, lambda: 0)
+    indexes.open({0: SCHEMA})
+    rows = [record(b"%d" % number, {"title": b"word%d" % number}) for number in range(3000)]
+    indexes.take(b"".join(rows))
+    assert indexes.refillable() == []
+    indexes.take(b"".join(record(b"%d" % number, {}) for number in range(2990)))
+    assert indexes.refillable() == [1] and indexes.refillable() == []
+    indexes.rescan(1, done=False)
+    with pytest.raises(Refused, match="TRYAGAIN"):
+        indexes.answer(Count(1, []), 0, ALL)
+    indexes.take(b"".join(rows[2990:]))
+    indexes.rescan(1, done=True)
+    assert indexes.answer(Count(1, []), 0, ALL).documents == 10

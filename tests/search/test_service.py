@@ -1,17 +1,25 @@
 """Errors that clients get where search cannot be, or where keys have moved."""
 
 import asyncio
+import gc
+import signal
+import socket
+import subprocess
 import sys
 from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
+import uvloop
 
+from nodedb_node.config import MIB, StoreSection
+from nodedb_node.host.budget import budget
 from nodedb_node.native.feed import Records
 from workers.search.service import INDEXES
 from workers.sidecar.dependencies import SQL, lacking
-from workers.sidecar.link import Refused
+from workers.sidecar.link import Ended, Link, Refused
 from workers.sidecar.manager import Sidecar
+from workers.sidecar.memory import SidecarMemory
 
 
 def test_a_package_that_is_missing_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -28,9 +36,57 @@ def test_keys_that_move_away_while_a_question_waits_are_not_left_out() -> None:
 
     async def ask() -> None:
         host = Mock(time_ms=lambda: 0, boot=Mock(config=config), loop=asyncio.get_running_loop())
-        beside = Sidecar(host, feed, INDEXES, Mock(), Mock(), 0)
+        beside = Sidecar(host, feed, INDEXES, Mock(), Mock())
         beside._places, beside._link, beside._opened = {1: 0}, Mock(full=False), True
         await beside.fresh([1], bytes(128))
 
     with pytest.raises(Refused, match="another leader"):
         asyncio.run(ask())
+
+
+def test_a_process_that_dies_leaves_no_exception_for_the_loop() -> None:
+    """The worker stops at any exception that reaches the loop's handler."""
+    reported = list[object]()
+
+    async def lose() -> None:
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(lambda _, context: reported.append(context))
+        own, other = socket.socketpair()
+        ended = asyncio.Event()
+        link = Link(Mock(), Mock(), ended.set)
+        await loop.create_unix_connection(lambda: link, sock=own)
+        unanswered = link.call("question", None)
+        other.close()
+        link.close()
+        link.send_records(b"to a stream that is closing")
+        await ended.wait()
+        for call in (unanswered, link.call("later", None)):
+            with pytest.raises(Ended):
+                await call
+        del unanswered, call
+        gc.collect()
+
+    uvloop.run(lose())
+    assert reported == []
+
+
+def test_sidecars_borrow_from_the_rows_and_never_exceed_the_budget() -> None:
+    share = budget(256 * MIB, None, 1, StoreSection())._replace(spare=10 * MIB, sidecars=60 * MIB)
+    limits, reasons = list[int](), list[str]()
+    memory = SidecarMemory(share, limits.append)
+    grow = "import sys; kept = []\nfor line in sys.stdin: kept.append(b'x' * (35 << 20)); print(flush=True)"
+    with subprocess.Popen(
+        [sys.executable, "-c", grow], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0
+    ) as child:
+        memory.add("index", child.pid, 0, reasons.append)
+        for _ in range(2):
+            assert not reasons
+            child.stdin.write(b"\n")
+            child.stdout.readline()
+            with pytest.raises(Refused, match="OOM the sql process needs"):
+                memory.grant("sql", 30 * MIB)
+            memory.look()
+            assert share.rows - 50 * MIB <= limits[-1] <= share.rows - 25 * MIB
+        assert child.wait(30) == -signal.SIGKILL and reasons[0].startswith("OOM")
+    memory.look()
+    assert limits[-1] == share.rows and memory.grant("sql", 30 * MIB) == share.sidecar_data

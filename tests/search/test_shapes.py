@@ -100,17 +100,17 @@ def record(key: bytes, place: bytes | None, shape: bytes | None = None, flags: i
 
 def test_a_fence_tells_of_changes_alone() -> None:
     schema = Schema("idx", 1, "HASH", [""], [Field("at", "at", "GEO"), Field("s", "s", "GEOSHAPE", flat=True)], [])
-    shelf = Indexes(1 << 30, lambda: 0)
-    shelf.open({0: schema})
-    shelf.take(record(b"early", b"5,5") + record(b"late", b"50,5"))
-    index = shelf.find(1).index
+    indexes = Indexes(1 << 30, lambda: 0)
+    indexes.open({0: schema})
+    indexes.take(record(b"early", b"5,5") + record(b"late", b"50,5"))
+    index = indexes.find(1).index
     index.serve(bytes(128))  # queries are about what this worker leads
     box = wkt((0, 0), (10, 0), (10, 10), (0, 10)).decode()
     fences = [Fence("at", "idx", "at", box), Fence("s", "idx", "s", box)]
-    shelf.open({0: schema}, fences)
+    indexes.open({0: schema}, fences)
 
     def crossings(records: bytes) -> list[tuple[str, bytes, bool]]:
-        return [(crossing.fence, crossing.key, crossing.enters) for crossing in shelf.take(records)]
+        return [(crossing.fence, crossing.key, crossing.enters) for crossing in indexes.take(records)]
 
     assert crossings(record(b"early", b"6,6") + record(b"late", b"60,6")) == []
     assert crossings(record(b"late", b"6,6")) == [("at", b"late", True)]
@@ -120,5 +120,5 @@ def test_a_fence_tells_of_changes_alone() -> None:
     gone = struct.pack("<IHHqI", 20, 0xFFFF, vshard_of_slot(slot_of_key(b"late")), 0, 0)  # its vShard is told anew
     assert crossings(gone + record(b"late", b"60,6", None, SCANNED)) == []
     assert crossings(record(b"late", b"6,6")) == [("at", b"late", True)]
-    shelf.open({0: schema}, fences[1:])
+    indexes.open({0: schema}, fences[1:])
     assert crossings(record(b"late", None)) == []

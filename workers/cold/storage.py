@@ -40,7 +40,7 @@ class Storage:
 
     async def _open(self) -> Link:
         try:
-            pid, stream = spawn(self._host.boot, "workers.cold", "storage", 0)
+            pid, stream = spawn(self._host, "workers.cold", "storage", 0)
         except OSError as error:
             raise Refused(f"TRYAGAIN the storage process cannot start: {error.strerror}") from None
         link = Link(_nothing, _nothing, lambda: self._ended(pid))

@@ -343,7 +343,7 @@ class LocalAdmin:
                 return self.check(question)
             case requests.ForgetScripts():
                 return self.scripts.forget()
-            case requests.Shared(number):
-                return self.shared[number].document()
+            case requests.Shared(number, applied):
+                return self.shared[number].document(applied)
             case requests.AdoptShared(number, version, data):
                 return self.shared[number].holder.adopt(version, data)

@@ -125,6 +125,7 @@ class Shared(Struct, frozen=True, tag="shared"):
     """To worker 0. Answer: [version, bytes] of a document of nodedb_node/membership/documents.py."""
 
     number: int
+    applied: int = 0  # the version is -1 until the replica has applied its log up to this index
 
 
 class AdoptShared(Struct, frozen=True, tag="adopt"):

@@ -19,7 +19,6 @@ import msgspec
 from nodedb_node import log
 from nodedb_node.errors import Kind, NodeError
 from nodedb_node.host.boot import Boot
-from nodedb_node.host.budget import Budget
 from nodedb_node.ids import Worker, process_of_worker
 from nodedb_node.membership import documents
 from nodedb_node.multiraft.log import RaftLog
@@ -71,6 +70,7 @@ from workers.frontend.shared_documents import SharedDocument
 from workers.search.service import Search
 from workers.shard.series_outbox import Rules
 from workers.shard.turn import Turns
+from workers.sidecar.memory import SidecarMemory
 from workers.sidecar.router import Router
 from workers.sidecar.wire import Routed
 from workers.sql.pgwire.auth import enter
@@ -122,7 +122,7 @@ class Host(Protocol):
     access: Access
     loop: asyncio.AbstractEventLoop
     store: Store
-    memory: Budget
+    sidecar_memory: SidecarMemory
 
     def facts(self) -> server_info.Figures: ...
     def calls(self) -> dict[str, Calls]: ...
@@ -340,15 +340,13 @@ class Sessions:
                 live_settings.POLICY: native.POLICIES[host.boot.config.store.maxmemory_policy],
             },
         )
-        wanted = host.boot.config.index.memory_bytes_max
-        bytes_max = host.memory.rows // 4 if wanted == "auto" else wanted
-        self.router = Router(host, self, ENGINES, EngineCatalog, bytes_max)
+        self.router = Router(host, self, ENGINES, EngineCatalog)
         self.relay = Relay(host, self, self.router)
         self.search, self.sql = self.router.service(Search), self.router.service(Sql)
         self.functions = Functions(self.local_admin.scripts)
-        store, workers = host.store if host.boot.worker == 0 else None, host.boot.workers
-        self.indexes = SharedDocument(documents.SCHEMAS, EngineCatalog, self.router, store, self, workers)
-        self.libraries = SharedDocument(documents.FUNCTIONS, Libraries, self.functions, store, self, workers)
+        workers = host.boot.workers
+        self.indexes = SharedDocument(documents.SCHEMAS, EngineCatalog, self.router, host, self)
+        self.libraries = SharedDocument(documents.FUNCTIONS, Libraries, self.functions, host, self)
         self.local_admin.shared = {documents.SCHEMAS: self.indexes, documents.FUNCTIONS: self.libraries}
         self.rules = Rules(host.engine, self.call, host.boot.groups, workers)
         self.cold = Cold(host, self.call, self._go_on)

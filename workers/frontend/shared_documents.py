@@ -2,23 +2,32 @@
 in vShard 0 (csrc/commands/state.h).
 
 Invariant: once a declaration is acknowledged, every worker of the node has it. A restarted worker first fetches the
-documents from worker 0, which also learns of declarations made on other nodes. World file: it waits.
+documents from worker 0, which also learns of declarations made on other nodes. The replica of a node that has
+just joined or restarted may be behind, so handlers call `current` before they say that something does not exist.
+World file: it waits.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
 
+from nodedb_node.host.boot import Boot
+from nodedb_node.membership import levels
+from nodedb_node.native.engine import Engine
 from nodedb_node.native.store import Store
 from workers import resp
 from workers.frontend.requests import AdoptShared, Request, Shared, TellShared
+from workers.shard.backup_barrier import find_places
+from workers.sidecar.manager import PATIENCE
 
 AGAIN_S = 0.1
 TRIES = 20  # of a change, while others change the document too
+BEHIND = "TRYAGAIN this node is still receiving the cluster's indexes, tables and functions: try again in a moment"
 T = TypeVar("T", bound=msgspec.Struct)
 
 
@@ -31,6 +40,14 @@ class Holder(Protocol):
         """There is this one now; older ones are passed over."""
 
 
+class Host(Protocol):
+    """The part of the worker that a shared document needs."""
+
+    boot: Boot
+    engine: Engine
+    store: Store
+
+
 class Asks(Protocol):
     """The part of Sessions that sharing needs."""
 
@@ -39,35 +56,65 @@ class Asks(Protocol):
 
 
 class SharedDocument(Generic[T]):
-    """One document at one worker; `store` is worker 0's, None at others."""
+    """One document at one worker."""
 
-    def __init__(
-        self, number: int, kind: type[T], holder: Holder, store: Store | None, sessions: Asks, workers: int
-    ) -> None:
+    def __init__(self, number: int, kind: type[T], holder: Holder, host: Host, sessions: Asks) -> None:
         """kind: what is in it, and without arguments what there is at first."""
-        self._number, self._kind, self._store, self._sessions, self._workers = number, kind, store, sessions, workers
+        self._number, self._kind, self._host, self._sessions = number, kind, host, sessions
         self.holder = holder
         self._told = 0  # the version that worker 0 has told the others
         self._tasks: set[asyncio.Task[None]] = set()
-        self.loaded = asyncio.Event()
+        self._loaded = asyncio.Event()
+        self._caught_up = False
+        self._catching_up = asyncio.Lock()
 
-    def document(self) -> tuple[int, bytes]:
-        """As worker 0 has it."""
-        assert self._store is not None
-        return self._store.document(self._number)
+    def document(self, applied: int = 0) -> tuple[int, bytes]:
+        """As worker 0 has it. The version is -1 while its replica has not applied the log up to this index."""
+        assert self._host.boot.worker == 0
+        return (-1, b"") if self._host.engine.applied(0)[0] < applied else self._host.store.document(self._number)
 
     async def begin(self) -> None:
         """A worker has started: it learns what there is."""
-        while not self.loaded.is_set():
+        while not self._loaded.is_set():
             try:
                 self.holder.adopt(*await self._read())
-                self.loaded.set()
+                self._loaded.set()
             except resp.ReplyError:  # worker 0 starts too
                 await asyncio.sleep(AGAIN_S)
 
+    async def current(self) -> None:
+        """Waits until the holder has all that was declared before this worker started. Raises ReplyError."""
+        if self._caught_up:
+            return
+        try:
+            async with asyncio.timeout(self._host.boot.config.clients.deadline_ms * PATIENCE / 1000):
+                await self._loaded.wait()
+                async with self._catching_up:
+                    while not self._caught_up and not await self._catch_up():
+                        await asyncio.sleep(AGAIN_S)
+                    self._caught_up = True
+        except TimeoutError:
+            raise resp.ReplyError(BEHIND) from None
+
+    async def _catch_up(self) -> bool:
+        """Adopts a version that is at least as new as the leader's is now. Returns False if it cannot be asked."""
+        boot = self._host.boot
+        if boot.cluster is None or not boot.others or boot.cluster.level < levels.SPREAD:
+            return True  # the only replica, or a cluster too old to be asked
+        indexes = (await find_places(partial(self._sessions.call, 0, 0), vshards=1)).indexes
+        if not indexes:
+            return False
+        try:
+            while (found := await self._read(indexes[0]))[0] < 0:
+                await asyncio.sleep(AGAIN_S / 10)
+        except resp.ReplyError:  # worker 0 restarts
+            return False
+        self.holder.adopt(*found)
+        return True
+
     def look(self) -> None:
         """Worker 0: its replica may have got another version, from another node or from the log at a start."""
-        if self._store is not None and self._store.document_version(self._number) > self._told:
+        if self._host.boot.worker == 0 and self._host.store.document_version(self._number) > self._told:
             version, data = self.document()
             self._told = version
             task = asyncio.ensure_future(self.tell(version, data))
@@ -76,6 +123,7 @@ class SharedDocument(Generic[T]):
 
     async def change(self, changed: Callable[[T], T]) -> None:
         """Replace it by what the function makes of it. Raises what that raises, and ReplyError."""
+        await self.current()
         for _ in range(TRIES):
             version, data = await self._read()
             now = msgspec.msgpack.decode(data, type=self._kind) if version else self._kind()
@@ -89,16 +137,16 @@ class SharedDocument(Generic[T]):
                 await all_told([self.tell(version + 1, encoded), others])
                 return
             await asyncio.sleep(AGAIN_S)
-        raise resp.ReplyError("TRYAGAIN others change this too: try again in a moment")
+        raise resp.ReplyError("TRYAGAIN other clients are changing the declarations too: try again in a moment")
 
-    async def _read(self) -> tuple[int, bytes]:
-        found: tuple[int, bytes] = (await self._sessions.ask([0], Shared(self._number), tuple[int, bytes]))[0]
+    async def _read(self, applied: int = 0) -> tuple[int, bytes]:
+        found: tuple[int, bytes] = (await self._sessions.ask([0], Shared(self._number, applied), tuple[int, bytes]))[0]
         return found
 
     async def tell(self, version: int, data: bytes) -> None:
         """All workers of this node; one that starts anew asks by itself."""
         told = AdoptShared(self._number, version, data)
-        await all_told(self._sessions.ask([worker], told, None) for worker in range(self._workers))
+        await all_told(self._sessions.ask([worker], told, None) for worker in range(self._host.boot.workers))
 
 
 async def all_told(telling: Iterable[Awaitable[Any]]) -> None:

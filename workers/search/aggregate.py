@@ -11,10 +11,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from nodedb_node._native import lib
-from nodedb_node.native.index import Wanted
+from nodedb_node.native.index import Wanted, fold
 from workers import resp
 from workers.search import expression, reducers, scorers
-from workers.search.execute import Others, known, neighbours, yielded
+from workers.search.execute import Others, all_in, among, known, neighbours, required_range, yielded_ranges
 from workers.search.expression import Row, Value, compared, holds, shown
 from workers.search.lexicon import Synonyms
 from workers.search.plan import Plan, with_synonyms
@@ -27,7 +27,7 @@ from workers.search.wire import ROWS_MAX, List, Listed
 FETCHED_MAX = 10_000  # documents that are read at once
 SCORE = "__score"  # of ADDSCORES
 DEFAULT_ROWS = 10  # of SORTBY without a number, as in Redis
-Sidecar = Mapping[bytes, dict[str, Value]]  # values of documents, by their keys
+Computed = Mapping[bytes, dict[str, Value]]  # values of documents, by their keys
 Step = Callable[[list[dict[str, Value]]], list[dict[str, Value]]]
 
 
@@ -49,6 +49,7 @@ class Aggregation:
     scorer: str = scorers.USUAL
     language: str = ""
     limited: bool = False
+    caseless: set[str] = field(default_factory=set)  # names that SORTBY compares without regard to case
 
 
 class Parser:
@@ -58,6 +59,7 @@ class Parser:
         self.words = Words(map(text, argv))
         self.found = Aggregation(self.words.take("the query"))
         self.made: set[str] | None = set()  # names that steps have made; None: all names are theirs
+        self.limits: list[int] = []  # the end of each LIMIT since the last GROUPBY
         while self.words:
             self.option(self.words.take("an option").upper())
 
@@ -84,7 +86,7 @@ class Parser:
                 self.sort()
             case "APPLY":
                 compute, fields = expression.parse(words.take("the expression"))
-                name = words.take("the name behind AS") if words.word("AS") else "expression"
+                name = words.take("the name after AS") if words.word("AS") else "expression"
                 self.reads(*fields)
                 self.makes(name)
                 found.steps.append(lambda rows: [{**row, name: compute(row)} for row in rows])
@@ -95,6 +97,7 @@ class Parser:
             case "LIMIT":
                 first, count = words.integer("LIMIT", 0, ROWS_MAX), words.integer("LIMIT", 0, ROWS_MAX)
                 found.limited = True
+                self.limits.append(first + count)
                 found.steps.append(lambda rows: rows[first : first + count])
             case "WITHCURSOR":
                 found.cursor = words.integer("COUNT", 1, ROWS_MAX) if words.word("COUNT") else 1000
@@ -102,7 +105,7 @@ class Parser:
             case "TIMEOUT":
                 found.timeout_ms = words.integer("TIMEOUT", 0, 1 << 31)
             case "PARAMS":
-                found.parameters = parameters(words)
+                found.parameters |= parameters(words)
             case "DIALECT":
                 words.integer("DIALECT", 1, 4)
             case "LANGUAGE":
@@ -112,7 +115,7 @@ class Parser:
             case "SCORER":
                 found.scorer = parse_scorer(words)
             case _:
-                raise SchemaError(f"ERR FT.AGGREGATE does not know {option[:64]} yet")
+                raise SchemaError(f"ERR FT.AGGREGATE does not support {option[:64]}")
 
     def load(self) -> None:
         if self.words.word("*"):
@@ -121,7 +124,7 @@ class Parser:
         names = Words(self.words.several("fields"))
         while names:
             name = names.take("a field").removeprefix("@")
-            self.found.loaded[names.take("the name behind AS") if names.word("AS") else name] = name
+            self.found.loaded[names.take("the name after AS") if names.word("AS") else name] = name
 
     def group(self) -> None:
         names = [reducers.field(name) for name in self.words.several("fields")]
@@ -129,7 +132,7 @@ class Parser:
         while self.words.word("REDUCE"):
             reduced.append(reducers.parse(self.words, self.reads))
         self.reads(*names)
-        self.made = None
+        self.made, self.limits = None, []
 
         def grouped(rows: list[dict[str, Value]]) -> list[dict[str, Value]]:
             groups = dict[tuple[str | None, ...], list[dict[str, Value]]]()
@@ -151,7 +154,7 @@ class Parser:
             wanted.append((name, -1 if words.word("ASC", "DESC") == "DESC" else 1))
         self.reads(*(name for name, _ in wanted))
         most = self.words.integer("MAX", 0, ROWS_MAX) if self.words.word("MAX") else 0
-        most = most or (ROWS_MAX if self.words.peek() == "LIMIT" else DEFAULT_ROWS)
+        limits, caseless = self.limits, self.found.caseless  # both are complete only when the step runs
 
         def order(a: Row, b: Row) -> int:
             for name, sign in wanted:
@@ -164,18 +167,32 @@ class Parser:
                     return found
             return 0
 
-        self.found.steps.append(lambda rows: sorted(rows, key=functools.cmp_to_key(order))[:most])
+        def keys(row: Row) -> Row:
+            texts = {name: value for name in caseless if isinstance(value := row.get(name), str)}
+            return {**row, **{name: text(fold(value)) for name, value in texts.items()}} if texts else row
+
+        def sort(rows: list[dict[str, Value]]) -> list[dict[str, Value]]:
+            key = functools.cmp_to_key(order)
+            return sorted(rows, key=lambda row: key(keys(row)))[: most or (ROWS_MAX if limits else DEFAULT_ROWS)]
+
+        self.found.steps.append(sort)
 
 
 async def aggregate(others: Others, schema: Schema, wanted: Aggregation, synonyms: Synonyms) -> list[dict[str, Value]]:
     """The rows behind the last step."""
-    tree, nearest = parse(wanted.query, wanted.parameters)
-    tree = tree if wanted.verbatim else with_synonyms(tree, synonyms)
-    beside: Sidecar | None = None
-    if nearest := nearest or yielded(tree):
-        distances = await neighbours(others, schema, tree, nearest)
+    tree, nearest = parse(wanted.query, wanted.parameters, schema.rules)
+    tree = tree if wanted.verbatim else with_synonyms(tree, synonyms, schema)
+    ranges, options = dict(yielded_ranges(tree)), (wanted.verbatim, wanted.language)
+    beside = dict[bytes, dict[str, Value]]()
+    if nearest := nearest or required_range(tree):
+        distances = await neighbours(others, schema, tree, nearest, *options)
         beside = {key: {nearest.name: distance} for key, distance in distances.items()}
-        tree = Node("and", children=(Node("keys", tuple(map(text, distances))), tree))
+        tree = among([*distances], tree)
+        ranges.pop(nearest.name, None)
+    for name, node in ranges.items():
+        inside = Node("and", children=(tree, node))
+        for key, distance in (await neighbours(others, schema, inside, all_in(node), *options)).items():
+            beside.setdefault(key, {})[name] = distance
     rows = await rows_for(others, schema, wanted, tree, beside)
     for step in wanted.steps:
         rows = step(rows)
@@ -183,7 +200,7 @@ async def aggregate(others: Others, schema: Schema, wanted: Aggregation, synonym
 
 
 async def rows_for(
-    others: Others, schema: Schema, wanted: Aggregation, tree: Node, beside: Sidecar | None
+    others: Others, schema: Schema, wanted: Aggregation, tree: Node, beside: Computed
 ) -> list[dict[str, Value]]:
     """The rows of all documents that match. beside: what they have beside their fields; they come in its order."""
     by_words = wanted.scores and wanted.scorer in scorers.BY_WORDS
@@ -192,24 +209,25 @@ async def rows_for(
     by = lib.ND_BY_SCORE if wanted.scores else lib.ND_BY_NOTHING
     limits = Wanted(by, hits_max=ROWS_MAX, average=totals.average, now_ms=others.now_ms())
     names = wanted.loaded | {name: name for name in wanted.read if name not in wanted.loaded}
-    order = [*names]
+    order, caseless = [*names], {of.name for of in schema.fields if of.caseless}
+    wanted.caseless.update(label for label, name in names.items() if name in caseless)
     held = {label: number for label, name in names.items() if (number := kept(schema, name)) >= 0}
     how = scorers.BY_WORDS.get(wanted.scorer, 0)
     parts = await others.ask(List(schema.number, plan.conditions(totals), limits, list(held.values()), how), Listed)
     if sum(part.total for part in parts) > ROWS_MAX:
-        raise SchemaError(f"ERR more than {ROWS_MAX} documents match: ask for fewer")
+        raise SchemaError(f"ERR more than {ROWS_MAX} documents match, which is too many to aggregate: narrow the query")
     rows, keys = list[dict[str, Value]](), list[bytes]()
     scale = scorers.scaled(wanted.scorer, max((score for part in parts for score in part.scores), default=0.0))
     for part in parts:
         rows += rows_of(part, list(held), [*map(scale, part.scores)] if wanted.scores else None)
         keys += part.keys
-    if beside is not None:
+    if beside:
         made = {name for values in beside.values() for name in values}
         names = {label: name for label, name in names.items() if label not in made}
         place = {key: number for number, key in enumerate(beside)}
         known_rows = dict(zip(keys, rows, strict=True))
-        keys.sort(key=place.__getitem__)
-        rows = [{**beside[key], **known_rows[key]} for key in keys]
+        keys.sort(key=lambda key: place.get(key, len(place)))
+        rows = [{**beside.get(key, {}), **known_rows[key]} for key in keys]
     elsewhere = {label: name for label, name in names.items() if label not in held and label != SCORE}
     return ordered(await fetched(others, schema, wanted, elsewhere, rows, keys), order)
 
@@ -242,9 +260,9 @@ async def fetched(
     keys: list[bytes],
 ) -> list[dict[str, Value]]:
     """With the fields that only the documents have; those that have gone are left out."""
-    if "__key" in names:
-        del names["__key"]
-        rows = [{**row, "__key": text(key)} for row, key in zip(rows, keys, strict=True)]
+    for label in [label for label, name in names.items() if name == "__key"]:
+        del names[label]
+        rows = [{**row, label: text(key)} for row, key in zip(rows, keys, strict=True)]
     if not names and not wanted.everything:
         return rows
     paths = [raw(path_of(schema, name)) for name in names.values()]

@@ -44,9 +44,9 @@ class Cursors:
         if len(rows) <= count:
             return rows, 0
         if len(rows) + sum(len(cursor.rows) for cursor in self._open.values()) > ROWS_MAX:
-            raise SchemaError(f"ERR open cursors have {ROWS_MAX} rows together at most: read them, or delete them")
+            raise SchemaError(f"ERR open cursors may hold at most {ROWS_MAX} rows in total: read or delete some")
         if len(self._open) == CURSORS_MAX:
-            raise SchemaError(f"ERR {CURSORS_MAX} cursors are open: read them to their ends, or delete them")
+            raise SchemaError(f"ERR {CURSORS_MAX} cursors are open, which is the limit: read or delete some")
         self._last += 1
         number = self._last << WORKER_BITS | self._worker
         self._open[index, number] = Cursor(rows[count:], count, idle_ms, now_ms + idle_ms)

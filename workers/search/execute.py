@@ -6,24 +6,26 @@ Invariant: the reply is complete, or an error. Documents that were deleted after
 from __future__ import annotations
 
 import heapq
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Any, Protocol
 
 from msgspec import structs
 
 from nodedb_node._native import lib
-from nodedb_node.native.index import TAG_MARK, Wanted
+from nodedb_node.native.index import TAG_MARK, Wanted, fold
 from workers import resp
 from workers.search import scorers
-from workers.search.highlight import meant_by
+from workers.search.highlight import leaves, meant_by
 from workers.search.lexicon import Synonyms
-from workers.search.plan import Plan, joined, vector_for, with_synonyms
-from workers.search.query import Nearest, Node, QueryError
+from workers.search.plan import Plan, by_ideographs, joined, vector_for, with_synonyms
+from workers.search.query import Nearest, Node, QueryError, has_words
 from workers.search.request import Request, path_of
 from workers.search.schema import Schema, raw, text
-from workers.search.wire import HITS_MAX, Count, Find, Found, Hit, Known, Pattern, Question, Value
+from workers.search.wire import HITS_MAX, TERMS_MAX, Count, Find, Found, Hit, Known, Pattern, Question, Value
 
-TAGS_MAX = 100_000
+Distances = dict[str, dict[bytes, float]]  # by their name in the reply, then by key
+TOO_MANY = f"ERR more than {HITS_MAX} documents match, which is too many for this query: narrow it"
 
 
 class Others(Protocol):
@@ -43,7 +45,7 @@ class Row:
 
     def __init__(self, hit: Hit, fields: list[bytes]) -> None:
         self.key, self.score, self.fields = hit.key, hit.score, fields
-        self.order = hit.order if hit.beside is None else hit.beside
+        self.order = hit.order
 
 
 async def known(others: Others, schema: Schema, plan: Plan) -> Known:
@@ -53,23 +55,29 @@ async def known(others: Others, schema: Schema, plan: Plan) -> Known:
     return joined(await others.ask(Count(schema.number, plan.patterns), Known))
 
 
-async def neighbours(others: Others, schema: Schema, tree: Node, nearest: Nearest) -> dict[bytes, float]:
+async def neighbours(
+    others: Others, schema: Schema, tree: Node, nearest: Nearest, verbatim: bool = False, language: str = ""
+) -> dict[bytes, float]:
     """The keys of the nearest documents of all, with their distances."""
-    plan = Plan(schema, tree, scored=False)
+    plan = Plan(schema, tree, scored=False, verbatim=verbatim, language=language)
     totals = await known(others, schema, plan)
     wanted = chosen(schema, Request("", count=HITS_MAX), nearest, totals, others.now_ms())
     question = Find(schema.number, plan.conditions(totals), wanted, -1, reach(schema, nearest))
     parts = await others.ask(question, Found)
-    hits = merged(parts, wanted.by, wanted.down, wanted.hits_max)
+    if not nearest.count and sum(part.total for part in parts) > HITS_MAX:
+        raise QueryError(TOO_MANY)
+    hits = merged(parts, wanted, caseless=False)
     return {hit.key: hit.order for hit in hits if isinstance(hit.order, float)}
 
 
 async def tags(others: Others, schema: Schema, name: str) -> list[bytes]:
     """All that documents have in the field."""
     head = bytes([TAG_MARK, field_of(schema, name, "TAG") + 1])
-    pattern = Pattern(lib.ND_EXPAND_PREFIX, head, len(head), TAGS_MAX)
-    answers = await others.ask(Count(schema.number, [pattern]), Known)
-    return sorted({tag[2:] for answer in answers for tag, count in answer.terms[0].items() if count and tag[2:]})
+    pattern = Pattern(lib.ND_EXPAND_PREFIX, head, len(head))
+    found = joined(await others.ask(Count(schema.number, [pattern]), Known)).terms[0]
+    if len(found) > TERMS_MAX:
+        raise QueryError(f"ERR the field has more than {TERMS_MAX} tags: list them with FT.AGGREGATE and GROUPBY")
+    return [tag[2:] for tag, count in found.items() if count and tag[2:]]
 
 
 def chosen(schema: Schema, request: Request, nearest: Nearest | None, totals: Known, now_ms: int) -> Wanted:
@@ -95,7 +103,7 @@ def reach(schema: Schema, nearest: Nearest | None) -> int:
 
 
 def sortable(schema: Schema, name: str) -> int:
-    """The number of a field that documents can be sorted by."""
+    """The number of a field whose values the index can sort by."""
     number = field_of(schema, name)
     field = schema.fields[number]
     if field.kind in ("NUMERIC", "TAG") or (field.kind in ("TEXT", "GEO") and field.sortable):
@@ -109,17 +117,23 @@ def field_of(schema: Schema, name: str, kind: str = "") -> int:
     except KeyError:
         raise QueryError(f"Unknown field `{name}`") from None
     if kind and schema.fields[number].kind != kind:
-        raise QueryError(f"Field `{name}` is {schema.fields[number].kind}, and this needs {kind}")
+        raise QueryError(f"Field `{name}` is {schema.fields[number].kind}, but this query needs {kind}")
     return number
 
 
-def merged(parts: Sequence[Found], by: int, down: bool, most: int) -> list[Hit]:
+def merged(parts: Sequence[Found], wanted: Wanted, caseless: bool) -> list[Hit]:
     """The first ones of all, in the order in which each part is sorted."""
 
     def order(hit: Hit) -> tuple[bool, Any, bytes]:
-        return (False, -hit.score, hit.key) if by == lib.ND_BY_SCORE else place(hit.order, down, hit.key)
+        if wanted.by == lib.ND_BY_SCORE:
+            return False, -hit.score, hit.key
+        return place(sort_value(hit.order, caseless), wanted.down, hit.key)
 
-    return list(heapq.merge(*(part.hits for part in parts), key=order))[:most]
+    return list(heapq.merge(*(part.hits for part in parts), key=order))[: wanted.hits_max]
+
+
+def sort_value(value: Value, caseless: bool) -> Value:
+    return fold(text(value)) if caseless and isinstance(value, bytes) else value
 
 
 def place(value: Value, down: bool, key: bytes) -> tuple[bool, Any, bytes]:
@@ -146,61 +160,143 @@ class Backwards:
         return isinstance(other, Backwards) and other.text == self.text
 
 
+class Search:
+    """One FT.SEARCH at work."""
+
+    def __init__(self, others: Others, schema: Schema, request: Request, synonyms: Synonyms) -> None:
+        self._others, self._schema, self._request = others, schema, request
+        tree, knn = request.parsed(schema)
+        tree = with_synonyms(tree, synonyms, schema) if request.synonyms else tree
+        self._tree = tree if request.keys is None else among([*map(raw, request.keys)], tree)
+        self._nearest = knn or required_range(tree)
+        self._main = self._nearest.name if self._nearest else ""  # the name of the distance that orders the hits
+        self._ranges = {name: node for name, node in yielded_ranges(tree) if name != self._main}
+        self._sorted = next((field for field in schema.fields if field.name == request.sortby), None)
+        self._caseless = self._sorted is not None and self._sorted.caseless
+        unkept = self._sorted is not None and self._sorted.kind == "TEXT" and not self._sorted.sortable
+        self._late = unkept or request.sortby in self._ranges  # the index does not have the values to sort by
+
+    async def run(self) -> tuple[int, list[Row]]:
+        """How many documents match, and those that were asked for."""
+        request = self._request
+        total, hits = await self._find()
+        distances = {self._main: {hit.key: hit.order for hit in hits if isinstance(hit.order, float)}}
+        hits = (await self._resorted(hits))[request.offset : request.offset + request.count]
+        if request.scores and self._nearest:
+            hits = await self._scored(hits)
+        if request.nocontent:
+            rows = [Row(hit, []) for hit in hits]
+        else:
+            distances = distances if self._nearest else {}
+            for name in self._ranges:
+                distances[name] = await self._distances(name, hits)
+            rows = await contents(self._others, self._schema, request, distances, hits)
+            if request.highlight or request.summary:
+                mark(rows, self._schema, request, self._tree)
+        for row in rows if request.sortkeys else ():
+            row.order = sort_value(row.order, self._caseless)
+        return total, rows
+
+    async def _ask(self, tree: Node, request: Request, nearest: Nearest | None, beside: int) -> tuple[int, list[Hit]]:
+        """The number of matches and the first ones of all processes, in the order that the index can give."""
+        schema, others = self._schema, self._others
+        scored = nearest is None and request.scorer in scorers.BY_WORDS and (not request.sortby or request.scores)
+        options = not request.stems, request.language, request.scorer, request.stopwords
+        plan = Plan(schema, tree, request.infields, scored, *options)
+        totals = await known(others, schema, plan)
+        wanted = chosen(schema, request, nearest, totals, others.now_ms())
+        how = scorers.BY_WORDS.get(request.scorer, 0)
+        question = Find(schema.number, plan.conditions(totals), wanted, beside, reach(schema, nearest), how)
+        parts = await others.ask(question, Found)
+        hits = merged(parts, wanted, self._caseless and wanted.by == lib.ND_BY_TEXT)
+        if request.scorer != scorers.USUAL:
+            scale = scorers.scaled(request.scorer, max((hit.score for hit in hits), default=0.0))
+            hits = [structs.replace(hit, score=scale(hit.score)) for hit in hits]
+        return sum(part.total for part in parts), hits
+
+    @property
+    def _resorts(self) -> bool:
+        """Whether SORTBY asks for another order than the index gives."""
+        request = self._request
+        by_distance = self._nearest is not None
+        return self._late or (by_distance and bool(request.sortby) and (request.sortby != self._main or request.down))
+
+    async def _find(self) -> tuple[int, list[Hit]]:
+        request, nearest, beside = self._request, self._nearest, -1
+        if nearest and not self._late and request.sortby not in ("", self._main):
+            beside = sortable(self._schema, request.sortby)
+        if self._resorts:  # any of the matches may come first
+            request = replace(request, sortby="", offset=0, count=HITS_MAX)
+        total, hits = await self._ask(self._tree, request, nearest, beside)
+        if nearest and nearest.count:
+            return len(hits), hits
+        if self._resorts and total > HITS_MAX:
+            raise QueryError(TOO_MANY)
+        return total, hits
+
+    async def _resorted(self, hits: list[Hit]) -> list[Hit]:
+        """The hits in the order of SORTBY, each with its value as `order`."""
+        if not self._resorts:
+            return hits
+        name, values = self._request.sortby, list[Value]()
+        if name in self._ranges:
+            distances = await self._distances(name, hits)
+            values += [distances.get(hit.key) for hit in hits]
+        elif self._late:
+            documents = await self._others.fetch([hit.key for hit in hits], [raw(path_of(self._schema, name))])
+            values += [document[0] if document else None for document in documents]
+        else:
+            values += [hit.order if name == self._main else hit.beside for hit in hits]
+        hits = [structs.replace(hit, order=value) for hit, value in zip(hits, values, strict=True)]
+        return sorted(hits, key=lambda hit: place(sort_value(hit.order, self._caseless), self._request.down, hit.key))
+
+    async def _distances(self, name: str, hits: list[Hit]) -> dict[bytes, float]:
+        """The distances of those hits that lie within one of the further vector ranges."""
+        node = self._ranges[name]
+        return await neighbours(self._others, self._schema, among([hit.key for hit in hits], node), all_in(node))
+
+    async def _scored(self, hits: list[Hit]) -> list[Hit]:
+        """The hits of a vector query with the scores of its words."""
+        if not any(map(has_words, leaves(self._tree))) or self._request.scorer not in scorers.BY_WORDS:
+            return hits
+        request = replace(self._request, sortby="", offset=0, count=len(hits))
+        _, found = await self._ask(among([hit.key for hit in hits], self._tree), request, None, -1)
+        scores = {hit.key: hit.score for hit in found}
+        return [structs.replace(hit, score=scores.get(hit.key, 0.0)) for hit in hits]
+
+
 async def search(others: Others, schema: Schema, request: Request, synonyms: Synonyms) -> tuple[int, list[Row]]:
     """How many documents match, and those that were asked for."""
-    tree, nearest = request.parsed()
-    tree = tree if request.verbatim else with_synonyms(tree, synonyms)
-    nearest = nearest or yielded(tree)
-    beside = sortable(schema, request.sortby) if nearest and request.sortby not in ("", nearest.name) else -1
-    if request.keys is not None:
-        tree = Node("and", children=(Node("keys", tuple(request.keys)), tree))
-    by_words = request.scorer in scorers.BY_WORDS
-    scored = nearest is None and by_words and (not request.sortby or request.scores)
-    plan = Plan(schema, tree, request.infields, scored, request.verbatim, request.language, request.scorer)
-    totals = await known(others, schema, plan)
-    wanted = chosen(schema, request, nearest, totals, others.now_ms())
-    how = scorers.BY_WORDS.get(request.scorer, 0)
-    question = Find(schema.number, plan.conditions(totals), wanted, beside, reach(schema, nearest), how)
-    parts = await others.ask(question, Found)
-    hits = merged(parts, wanted.by, wanted.down, wanted.hits_max)
-    if request.scorer != scorers.USUAL:
-        scale = scorers.scaled(request.scorer, max((hit.score for hit in hits), default=0.0))
-        hits = [structs.replace(hit, score=scale(hit.score)) for hit in hits]
-    total = sum(part.total for part in parts)
-    if nearest is not None:
-        total = len(hits) if nearest.count else total
-        if beside >= 0:
-            hits.sort(key=lambda hit: place(hit.beside, request.down, hit.key))
-        elif request.down and request.sortby:
-            hits.reverse()
-    hits = hits[request.offset : request.offset + request.count]
-    if request.nocontent:
-        return total, [Row(hit, []) for hit in hits]
-    rows = await contents(others, schema, request, nearest, hits)
-    if request.highlight or request.summary:
-        mark(rows, schema, request, tree)
-    return total, rows
+    return await Search(others, schema, request, synonyms).run()
+
+
+def among(keys: Sequence[bytes], tree: Node) -> Node:
+    """The query restricted to these documents."""
+    return Node("and", children=(Node("keys", tuple(map(text, keys))), tree))
 
 
 def mark(rows: list[Row], schema: Schema, request: Request, tree: Node) -> None:
-    """Texts get shorter, and show what was found."""
-    meant, texts = meant_by(schema, tree, request.verbatim, request.language), schema.texts()
+    """Applies SUMMARIZE and HIGHLIGHT to the rows' texts."""
+    meant = meant_by(schema, by_ideographs(tree, schema), not request.stems, request.language)
+    texts, names = schema.texts(), {label: name for name, label in request.returned or ()}
     for row in rows:
         for at in range(0, len(row.fields), 2):
-            name = text(row.fields[at])
+            label = text(row.fields[at])
             for change in (request.summary, request.highlight):
-                if change is not None and (name in texts if change.fields is None else name in change.fields):
-                    row.fields[at + 1] = raw(change.apply(text(row.fields[at + 1]), meant))
+                if change and any(
+                    name in (texts if change.fields is None else change.fields) for name in (label, names.get(label))
+                ):
+                    row.fields[at + 1] = change.apply(row.fields[at + 1], meant, schema.rules)
 
 
 async def contents(
-    others: Others, schema: Schema, request: Request, nearest: Nearest | None, hits: list[Hit]
+    others: Others, schema: Schema, request: Request, distances: Distances, hits: list[Hit]
 ) -> list[Row]:
-    """The documents with their fields."""
-    distance = nearest.name if nearest else ""
+    """The documents with their distances and fields."""
     returned = request.returned
-    asked = None if returned is None else [name for name, _ in returned if name != distance]
-    names = None if asked is None else [raw(path_of(schema, name)) for name in asked]
+    shown = [(name, name) for name in distances] if returned is None else [r for r in returned if r[0] in distances]
+    stored = [(name, label) for name, label in returned or () if name not in distances]
+    names = None if returned is None else [raw(path_of(schema, name)) for name, _ in stored]
     documents: list[list[bytes | None] | None] = [[] for _ in hits]
     if hits and names != []:
         documents = await others.fetch([hit.key for hit in hits], names)
@@ -209,16 +305,15 @@ async def contents(
         if values is None:
             continue
         fields = list[bytes]()
-        told = returned is None or any(name == distance for name, _ in returned)
-        if distance and told and isinstance(hit.order, float):
-            fields += [distance.encode(), short(hit.order)]
+        for name, label in shown:
+            if hit.key in distances[name]:
+                fields += [raw(label), short(distances[name][hit.key])]
         if returned is None:
-            if schema.json and request.sortby and not nearest and hit.order is not None:  # beside the document
+            if schema.json and request.sortby and not distances and hit.order is not None:  # beside the document
                 fields += [raw(request.sortby), hit.order if isinstance(hit.order, bytes) else short(hit.order)]
             fields += [value for value in values if value is not None]
         else:
-            called = [label for name, label in returned if name != distance]
-            for label, value in zip(called, values, strict=True):
+            for (_, label), value in zip(stored, values, strict=True):
                 if value is not None:
                     fields += [raw(label), value]
         rows.append(Row(hit, fields))
@@ -230,11 +325,23 @@ def short(value: float) -> bytes:
     return b"%d" % int(value) if abs(value) < 1e15 and value == int(value) else b"%.12g" % value
 
 
-def yielded(node: Node) -> Nearest | None:
-    """The VECTOR_RANGE whose distances are to be told, or None: its nearest documents come first."""
-    if node.op == "near" and (name := node.attributes.get("$yield_distance_as")):
-        return Nearest(0, node.fields[0], node.vector, name)
-    found = (yielded(child) for child in node.children if node.op == "and")
+def yielded_ranges(tree: Node) -> Iterator[tuple[str, Node]]:
+    """Each VECTOR_RANGE that yields its distance, with the name of the distance."""
+    for node in leaves(tree):
+        if node.op == "near" and (name := node.attributes.get("$yield_distance_as")):
+            yield name, node
+
+
+def all_in(node: Node) -> Nearest:
+    """All documents within a VECTOR_RANGE, the nearest first."""
+    return Nearest(0, node.fields[0], node.vector, node.attributes.get("$yield_distance_as", ""))
+
+
+def required_range(node: Node) -> Nearest | None:
+    """The first yielding VECTOR_RANGE that every match lies in, or None. Its nearest documents come first."""
+    if node.op == "near" and "$yield_distance_as" in node.attributes:
+        return all_in(node)
+    found = (required_range(child) for child in node.children if node.op == "and")
     return next((nearest for nearest in found if nearest), None)
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from nodedb_node.native.index import fold
 from workers.search.query import Nearest, Node
 from workers.search.schema import Schema, text
 from workers.search.stems import stem
@@ -33,12 +32,12 @@ def _inner(lines: list[str]) -> list[str]:
 def _lines(schema: Schema, node: Node, verbatim: bool, language: str) -> list[str]:
     where = f"@{'|'.join(node.fields)}:" if node.fields else ""
     if node.op in ("term", "phrase") and node.words:
-        words = [text(fold(word)) for word in node.words]
+        words = [text(schema.fold(word)) for word in node.words]
         if node.op == "phrase":
             return [f"{where}EXACT {{", *(f"  {where}{word}" for word in words), "}"]
         if verbatim:
             return [f"{where}{words[0]}"]
-        root = text(stem(language, fold(words[0])))
+        root = text(stem(language, schema.fold(words[0])))
         return [f"{where}UNION {{", f"  {where}{words[0]}", f"  {where}+{root}(expanded)", "}"]
     if node.op in GROUPS:
         inside = [line for child in node.children for line in _inner(_lines(schema, child, verbatim, language))]

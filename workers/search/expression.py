@@ -233,7 +233,7 @@ class Parser:
     def signed(self) -> Compiled:
         self.depth += 1
         if self.depth > DEPTH_MAX:
-            raise QueryError(f"ERR an expression has at most {DEPTH_MAX} parts within each other")
+            raise QueryError(f"ERR an expression may nest at most {DEPTH_MAX} levels")
         sign = self.token if self.kind == "sign" else ""
         if sign in ("!", "-"):
             self.next()

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import re
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
+from fnmatch import fnmatchcase
 
 from msgspec import Struct, structs
 
-from nodedb_node.native.index import fold
-from workers.search.query import Node
-from workers.search.schema import Schema, Words
+from nodedb_node.native.index import is_close, tokenize
+from workers.search.query import WORDY, Node
+from workers.search.schema import Schema, Words, raw, text
 from workers.search.stems import stem
 
-WORD = re.compile(r"[\w\u0080-\U0010ffff]+", re.ASCII)
-MARKED = ("term", "phrase", "prefix", "suffix", "infix")
-Meant = Callable[[str], bool]
+Meant = Callable[[bytes], bool]  # whether the query looks for a folded word
 
 
 class Highlight(Struct, frozen=True):
@@ -25,8 +23,13 @@ class Highlight(Struct, frozen=True):
     before: str = "<b>"
     behind: str = "</b>"
 
-    def apply(self, text: str, meant: Meant) -> str:
-        return WORD.sub(lambda word: f"{self.before}{word[0]}{self.behind}" if meant(word[0]) else word[0], text)
+    def apply(self, value: bytes, meant: Meant, rules: int) -> bytes:
+        parts, at = list[bytes](), 0
+        for begin, end, word in tokenize(value, rules):
+            if meant(word):
+                parts += [value[at:begin], raw(self.before), value[begin:end], raw(self.behind)]
+                at = end
+        return b"".join(parts) + value[at:]
 
 
 class Summary(Struct, frozen=True):
@@ -37,9 +40,9 @@ class Summary(Struct, frozen=True):
     words: int = 20  # of a part
     separator: str = "... "
 
-    def apply(self, text: str, meant: Meant) -> str:
-        places = [word.span() for word in WORD.finditer(text)]
-        found = [number for number, (begin, end) in enumerate(places) if meant(text[begin:end])]
+    def apply(self, value: bytes, meant: Meant, rules: int) -> bytes:
+        places = [*tokenize(value, rules)]
+        found = [number for number, word in enumerate(places) if meant(word.folded)]
         chosen = list[tuple[int, int]]()  # first and last words of the parts
         worth = dict[tuple[int, int], int]()
         for at, first in enumerate(found):
@@ -51,7 +54,7 @@ class Summary(Struct, frozen=True):
             if len(chosen) < self.parts and all(part[1] < other[0] or other[1] < part[0] for other in chosen):
                 chosen.append(part)
         shown = sorted(chosen) or [(0, min(self.words, len(places)) - 1)] * bool(places)
-        return "".join(text[places[first][0] : places[last][1]] + self.separator for first, last in shown)
+        return b"".join(value[places[first].begin : places[last].end] + raw(self.separator) for first, last in shown)
 
 
 def parse_highlight(words: Words) -> Highlight:
@@ -88,24 +91,34 @@ def leaves(node: Node) -> Iterator[Node]:
 def meant_by(schema: Schema, tree: Node, verbatim: bool, language: str = "") -> Meant:
     """Whether a word of a text is one that the query looks for."""
     asked = language or schema.language
-    plain, stems, patterns = set[bytes](), set[bytes](), list[tuple[str, bytes]]()
+    plain, stems, patterns = set[bytes](), set[bytes](), list[tuple[Node, bytes]]()
     for node in leaves(tree):
-        words = [fold(word) for word in node.words] if node.op in MARKED else []
+        words = [schema.fold(word) for word in node.words] if node.op in WORDY else []
         if node.op in ("term", "phrase"):
             plain |= set(words)
             stems |= {stem(asked, word) for word in words if node.op == "term" and not verbatim}
         else:
-            patterns += [(node.op, word) for word in words]
+            patterns += [(node, word) for word in words]
 
-    def meant(text: str) -> bool:
-        word = fold(text)
+    def meant(word: bytes) -> bool:
         return (
             word in plain
             or bool(stems and stem(schema.language, word) in stems)
-            or any(
-                word.startswith(part) if op == "prefix" else word.endswith(part) if op == "suffix" else part in word
-                for op, part in patterns
-            )
+            or any(matches(node, pattern, word) for node, pattern in patterns)
         )
 
     return meant
+
+
+def matches(node: Node, pattern: bytes, word: bytes) -> bool:
+    """Whether the node's folded pattern matches the word."""
+    match node.op:
+        case "prefix":
+            return word.startswith(pattern)
+        case "suffix":
+            return word.endswith(pattern)
+        case "infix":
+            return pattern in word
+        case "fuzzy":
+            return is_close(pattern, word, int(node.numbers[0]))
+    return fnmatchcase(text(word), text(pattern).replace("[", "[[]"))

@@ -16,11 +16,15 @@ from workers.search.expression import Value
 from workers.search.lexicon import Synonyms
 from workers.search.query import Nearest, Node, parse
 from workers.search.request import Request
-from workers.search.schema import Schema, SchemaError, Words, raw, text
+from workers.search.schema import REACH_MAX, Schema, SchemaError, Words, raw, text
 from workers.search.scorers import parse_scorer
 
 SHOWN = 10  # without LIMIT
 SCORE = "__score"
+VECTOR_SEARCH = {
+    "KNN": ("K", "EF_RUNTIME", "SHARD_K_RATIO", "YIELD_SCORE_AS"),
+    "RANGE": ("RADIUS", "EPSILON", "YIELD_SCORE_AS"),
+}
 
 
 @dataclass
@@ -35,6 +39,7 @@ class Hybrid:
     vector_score: str = ""
     score: str = SCORE
     count: int = 10  # neighbours
+    reach: int = 0  # EF_RUNTIME
     radius: float | None = None  # all that are so near, instead of a number
     only: str = "*"  # neighbours that this query finds
     linear: tuple[float, float] | None = None  # weights of both scores; else ranks count
@@ -47,7 +52,7 @@ def parse_hybrid(argv: list[bytes]) -> Hybrid:
     """SEARCH query … VSIM @field $vector … [COMBINE …], and steps as FT.AGGREGATE has them; raises SchemaError."""
     words = Words(map(text, argv))
     if not words.word("SEARCH"):
-        raise SchemaError("ERR FT.HYBRID wants SEARCH and a query, then VSIM, a field and a vector")
+        raise SchemaError("ERR FT.HYBRID expects SEARCH and a query, then VSIM, a field and a vector")
     found = Hybrid(words.take("the query"))
     while not words.word("VSIM"):
         if words.word("SCORER"):
@@ -55,7 +60,7 @@ def parse_hybrid(argv: list[bytes]) -> Hybrid:
         elif words.word("YIELD_SCORE_AS"):
             found.text_score = words.take("the name of the score")
         else:
-            raise SchemaError(f"ERR FT.HYBRID wants VSIM, not {words.take('VSIM')[:64]}")
+            raise SchemaError(f"ERR FT.HYBRID expects VSIM, not {words.take('VSIM')[:64]}")
     found.name = words.take("the vector field").removeprefix("@")
     found.vector = words.take("the vector")
     _neighbours(words, found)
@@ -63,7 +68,9 @@ def parse_hybrid(argv: list[bytes]) -> Hybrid:
         _combine(words, found)
     found.after = aggregate.Parser([b"*", *map(raw, words.rest())]).found
     if found.after.cursor:
-        raise SchemaError("ERR FT.HYBRID does not know WITHCURSOR: ask by LIMIT")
+        raise SchemaError("ERR FT.HYBRID does not support WITHCURSOR: use LIMIT")
+    if found.after.scorer != scorers.USUAL:
+        raise SchemaError("ERR the SCORER of FT.HYBRID must follow the query of SEARCH")
     return found
 
 
@@ -74,40 +81,45 @@ def _neighbours(words: Words, found: Hybrid) -> None:
         elif option == "YIELD_SCORE_AS":
             found.vector_score = words.take("the name of the distance")
         else:
-            given = _pairs(words)
-            if option == "KNN":
-                found.count = given.integer("K", 1, 1_000_000) if given.word("K") else found.count
-            elif given.word("RADIUS"):
-                found.radius = given.number("RADIUS")
+            _vector_search(option, words.pairs(option, VECTOR_SEARCH[option]), found)
 
 
-def _pairs(words: Words) -> Words:
-    """Names and values behind their number. Those that advise searches that are not exact are left out."""
-    given = words.several("arguments")
-    pairs = zip(given[::2], given[1::2], strict=False)
-    return Words(
-        word for name, value in pairs if name.upper() not in ("EF_RUNTIME", "EPSILON") for word in (name, value)
-    )
+def _vector_search(kind: str, given: dict[str, str], found: Hybrid) -> None:
+    """The arguments of KNN or RANGE. A range is exact, so EPSILON cannot change it."""
+    if kind == "RANGE" and "RADIUS" not in given:
+        raise SchemaError("ERR RANGE needs a RADIUS")
+    for name, value in given.items():
+        match name:
+            case "K":
+                found.count = Words([value]).integer(name, 1, 1_000_000)
+            case "EF_RUNTIME":
+                found.reach = Words([value]).integer(name, 1, REACH_MAX)
+            case "RADIUS":
+                found.radius = Words([value]).number(name)
+            case "YIELD_SCORE_AS":
+                found.vector_score = value
+            case _:
+                Words([value]).number(name, 0)
 
 
 def _combine(words: Words, found: Hybrid) -> None:
     method = words.word("RRF", "LINEAR")
     if not method:
-        raise SchemaError("ERR COMBINE is followed by RRF or LINEAR")
+        raise SchemaError("ERR COMBINE must be followed by RRF or LINEAR")
     weights = {"ALPHA": 0.3, "BETA": 0.7}
     given = Words(words.several("arguments")) if words.peek().isdecimal() else Words(())
     while given:
         match given.take("an option").upper():
-            case "ALPHA" | "BETA" as name:
+            case "ALPHA" | "BETA" as name if method == "LINEAR":
                 weights[name] = given.number(name)
-            case "CONSTANT":
-                found.constant = given.number("CONSTANT")
+            case "CONSTANT" if method == "RRF":
+                found.constant = given.number("CONSTANT", 0)
             case "WINDOW":
                 found.window = given.integer("WINDOW", 1, 1_000_000)
             case "YIELD_SCORE_AS":
                 found.score = given.take("the name of the score")
             case option:
-                raise SchemaError(f"ERR COMBINE does not know {option[:64]}")
+                raise SchemaError(f"ERR COMBINE {method} does not support {option[:64]}")
     if method == "LINEAR":
         found.linear = weights["ALPHA"], weights["BETA"]
 
@@ -136,7 +148,7 @@ async def hybrid(
     """How many documents are put together, and the rows behind the last step."""
     after = wanted.after
     request = Request(wanted.query, nocontent=True, scores=True, count=wanted.window, parameters=after.parameters)
-    request.scorer = wanted.scorer
+    request.scorer, request.verbatim, request.language = wanted.scorer, after.verbatim, after.language
     _, rows = await search(others, schema, request, synonyms)
     by_text = {row.key: row.score for row in rows}
     by_vector = await _near(others, schema, wanted)
@@ -147,7 +159,7 @@ async def hybrid(
         for name, part in ((wanted.text_score, by_text), (wanted.vector_score, by_vector)):
             if name and key in part:
                 beside[key][name] = part[key]
-        if wanted.score != SCORE or SCORE in after.loaded or SCORE in after.read:
+        if wanted.score != SCORE or after.scores or SCORE in after.loaded or SCORE in after.read:
             beside[key][wanted.score] = score
     tree = Node("keys", tuple(map(text, scores)))
     found = await aggregate.rows_for(others, schema, after, tree, beside)
@@ -163,14 +175,17 @@ async def _near(others: Others, schema: Schema, wanted: Hybrid) -> dict[bytes, f
     if wanted.vector.startswith("$") and name not in parameters:
         raise SchemaError(f"No such parameter `{name}`")
     vector = parameters[name] if wanted.vector.startswith("$") else raw(wanted.vector)
-    tree, _ = parse(wanted.only, parameters)
-    nearest = Nearest(wanted.count, of.name, vector, "")
+    tree, inner = parse(wanted.only, parameters, schema.rules)
+    if inner is not None:
+        raise SchemaError("ERR the FILTER of VSIM must not contain KNN")
+    nearest = Nearest(wanted.count, of.name, vector, "", wanted.reach)
     if wanted.radius is not None:
         nearest = Nearest(0, of.name, vector, "")
         within = Node("near", numbers=(wanted.radius,), vector=vector, fields=(of.name,))
         tree = Node("and", children=(within, tree))
     near = nearness(of.metric)
-    return {key: near(distance) for key, distance in (await neighbours(others, schema, tree, nearest)).items()}
+    found = await neighbours(others, schema, tree, nearest, wanted.after.verbatim, wanted.after.language)
+    return {key: near(distance) for key, distance in found.items()}
 
 
 def reply(total: int, rows: list[dict[str, Value]], ms: float, version: int) -> bytes:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from nodedb_node._native import lib
 from nodedb_node.native import index as native
-from nodedb_node.native.index import Condition, Index, OutOfTime, fold
+from nodedb_node.native.index import Condition, Index, OutOfTime
 from workers.search.schema import Fence, Schema
 from workers.search.stems import Stems
 from workers.search.wire import (
@@ -40,7 +40,7 @@ from workers.sidecar.link import Refused
 if TYPE_CHECKING:
     from workers.search.geofence import Geofences
 
-LATE = "DEADLINE the query took too long: ask for less, or give it more time by TIMEOUT"
+LATE = "DEADLINE the query took too long: narrow it, or raise its TIMEOUT"
 
 
 class Held:
@@ -48,9 +48,10 @@ class Held:
 
     def __init__(self, schema: Schema) -> None:
         self.schema, self.stems = schema, Stems(schema.language)
-        self.index = Index([field.spec(schema) for field in schema.fields], map(fold, schema.stopwords))
+        self.index = Index([field.spec(schema) for field in schema.fields], map(schema.fold, schema.stopwords))
         self.places: Geofences | None = None
         self.lacks = ""  # an error for clients: some of it cannot be known here
+        self.rescanning = False  # it was full, and its rows are being sent again
 
     def enclose(self, fences: list[Fence]) -> None:
         """These are its fences now."""
@@ -78,39 +79,42 @@ class Indexes:
         self._bytes_max, self._now_ms = bytes_max, now_ms
         self._places = native.Places()
         self._held: dict[int, Held] = {}  # by place
-
-    @property
-    def graphed(self) -> bool:
-        """There may be work on graphs."""
-        return any(field.graphed for held in self._held.values() for field in held.schema.fields)
+        self._by_number: dict[int, Held] = {}
+        self._geofences: dict[int, Geofences] = {}  # by place
+        self.graphed = False  # there may be work on graphs
 
     def open(self, wanted: dict[int, Schema], fences: Sequence[Fence] = ()) -> None:
         """These are the indexes and fences from now on; indexes that stay keep their documents."""
         for place in [place for place, held in self._held.items() if held.schema != wanted.get(place)]:
             self._places.put(place, None)
             del self._held[place]
+        around = dict[str, list[Fence]]()
+        for fence in fences:
+            around.setdefault(fence.index, []).append(fence)
         for place, schema in wanted.items():
             if place not in self._held:
                 held = self._held[place] = Held(schema)
                 self._places.put(place, held.index)
-            self._held[place].enclose([fence for fence in fences if fence.index == schema.name])
+            self._held[place].enclose(around.get(schema.name, []))
+        self._by_number = {held.schema.number: held for held in self._held.values()}
+        self._geofences = {place: held.places for place, held in self._held.items() if held.places is not None}
+        self.graphed = any(field.graphed for schema in wanted.values() for field in schema.fields)
 
     def take(self, records: bytes) -> list[Crossing]:
         """Changed rows. Returns who crosses a fence."""
-        held = {place: held.places for place, held in self._held.items() if held.places is not None}
-        if not held:
+        if not self._geofences:
             self._places.take(records, self._room())
             return []
         from workers.search.geofence import look
 
         changed = bytearray(records)
-        crossings = look(changed, held)
+        crossings = look(changed, self._geofences)
         self._places.take(changed, self._room())
         return crossings
 
     def _room(self) -> int:
         """Bytes for all that C keeps."""
-        return max(0, self._bytes_max - sum(held.places.bytes for held in self._held.values() if held.places))
+        return max(0, self._bytes_max - sum(places.bytes for places in self._geofences.values()))
 
     def tend(self, until_ms: int) -> bool:
         """Works on the graphs of vectors that were taken; False: nothing is left to do."""
@@ -121,7 +125,24 @@ class Indexes:
         return False
 
     def find(self, number: int) -> Held | None:
-        return next((held for held in self._held.values() if held.schema.number == number), None)
+        return self._by_number.get(number)
+
+    def refillable(self) -> list[int]:
+        """The numbers of full indexes, once deletions have freed a quarter of the memory. Each is returned once."""
+        if not self._places.is_full() or 4 * self._places.size() > 3 * self._room():
+            return []
+        found = [held for held in self._held.values() if held.index.stats().full and not held.rescanning]
+        for held in found:
+            held.rescanning = True
+        return [held.schema.number for held in found]
+
+    def rescan(self, number: int, done: bool) -> None:
+        """The worker begins to send an index's rows again, or has finished."""
+        if (held := self.find(number)) is None:
+            return
+        held.rescanning = not done
+        if not done:
+            held.index.retry()
 
     def answer(self, question: Question, until_ms: int, vshards: bytes) -> Any:
         """This process's part, of these vShards (none: of those that were asked for last); raises Refused."""
@@ -138,10 +159,12 @@ class Indexes:
                 return Figure(*sizes, bool(stats.full), stats.held, stats.drawn)
             case _ if held.lacks:
                 raise Refused(held.lacks)
+            case _ if held.rescanning:
+                raise Refused("TRYAGAIN the index is being rebuilt: try again in a moment")
             case _ if stats.full:
                 raise Refused(
-                    "OVERLOAD the index has no more memory, and does not know all documents: give it more by "
-                    "[index] memory_bytes_max, or drop an index"
+                    "OVERLOAD the index ran out of memory and is missing documents: raise [index] memory_bytes_max, "
+                    "delete documents, or drop an index"
                 )
             case Count(_, patterns):
                 terms = [self._terms(held, pattern, until_ms) for pattern in patterns]
@@ -156,7 +179,7 @@ class Indexes:
             raise Refused(LATE)
         index, terms = held.index, [pattern.text]
         if pattern.how == STEM:
-            terms = held.stems.words(index, pattern.text)[: pattern.most]
+            terms = held.stems.words(index, pattern.text)
         elif pattern.how != AS_IT_IS:
             terms = index.expand(pattern.how, pattern.text, pattern.head, pattern.most)
         return {term: index.frequency(term) for term in terms}

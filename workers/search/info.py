@@ -6,7 +6,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from workers.resp import Value
-from workers.search.schema import Field, Schema
+from workers.search.schema import STOPWORDS, Field, Schema
 from workers.search.wire import Figure
 
 MIB = 1 << 20
@@ -34,7 +34,12 @@ def attribute(field: Field) -> list[Value]:
             told += ["algorithm", field.algorithm, "data_type", field.data_type]
             told += ["dim", field.dimension, "distance_metric", field.metric]
             told += ["M", field.links, "ef_construction", field.tries] if field.graphed else []
-    words = {"SORTABLE": field.sortable, "CASESENSITIVE": field.exact, "NOSTEM": field.nostem, "NOINDEX": field.silent}
+            for name, value in field.tuning.items():
+                if name not in ("M", "EF_CONSTRUCTION"):
+                    told += [name.lower(), int(value) if value.isdecimal() else value]
+    as_is = field.sortable and field.kind in ("TEXT", "TAG") and not (field.caseless or field.exact)
+    words = {"SORTABLE": field.sortable, "UNF": as_is, "CASESENSITIVE": field.exact, "NOSTEM": field.nostem}
+    words |= {"NOINDEX": field.silent} | dict.fromkeys(field.hints, True)
     return told + [word for word, holds in words.items() if holds]
 
 
@@ -45,9 +50,11 @@ def described(schema: Schema, workers: list[Progress]) -> dict[Value, Value]:
     left, parts = sum(worker.left for worker in workers), sum(worker.parts for worker in workers)
     refused = sum(figure.refused for figure in figures)
     definition: list[Value] = ["key_type", schema.kind, "prefixes", [*schema.prefixes], "default_score", "1"]
+    definition += ["default_language", schema.language] if schema.language != "english" else []
+    own: dict[Value, Value] = {"stopwords_list": [*schema.stopwords]} if schema.stopwords != STOPWORDS.split() else {}
     return {
         "index_name": schema.name,
-        "index_options": [],
+        "index_options": [*schema.hints],
         "index_definition": definition,
         "attributes": [attribute(field) for field in schema.fields],
         "num_docs": documents,
@@ -61,4 +68,5 @@ def described(schema: Schema, workers: list[Progress]) -> dict[Value, Value]:
         "indexing": int(left > 0),
         "percent_indexed": f"{1 - left / max(parts, 1):.6g}",
         "state": "full" if any(figure.full for figure in figures) else "filling" if left else "ready",
+        **own,
     }

@@ -8,22 +8,26 @@ everywhere. Invariant: they are made once, by whoever answers the client, so sco
 from __future__ import annotations
 
 import math
-import re
 import struct
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache
 
 from nodedb_node._native import lib
-from nodedb_node.native.index import TAG_MARK, Condition, fold, normal
-from workers.search.lexicon import Synonyms, folded, groups_of
-from workers.search.query import Node, QueryError, unescaped
-from workers.search.schema import CHINESE, WIDTHS, Field, Schema, raw
+from nodedb_node.errors import Kind
+from nodedb_node.native.index import TAG_MARK, Condition, fold, normal, tokenize
+from workers.search.lexicon import Synonyms
+from workers.search.query import Node, QueryError, bounded, unescaped
+from workers.search.schema import CHINESE, WIDTHS, Field, Schema, raw, text
 from workers.search.scorers import USUAL, idf
 from workers.search.stems import stem
-from workers.search.wire import AS_IT_IS, EXPANSIONS_MAX, RELATIONS, SHAPE, STEM, Known, Pattern
+from workers.search.wire import AS_IT_IS, RELATIONS, SHAPE, STEM, Known, Pattern
 
 ALL_FIELDS = (1 << 64) - 1
+FORMATS = {2: "e", 4: "f", 8: "d"}  # of a vector's numbers, by their size
+FLOAT_MAX = 3.4028234663852886e38
+EXPANSIONS_MAX = 1000  # a pattern that matches more terms gives all of its documents the same score
+LEGACY_EXPANSIONS_MAX = 20_000  # older nodes must be sent each term, so more are an error
 HOW = {
     "prefix": lib.ND_EXPAND_PREFIX,
     "suffix": lib.ND_EXPAND_SUFFIX,
@@ -38,16 +42,16 @@ def joined(answers: Sequence[Known]) -> Known:
     terms: list[dict[bytes, int]] = [{} for _ in answers[0].terms]
     for answer in answers:
         for all_, own in zip(terms, answer.terms, strict=True):
-            for text, count in own.items():
-                all_[text] = all_.get(text, 0) + count
-    chosen = [dict(sorted(found.items())[:EXPANSIONS_MAX]) for found in terms]
+            for term, count in own.items():
+                all_[term] = all_.get(term, 0) + count
+    chosen = [dict(sorted(found.items())) for found in terms]
     return Known(sum(answer.documents for answer in answers), sum(answer.words for answer in answers), chosen)
 
 
 @lru_cache(64)
-def folded_words(words: tuple[str, ...]) -> frozenset[bytes]:
-    """An index's stopwords: each query needs them."""
-    return frozenset(map(fold, words))
+def folded_words(words: tuple[str, ...], rules: int) -> frozenset[bytes]:
+    """The words that a query skips: the stop words, and the empty word that stands for punctuation."""
+    return frozenset(fold(word, rules) for word in (*words, ""))
 
 
 class Plan:
@@ -62,16 +66,18 @@ class Plan:
         verbatim: bool = False,
         language: str = "",
         scorer: str = USUAL,
+        stopwords: bool = True,
     ) -> None:
-        """language: of the query, the index's own without one."""
+        """language: of the query, the index's own without one; stopwords: whether the query skips them."""
         self._scorer = scorer
-        tree = by_signs(tree) if schema.language == CHINESE else tree
+        tree = by_ideographs(tree, schema)
+        self._expansions_max = LEGACY_EXPANSIONS_MAX if schema.legacy else EXPANSIONS_MAX
         self._schema, self._tree, self._scored, self._verbatim = schema, tree, scored, verbatim
         self._language = language or schema.language
         self._texts = schema.texts()
         texts = (field for field in schema.fields if field.kind == "TEXT")
         self._with_stems = sum(1 << bit for bit, field in enumerate(texts) if not field.nostem)
-        self._stopwords = folded_words(tuple(schema.stopwords))
+        self._stopwords = folded_words(tuple(schema.stopwords) if stopwords else (), schema.rules)
         self._infields = tuple(infields)
         self.patterns: list[Pattern] = list(dict.fromkeys(self._patterns(tree)))
         self._known: Mapping[Pattern, dict[bytes, int]] = {}
@@ -89,14 +95,16 @@ class Plan:
             yield from self._patterns(child)
         if node.op == "tag":
             yield from (pattern for pattern in self._tags(node) if pattern.how >= 0)
-        elif node.op == "term" and (word := fold(node.words[0])) not in self._stopwords:
+        elif node.op == "term" and (word := self._schema.fold(node.words[0])) not in self._stopwords:
             with_stem = self._stemmed(node, word)
             if with_stem is not None:
                 yield with_stem
             if (with_stem is None and self._scored) or self._is_foreign(with_stem):
                 yield Pattern(AS_IT_IS, word)
         elif node.op == "phrase" and self._scored:
-            yield from (Pattern(AS_IT_IS, word) for word in map(fold, node.words) if word not in self._stopwords)
+            yield from (
+                Pattern(AS_IT_IS, word) for word in map(self._schema.fold, node.words) if word not in self._stopwords
+            )
         elif node.op in HOW:
             yield self._pattern(node)
 
@@ -111,7 +119,8 @@ class Plan:
         return with_stem is not None and self._language != self._schema.language
 
     def _pattern(self, node: Node) -> Pattern:
-        return Pattern(HOW[node.op] + sum(map(int, node.numbers)), fold(node.words[0]))
+        how = HOW[node.op] + sum(map(int, node.numbers))
+        return Pattern(how, self._schema.fold(node.words[0]), 0, self._expansions_max + 1)
 
     def _field(self, node: Node, *kinds: str) -> tuple[int, Field]:
         name = node.fields[0]
@@ -121,14 +130,15 @@ class Plan:
             raise QueryError(f"Unknown field `{name}`") from None
         field = self._schema.fields[number]
         if kinds and field.kind not in kinds:
-            raise QueryError(f"Field `{name}` is {field.kind}, and this needs {' or '.join(kinds)}")
+            raise QueryError(f"Field `{name}` is {field.kind}, but this query needs {' or '.join(kinds)}")
         if field.silent:
-            raise QueryError(f"Field `{name}` is NOINDEX: it can only be sorted by")
+            raise QueryError(f"Field `{name}` is NOINDEX, so it can be sorted by but not searched")
         return number, field
 
     def _tags(self, node: Node) -> list[Pattern]:
         number, field = self._field(node, "TAG")
-        return [tag_pattern(bytes([TAG_MARK, number + 1]), tag, field.exact) for tag in node.words]
+        head, rules = bytes([TAG_MARK, number + 1]), self._schema.rules | field.exact * lib.ND_TEXT_EXACT
+        return [tag_pattern(head, tag, rules, self._expansions_max + 1) for tag in node.words]
 
     # ---- conditions ----
 
@@ -152,27 +162,25 @@ class Plan:
         return Condition(lib.ND_NODE_TERM, text=text, fields=self._bits(node) & bits, weight=weight)
 
     def _compiled(self, node: Node, weight: float) -> list[Condition]:
-        weight *= _attribute(node, "$weight", 1.0)
+        weight *= float(node.attributes.get("$weight", 1))
         match node.op:
             case "all":
                 return [Condition(lib.ND_NODE_ALL)]
             case "term":
-                return self._term(node, fold(node.words[0]), weight)
+                return self._term(node, self._schema.fold(node.words[0]), weight)
             case "phrase":
-                texts = [text for text in map(fold, node.words) if text not in self._stopwords]
+                texts = [text for text in map(self._schema.fold, node.words) if text not in self._stopwords]
                 words = [[self._word(node, text, Pattern(AS_IT_IS, text), weight)] for text in texts]
                 if not words:
                     return _nothing()
                 anyhow = node.attributes.get("$inorder", "").lower() == "false"
-                return _joined(lib.ND_NODE_PHRASE, words, _attribute(node, "$slop", 0.0), float(anyhow))
+                slop = max(0.0, float(node.attributes.get("$slop", 0)))
+                return _joined(lib.ND_NODE_PHRASE, words, slop, float(anyhow))
             case "empty":
                 heads = [bytes([TAG_MARK, self._schema.number_of(name) + 1]) for name in self._checked(node)]
                 return _any([[Condition(lib.ND_NODE_TERM, text=head, fields=ALL_FIELDS)] for head in heads])
             case "tag":
-                texts = list[bytes]()
-                for pattern in self._tags(node):
-                    texts += self._known.get(pattern, {}) if pattern.how >= 0 else [pattern.text]
-                return _any([[Condition(lib.ND_NODE_TERM, text=text, fields=ALL_FIELDS)] for text in texts])
+                return _any([[condition] for pattern in self._tags(node) for condition in self._tag(pattern)])
             case "keys":
                 listed = b"".join(struct.pack("<I", len(key)) + key for key in map(raw, node.words))
                 return [Condition(lib.ND_NODE_KEYS, text=listed)]
@@ -191,7 +199,23 @@ class Plan:
                 return _joined(lib.ND_NODE_OR, [self._compiled(child, weight) for child in node.children])
         pattern = self._pattern(node)
         terms = self._known.get(pattern, {})
+        if len(terms) > self._expansions_max:
+            return [self._unexpanded(pattern, self._bits(node), weight if self._scored else 0.0)]
         return _any([[self._word(node, text, pattern, weight)] for text in terms])
+
+    def _tag(self, pattern: Pattern) -> list[Condition]:
+        """Alternatives that together match the tag or pattern."""
+        terms = [*self._known.get(pattern, {})] if pattern.how >= 0 else [pattern.text]
+        if len(terms) > self._expansions_max:
+            return [self._unexpanded(pattern, ALL_FIELDS, 0.0)]
+        return [Condition(lib.ND_NODE_TERM, text=term, fields=ALL_FIELDS) for term in terms]
+
+    def _unexpanded(self, pattern: Pattern, fields: int, weight: float) -> Condition:
+        """The condition for a pattern with too many terms to list: each process expands it by itself."""
+        if self._schema.legacy:
+            raise QueryError(Kind.NEWER.value)
+        how, head = pattern.how, pattern.head
+        return Condition(lib.ND_NODE_PATTERN, text=pattern.text, fields=fields, weight=weight, low=how, high=head)
 
     def _term(self, node: Node, word: bytes, weight: float) -> list[Condition]:
         """The word itself in any of the fields, others with its stem only where stems count."""
@@ -207,7 +231,7 @@ class Plan:
         return found[0] if len(found) == 1 else _any(found)
 
     def _is_passed_over(self, node: Node) -> bool:
-        return node.op == "term" and fold(node.words[0]) in self._stopwords
+        return node.op == "term" and self._schema.fold(node.words[0]) in self._stopwords
 
     def _column(self, node: Node) -> list[Condition]:
         if node.op == "range":
@@ -235,13 +259,15 @@ def shape(field: int, relation: str, text: str) -> Condition:
     return Condition(SHAPE, field=field, text=raw(text), low=RELATIONS.index(relation))
 
 
-def tag_pattern(head: bytes, tag: str, exact: bool) -> Pattern:
-    """How a tag with stars at its ends is looked for. exact: large and small letters count."""
-    before, after = tag.startswith("*"), tag.endswith("*") and not tag.endswith("\\*")
+def tag_pattern(head: bytes, tag: str, rules: int, most: int) -> Pattern:
+    """What to look for, given a tag as the query has it: plain, with stars at its ends, or as w'pattern'."""
+    if len(tag) > 2 and tag.startswith("w'") and tag.endswith("'"):
+        return Pattern(HOW["pattern"], head + fold(bounded(unescaped(tag[2:-1])), rules), len(head), most)
+    rest = tag[:-1]
+    before, after = tag.startswith("*"), tag.endswith("*") and (len(rest) - len(rest.rstrip("\\"))) % 2 == 0
     plain = unescaped(tag[before : len(tag) - after])
-    text = head + (raw(plain)[: lib.ND_WORD_BYTES_MAX] if exact else fold(plain))
     how = {(True, True): "infix", (True, False): "suffix", (False, True): "prefix"}.get((before, after))
-    return Pattern(HOW[how] if how else AS_IT_IS, text, len(head))
+    return Pattern(HOW[how] if how else AS_IT_IS, head + fold(plain, rules), len(head), most)
 
 
 def vector_for(field: Field, raw: bytes) -> bytes:
@@ -252,17 +278,12 @@ def vector_for(field: Field, raw: bytes) -> bytes:
             f"Error parsing vector similarity query: query vector blob size ({len(raw)}) does not match index's "
             f"expected size ({width * field.dimension})."
         )
+    numbers = struct.unpack(f"<{field.dimension}{FORMATS[width]}", raw)
+    if not math.isfinite(sum(numbers)) or max(map(abs, numbers)) > FLOAT_MAX:
+        raise QueryError("ERR the query vector must consist of finite numbers within the range of FLOAT32")
     if width != 4:
-        numbers = struct.unpack(f"<{field.dimension}{'d' if width == 8 else 'e'}", raw)
         raw = struct.pack(f"<{field.dimension}f", *numbers)
     return normal(raw) if field.metric == "COSINE" else raw
-
-
-def _attribute(node: Node, name: str, default: float) -> float:
-    try:
-        return float(node.attributes.get(name, default))
-    except ValueError:
-        raise QueryError(f"Invalid value ({node.attributes[name][:64]}) for `{name[1:]}`") from None
 
 
 def _joined(op: int, parts: Sequence[list[Condition]], low: float = 0.0, high: float = 0.0) -> list[Condition]:
@@ -277,27 +298,47 @@ def _nothing() -> list[Condition]:
     return _any([])
 
 
-SIGN = re.compile(r"[\u3040-\u9fff]|[^\u3040-\u9fff]+")  # as csrc/search/text.c parts them
-
-
-def by_signs(node: Node) -> Node:
-    """The query in whose words each Chinese or Japanese character is one: together they are a phrase."""
-    if node.op not in ("term", "phrase"):
-        return replace(node, children=tuple(map(by_signs, node.children)))
-    words = tuple(part for word in node.words for part in SIGN.findall(word))
-    return node if len(words) == len(node.words) else replace(node, op="phrase", words=words)
-
-
-def with_synonyms(node: Node, synonyms: Synonyms) -> Node:
-    """The query that looks for each word, or any that means the same."""
-    return _widened(node, synonyms, groups_of(synonyms)) if synonyms else node
-
-
-def _widened(node: Node, synonyms: Synonyms, groups: Mapping[str, list[str]]) -> Node:
-    if node.op != "term":
-        return replace(node, children=tuple(_widened(child, synonyms, groups) for child in node.children))
-    same = {word: None for group in groups.get(folded(node.words[0]), []) for word in synonyms[group]}
-    if not same:
+def by_ideographs(node: Node, schema: Schema) -> Node:
+    """The query for a Chinese index, in which each ideograph is a word and a run of them is a phrase."""
+    if schema.language != CHINESE:
         return node
-    others = tuple(replace(node, words=(word,), attributes={}) for word in same if word != folded(node.words[0]))
+    if node.op not in ("term", "phrase", "prefix", "suffix", "infix"):
+        return replace(node, children=tuple(by_ideographs(child, schema) for child in node.children))
+    words = tuple(part for word in node.words for part in _split_ideographs(word, schema.rules))
+    if len(words) == len(node.words):
+        return node
+    if node.op in ("term", "phrase"):
+        return replace(node, op="phrase", words=words)
+    first = Node("term" if node.op == "prefix" else "suffix", words[:1], fields=node.fields)
+    last = Node("term" if node.op == "suffix" else "prefix", words[-1:], fields=node.fields)
+    whole = tuple(word for word in words if not word.isascii())  # stars add nothing to an ideograph
+    inner = (Node("phrase", whole, fields=node.fields),) if len(whole) == len(words) else ()
+    middle = (Node("term", (word,), fields=node.fields) for word in words[1:-1])
+    return Node("and", children=inner or (first, *middle, last), attributes=node.attributes)
+
+
+def _split_ideographs(word: str, rules: int) -> list[str]:
+    """The word's parts. Any punctuation in it was escaped, and stays."""
+    escaped = "".join(char if char.isalnum() or not char.isascii() else f"\\{char}" for char in word)
+    return [text(part.folded) for part in tokenize(raw(escaped), rules)] or [word]
+
+
+def with_synonyms(node: Node, synonyms: Synonyms, schema: Schema) -> Node:
+    """The query that looks for each word or any of its synonyms."""
+    same = dict[bytes, list[list[bytes]]]()  # the groups of each word
+    for group in synonyms.values():
+        words = [*map(schema.fold, group)]  # they may have been stored under other rules
+        for word in words:
+            same.setdefault(word, []).append(words)
+    return _widened(node, same, schema) if same else node
+
+
+def _widened(node: Node, same: Mapping[bytes, list[list[bytes]]], schema: Schema) -> Node:
+    if node.op != "term":
+        return replace(node, children=tuple(_widened(child, same, schema) for child in node.children))
+    own = schema.fold(node.words[0])
+    words = {word: None for group in same.get(own, []) for word in group if word != own}
+    if not words:
+        return node
+    others = tuple(replace(node, words=(text(word),), attributes={}) for word in words)
     return Node("or", children=(replace(node, attributes={}), *others), attributes=node.attributes)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
+from collections.abc import Awaitable
 from typing import Any
 
 import msgspec
@@ -41,6 +42,8 @@ from workers.search.wire import (
     PartQuestion,
     Question,
     ReadCursor,
+    Refill,
+    Rescan,
     Scatter,
     ToIndex,
 )
@@ -66,7 +69,7 @@ class Process:
     """One index process."""
 
     def __init__(self, begin: Begin) -> None:
-        self.shelf = Indexes(begin.bytes_max, now_ms)
+        self.indexes = Indexes(begin.bytes_max, now_ms)
         self.cursors = Cursors(begin.worker)
         self.lexicon = Lexicon()
         self.ended = asyncio.Event()
@@ -77,21 +80,28 @@ class Process:
 
     def _take(self, records: bytes) -> None:
         """Changed rows."""
-        if crossings := self.shelf.take(records):
-            task = asyncio.ensure_future(self.link.call(Crossed(crossings), None))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+        if crossings := self.indexes.take(records):
+            self._spawn(self.link.call(Crossed(crossings), None))
+        self._refill()
         self._takes += 1
-        if self.shelf.graphed and not self._tending:
+        if self.indexes.graphed and not self._tending:
             self._tending = True
-            task = asyncio.ensure_future(self._tend())
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._spawn(self._tend())
+
+    def _refill(self) -> None:
+        """Asks for the rows of full indexes, if there is room for them again."""
+        if numbers := self.indexes.refillable():
+            self._spawn(self.link.call(Refill(numbers), None))
+
+    def _spawn(self, work: Awaitable[None]) -> None:
+        task = asyncio.ensure_future(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
 
     async def _tend(self) -> None:
         """Brings vectors into their graphs, a little at a time."""
         takes = self._takes
-        while self.shelf.tend(now_ms() + TEND_MS):
+        while self.indexes.tend(now_ms() + TEND_MS):
             rest, takes = TEND_REST_S * (takes != self._takes), self._takes
             await asyncio.sleep(rest)
         self._tending = False
@@ -99,9 +109,11 @@ class Process:
     def _answer(self, body: bytes) -> Any:
         match msgspec.msgpack.decode(body, type=ToIndex):
             case Open(indexes, fences, lexicon):
-                self.shelf.open(indexes, fences)
+                self.indexes.open(indexes, fences)
                 self.lexicon = lexicon
-                return None
+                return self._refill()
+            case Rescan(number, done):
+                return self.indexes.rescan(number, done)
             case Ask() as asked:
                 return self._command(asked)
             case Part(question, vshards):
@@ -114,10 +126,10 @@ class Process:
 
                     one(raw(wanted.shape), wanted.earth)
                     return None
-                return self.shelf.answer(wanted, now_ms() + PART_MS, vshards)
+                return self.indexes.answer(wanted, now_ms() + PART_MS, vshards)
 
     async def _command(self, asked: Ask) -> bytes:
-        held = self.shelf.find(asked.index)
+        held = self.indexes.find(asked.index)
         if held is None:
             return resp.error(UNKNOWN)
         runs = {
@@ -147,10 +159,10 @@ class Process:
 
     async def _explain(self, schema: Schema, argv: list[bytes], asked: Ask) -> bytes:
         request = parse_search(argv)
-        tree, nearest = request.parsed()
-        tree = tree if request.verbatim else with_synonyms(tree, self._synonyms(schema))
+        tree, nearest = request.parsed(schema)
+        tree = with_synonyms(tree, self._synonyms(schema), schema) if request.synonyms else tree
         Plan(schema, tree)  # which refuses fields that are not there
-        told = explained(schema, tree, nearest, request.verbatim, request.language or schema.language)
+        told = explained(schema, tree, nearest, not request.stems, request.language or schema.language)
         return resp.encode([*told.split("\n")] if asked.argv[0].lower() == b"ft.explaincli" else told, asked.resp)
 
     async def _spell(self, schema: Schema, argv: list[bytes], asked: Ask) -> bytes:
@@ -228,7 +240,7 @@ class Node:
         if not self._asked.others:
             return self._own(question)
         if self._asked.level < SCORERS and isinstance(question, Find | List):
-            held = self._process.shelf.find(self._index)
+            held = self._process.indexes.find(self._index)
             if held is not None and any(is_newer(condition, held.schema) for condition in question.conditions):
                 raise Refused(Kind.NEWER.value)
 
@@ -246,7 +258,7 @@ class Node:
     def _own(self, question: Question) -> list[Any]:
         if not any(self._asked.vshards):
             return []
-        return [self._process.shelf.answer(question, self._until_ms, self._asked.vshards)]
+        return [self._process.indexes.answer(question, self._until_ms, self._asked.vshards)]
 
     async def fetch(self, keys: list[bytes], names: list[bytes] | None) -> list[list[bytes | None] | None]:
         """Some at a time: the worker serves others between them."""

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from nodedb_node._native import lib
-from nodedb_node.native.index import Wanted, fold
+from nodedb_node.native.index import Wanted
 from workers import resp
 from workers.search.aggregate import Parser
 from workers.search.execute import Others, known
@@ -55,7 +55,7 @@ def parse_profile(argv: list[bytes]) -> Asked:
     kind = words.word("SEARCH", "AGGREGATE")
     limited = bool(words.word("LIMITED"))
     if not kind or not words.word("QUERY"):
-        raise SchemaError("ERR FT.PROFILE wants SEARCH or AGGREGATE, then QUERY, and the query")
+        raise SchemaError("ERR FT.PROFILE expects SEARCH or AGGREGATE, then QUERY and the query")
     return Asked(kind == "SEARCH", limited, argv[2 + limited :])
 
 
@@ -64,7 +64,7 @@ class Profiler:
 
     def __init__(self, others: Others, schema: Schema, clock: Clock) -> None:
         self._others, self._schema, self._clock = others, schema, clock
-        self._limited = self._verbatim = False
+        self._limited = self._verbatim = self._cut = False
         self._left = PARTS_MAX
 
     async def profile(self, wanted: Asked) -> Profile:
@@ -72,18 +72,20 @@ class Profiler:
         begun = self._clock()
         if wanted.searches:
             request = parse_search(wanted.argv)
-            self._verbatim = request.verbatim
-            tree, nearest = request.parsed()
+            self._verbatim = not request.stems
+            tree, nearest = request.parsed(self._schema)
         else:
             found = Parser(wanted.argv).found
             self._verbatim = found.verbatim
-            tree, nearest = parse(found.query, found.parameters)
+            tree, nearest = parse(found.query, found.parameters, self._schema.rules)
         parsed = self._clock()
         plan = Plan(self._schema, tree, (), True, self._verbatim)
         plan.conditions(await known(self._others, self._schema, plan))
         times: Profile = {"Parsing time": ms(parsed - begun), "Pipeline creation time": ms(self._clock() - parsed)}
         self._limited = wanted.limited
-        return times | {"Warning": "None", "Iterators profile": [await self.part(tree, nearest)]}
+        whole = await self.part(tree, nearest)
+        warning = f"Only the first {PARTS_MAX} parts of the query are listed" if self._cut else "None"
+        return times | {"Warning": warning, "Iterators profile": [whole]}
 
     async def part(self, node: Node, nearest: Nearest | None = None) -> Profile:
         """One condition, with those inside it."""
@@ -99,8 +101,9 @@ class Profiler:
             return self._shown("VECTOR", {}, spent, min(count, nearest.count), inside)
         terms = [text(term) for found in totals.terms for term in found] if node.op not in ("and", "or") else []
         children: list[resp.Value] = [await self.part(child) for child in node.children if self._left > 0]
+        self._cut |= len(children) < len(node.children)
         if node.op in TYPES and (node.op != "term" or len(terms) < 2):
-            named: Profile = {"Term": text(fold(node.words[0]))} if node.op == "term" else {}
+            named: Profile = {"Term": text(self._schema.fold(node.words[0]))} if node.op == "term" else {}
             return self._shown(TYPES[node.op], named, spent, count, children)
         about: Profile = {"Query type": f"{node.op.upper()} - {node.words[0]}"}
         found: list[resp.Value] | str = [{"Type": "TEXT", "Term": term} for term in terms]

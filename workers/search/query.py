@@ -15,10 +15,13 @@ A backslash makes any character a part of the word or tag.
 
 from __future__ import annotations
 
+import math
 import re
 from dataclasses import dataclass, field, replace
 
-from workers.search.schema import REACH_MAX, text
+from nodedb_node._native import lib
+from nodedb_node.native.index import tokenize
+from workers.search.schema import REACH_MAX, raw, text
 
 WORD = re.compile(r"(?:\\.|[\w\u0080-\U0010ffff])+", re.ASCII)
 NUMBER = re.compile(r"\(?[+-]?(?:inf|\d*\.?\d+(?:e[+-]?\d+)?)", re.IGNORECASE)
@@ -31,6 +34,20 @@ DEPTH_MAX = 40
 ANY_SLOP = 1 << 20
 TERMS_MAX = 1000
 QUERY_CHARS_MAX = 1 << 20
+PATTERN_CHARS_MAX: int = lib.ND_FUZZY_CHARS_MAX  # of wildcard and fuzzy patterns, whose cost grows with their length
+WORDY = ("term", "phrase", "prefix", "suffix", "infix", "pattern", "fuzzy")  # the conditions that match words
+COUNT, REAL, ANY = r"\d{1,9}", r"(\d+\.?\d*|\.\d+)(e[+-]?\d{1,2})?", r".+"
+ATTRIBUTES = {"$weight": REAL, "$slop": "-1|" + COUNT, "$inorder": "true|false", "$phonetic": "false"}
+RANGE_ATTRIBUTES = {"$yield_distance_as": ANY, "$epsilon": REAL}
+KNN_OPTIONS = {  # BATCH_SIZE, EPSILON and SHARD_K_RATIO tune other search strategies, and cannot change a result
+    "AS": ANY,
+    "YIELD_DISTANCE_AS": ANY,
+    "EF_RUNTIME": ANY,
+    "HYBRID_POLICY": "adhoc_bf|batches",
+    "BATCH_SIZE": COUNT,
+    "EPSILON": REAL,
+    "SHARD_K_RATIO": REAL,
+}
 
 
 class QueryError(ValueError):
@@ -66,11 +83,12 @@ class Nearest:
 class Parser:
     """One query; raises QueryError."""
 
-    def __init__(self, text: str, parameters: dict[str, bytes]) -> None:
+    def __init__(self, text: str, parameters: dict[str, bytes], rules: int) -> None:
         if len(text) > QUERY_CHARS_MAX:
-            raise QueryError(f"ERR a query has at most {QUERY_CHARS_MAX} characters")
+            raise QueryError(f"ERR a query may have at most {QUERY_CHARS_MAX} characters")
         self.text, self.at, self.parameters = text, 0, parameters
         self.depth = self.terms = 0
+        self.rules = rules & ~lib.ND_TEXT_IDEOGRAPHS  # plan.py splits these, after it has added synonyms
 
     def query(self) -> tuple[Node, Nearest | None]:
         tree = self.union()
@@ -91,7 +109,7 @@ class Parser:
         """Each of them takes some of C's stack."""
         self.depth += levels
         if self.depth > DEPTH_MAX:
-            raise QueryError(f"ERR a query has at most {DEPTH_MAX} parentheses and signs within each other")
+            raise QueryError(f"ERR a query may nest at most {DEPTH_MAX} parentheses and operators")
 
     def sequence(self) -> Node:
         items = []
@@ -111,12 +129,9 @@ class Parser:
         self.depth -= len(signs)
         self.terms += 1
         if self.terms > TERMS_MAX:
-            raise QueryError(f"ERR a query has at most {TERMS_MAX} terms")
+            raise QueryError(f"ERR a query may have at most {TERMS_MAX} terms")
         if attributes := self.attributes():
-            node = replace(node, attributes=attributes)
-            if node.op == "and" and {"$slop", "$inorder"} & {*attributes}:
-                slop = attributes.get("$slop", "")
-                node = together(node, int(slop) if slop.isdecimal() else -1, attributes.get("$inorder") == "true")
+            node = with_attributes(node, attributes)
         for sign in reversed(signs):
             node = Node(sign, children=(node,))
         return node
@@ -138,12 +153,12 @@ class Parser:
             names.append(self.match(WORD))
         fields = tuple(names)
         if not self.take(":"):
-            return self.comparison(fields)
+            return for_each_field(self.comparison(fields))
         match self.peek():
             case "{":
-                return Node("tag", tuple(self.tags()), fields=fields)
+                return for_each_field(Node("tag", tuple(self.tags()), fields=fields))
             case "[":
-                return self.interval(fields)
+                return for_each_field(self.interval(fields))
             case "(":
                 return within(self.atom(), fields)
         return self.words(fields)
@@ -215,28 +230,31 @@ class Parser:
             quoted = self.until('"', '"')
             if not quoted and fields:
                 return Node("empty", fields=fields)
-            phrase = words_of(quoted)
+            phrase = words_of(quoted, self.rules)
             self.terms += len(phrase)
             return Node("phrase", phrase, fields=fields)
         if self.text[self.at : self.at + 2].lower() == "w'":
             self.at += 1
-            return Node("pattern", (self.until("'", "'"),), fields=fields)
+            return Node("pattern", (bounded(self.until("'", "'")),), fields=fields)
         if fuzzy := FUZZY.match(self.text, self.at):
             self.at = fuzzy.end()
-            return Node("fuzzy", (unescaped(fuzzy[2]),), (len(fuzzy[1]),), fields=fields)
+            return Node("fuzzy", (bounded(unescaped(fuzzy[2])),), (len(fuzzy[1]),), fields=fields)
         before = self.take("*")
         if before and not (self.text.startswith("$", self.at) or WORD.match(self.text, self.at)):
             return Node("all")
-        found = words_of(self.value()) if self.peek() == "$" else (self.match(WORD),)
+        given = self.peek() == "$"
+        found = words_of(self.value() if given else self.match_raw(WORD), self.rules)
         after = self.text.startswith("*", self.at)
         self.at += after
-        if not found:  # a parameter without words finds nothing
-            return Node("phrase", fields=fields)
-        if len(found) > 1 and not (before or after):
-            self.terms += len(found)
-            return Node("and", children=tuple(Node("term", (word,), fields=fields) for word in found))
-        op = {(0, 0): "term", (0, 1): "prefix", (1, 0): "suffix", (1, 1): "infix"}[before, after]
-        return Node(op, found[:1], fields=fields)
+        if not found:  # a parameter without words finds nothing; mere punctuation is skipped, like a stop word
+            return Node("phrase", fields=fields) if given else Node("term", ("",), fields=fields)
+        ops = {(False, False): "term", (False, True): "prefix", (True, False): "suffix", (True, True): "infix"}
+        parts = tuple(
+            Node(ops[before and at == 0, after and at == len(found) - 1], (word,), fields=fields)
+            for at, word in enumerate(found)
+        )
+        self.terms += len(parts) - 1
+        return parts[0] if len(parts) == 1 else Node("and", children=parts)
 
     def nearest(self) -> Nearest:
         self.want("[")
@@ -250,12 +268,13 @@ class Parser:
         while not self.take("]"):
             option = self.match(WORD).upper()
             options[option] = self.value() if self.peek() == "$" else self.match(re.compile(r"[\w.]+"))
-        options |= {name.removeprefix("$").upper(): self.meant(value) for name, value in self.attributes().items()}
+        options |= {name.removeprefix("$").upper(): value for name, value in self.attributes().items()}
+        check_options(options, KNN_OPTIONS)
         if not 0 < count <= 1_000_000 or count != int(count):
-            raise QueryError("ERR KNN wants a number of neighbours from 1 to 1000000")
+            raise QueryError("ERR the K of KNN must be a whole number from 1 to 1000000")
         reach = options.get("EF_RUNTIME", "0")
         if "EF_RUNTIME" in options and not (reach.isdecimal() and 0 < int(reach[:9]) <= REACH_MAX and len(reach) < 9):
-            raise QueryError(f"ERR EF_RUNTIME is a number from 1 to {REACH_MAX}")
+            raise QueryError(f"ERR EF_RUNTIME must be a number from 1 to {REACH_MAX}")
         exact = options.get("HYBRID_POLICY", "").upper() == "ADHOC_BF"
         return Nearest(int(count), name, vector, options.get("YIELD_DISTANCE_AS", options["AS"]), int(reach), exact)
 
@@ -265,7 +284,7 @@ class Parser:
             return {}
         self.take("=>")
         pairs = (part.split(":", 1) for part in self.until("{", "}").split(";") if part.strip())
-        return {pair[0].strip().lower(): pair[-1].strip() for pair in pairs}
+        return {pair[0].strip().lower(): self.meant(pair[-1].strip()) for pair in pairs}
 
     def meant(self, value: str) -> str:
         """The value, or that of the parameter which it names."""
@@ -278,10 +297,7 @@ class Parser:
         self.take(",")
         outside = self.take("(")
         text = self.value() if self.peek() == "$" else self.match(NUMBER)
-        try:
-            return float(text.lstrip("(")), outside or text.startswith("(")
-        except ValueError:
-            raise QueryError(f"ERR expected a number, not {text[:64]}") from None
+        return bound("(" * outside + text)
 
     def value(self) -> str:
         """The value of the parameter."""
@@ -310,13 +326,16 @@ class Parser:
             self.fail()
 
     def match(self, pattern: re.Pattern[str]) -> str:
+        return unescaped(self.match_raw(pattern))
+
+    def match_raw(self, pattern: re.Pattern[str]) -> str:
         self.peek()
         found = pattern.match(self.text, self.at)
         if not found:
             self.fail()
         assert found is not None
         self.at = found.end()
-        return unescaped(found[0])
+        return found[0]
 
     def until(self, opening: str, closing: str) -> str:
         self.want(opening)
@@ -337,24 +356,81 @@ def unescaped(text: str) -> str:
 
 
 def escaped(text: str) -> str:
-    return re.sub(r"([\\*])", r"\\\1", text)
+    return re.sub(r"([\\*'])", r"\\\1", text)
 
 
-def words_of(text: str) -> tuple[str, ...]:
-    return tuple(unescaped(word) for word in WORD.findall(text))
+def words_of(phrase: str, rules: int) -> tuple[str, ...]:
+    """The words that the index would find in the text, in their original case."""
+    data = raw(phrase)
+    return tuple(unescaped(text(data[word.begin : word.end])) for word in tokenize(data, rules))
+
+
+def bound(text: str) -> tuple[float, bool]:
+    """A bound of a range, and whether it is exclusive."""
+    try:
+        number = float(text.lstrip("("))
+    except ValueError:
+        number = math.nan
+    if math.isnan(number):
+        raise QueryError(f"ERR expected a number, not {text[:64]}")
+    return number, text.startswith("(")
+
+
+def bounded(pattern: str) -> str:
+    if len(pattern) > PATTERN_CHARS_MAX:
+        raise QueryError(f"ERR a wildcard or fuzzy pattern may have at most {PATTERN_CHARS_MAX} characters")
+    return pattern
+
+
+def check_options(given: dict[str, str], known: dict[str, str]) -> None:
+    """Raises QueryError unless each option is known and its value matches the option's regular expression."""
+    for name, value in given.items():
+        if name not in known:
+            raise QueryError(f"Invalid attribute {name.removeprefix('$')[:64]}")
+        if not re.fullmatch(known[name], value, re.IGNORECASE | re.DOTALL | re.ASCII):
+            raise QueryError(f"Invalid value ({value[:64]}) for `{name.removeprefix('$')}`")
+
+
+def with_attributes(node: Node, attributes: dict[str, str]) -> Node:
+    check_options(attributes, ATTRIBUTES | RANGE_ATTRIBUTES if node.op == "near" else ATTRIBUTES)
+    if node.op in ("and", "or") and {"$slop", "$inorder"} & {*attributes}:
+        slop, inorder = int(attributes.get("$slop", -1)), attributes.get("$inorder", "").lower() == "true"
+        node = together(node, slop, inorder) if inorder or slop >= 0 else node
+    if "$weight" in attributes and "$weight" in node.attributes:
+        attributes = attributes | {"$weight": str(float(attributes["$weight"]) * float(node.attributes["$weight"]))}
+    return replace(node, attributes=node.attributes | attributes)
+
+
+def for_each_field(node: Node) -> Node:
+    """@a|b:{x} matches if the condition holds for any of the fields."""
+    if node.op == "not":
+        return replace(node, children=tuple(map(for_each_field, node.children)))
+    if len(node.fields) == 1:
+        return node
+    return Node("or", children=tuple(replace(node, fields=(name,)) for name in node.fields))
+
+
+def has_words(node: Node) -> bool:
+    return node.op in WORDY or (node.op in ("and", "or") and any(map(has_words, node.children)))
 
 
 def together(tree: Node, slop: int, inorder: bool) -> Node:
-    """The query whose plain words stand near each other, with at most so many others between them; slop < 0: any."""
-    if tree.op == "or":
-        return replace(tree, children=tuple(together(child, slop, inorder) for child in tree.children))
-    plain = [child for child in tree.children if child.op == "term"]
-    if tree.op != "and" or len(plain) < 2:
-        return tree
+    """The query in which the words of each group must have at most `slop` others between them; slop < 0 allows any
+    number. Words that are restricted to different fields are not compared."""
+    children = [together(child, slop, inorder) for child in tree.children]
+    wordy = [child for child in children if has_words(child)]
+    if tree.op != "and" or len(wordy) < 2 or all(child.op == "and" for child in wordy):
+        return replace(tree, children=tuple(children))
+    if any(child.op != "term" for child in wordy):
+        raise QueryError("ERR SLOP and INORDER work on plain words only, not next to patterns, phrases or groups")
     attributes = {"$slop": str(slop if slop >= 0 else ANY_SLOP), "$inorder": str(inorder).lower()}
-    words = dict.fromkeys(child.words[0] for child in plain)
-    phrase = Node("phrase", tuple(words), fields=plain[0].fields, attributes=attributes)
-    return replace(tree, children=(phrase, *(child for child in tree.children if child.op != "term")))
+    parts = list[Node]()
+    for fields in dict.fromkeys(child.fields for child in wordy):
+        terms = [child for child in wordy if child.fields == fields]
+        words = [term.words[0] for term in terms]
+        phrase = Node("phrase", tuple(words if inorder else dict.fromkeys(words)), fields=fields, attributes=attributes)
+        parts += terms if len(terms) == 1 else [phrase]
+    return replace(tree, children=(*parts, *(child for child in children if not has_words(child))))
 
 
 def within(node: Node, fields: tuple[str, ...]) -> Node:
@@ -363,5 +439,6 @@ def within(node: Node, fields: tuple[str, ...]) -> Node:
     return replace(node, children=children, fields=node.fields or (() if children else fields))
 
 
-def parse(text: str, parameters: dict[str, bytes]) -> tuple[Node, Nearest | None]:
-    return Parser(text, parameters).query()
+def parse(text: str, parameters: dict[str, bytes], rules: int = 0) -> tuple[Node, Nearest | None]:
+    """rules: those of the index's texts (Schema.rules)."""
+    return Parser(text, parameters, rules).query()

@@ -17,7 +17,7 @@ SAMPLE_MAX = 1000
 def field(text: str) -> str:
     """A name behind @."""
     if not text.startswith("@"):
-        raise SchemaError(f"ERR fields are written as @name, not {text[:64]}")
+        raise SchemaError(f"ERR a field must be written as @name, not {text[:64]}")
     return text[1:]
 
 
@@ -61,11 +61,12 @@ def quantile(name: str, share: float) -> Reducer:
 def first_value(words: Words, name: str, reads: Callable[[str], None]) -> Reducer:
     if not words.word("BY"):
         return lambda rows: rows[0].get(name)
-    by, down = field(words.take("the field behind BY")), words.word("ASC", "DESC") == "DESC"
+    by, down = field(words.take("the field after BY")), words.word("ASC", "DESC") == "DESC"
     reads(by)
 
     def order(a: Row, b: Row) -> int:
-        return (compared(a.get(by), b.get(by)) or 0) * (-1 if down else 1)
+        missing = (a.get(by) is None) - (b.get(by) is None)  # rows without the value come last
+        return missing or (compared(a.get(by), b.get(by)) or 0) * (-1 if down else 1)
 
     return lambda rows: min(rows, key=functools.cmp_to_key(order)).get(name)
 
@@ -74,9 +75,13 @@ def parse(words: Words, reads: Callable[[str], None]) -> tuple[str, Reducer]:
     """Behind REDUCE: the name of what it makes, and the function; reads() is told each field that it needs."""
     kind = words.take("the reducer").upper()
     arguments = words.several("arguments of the reducer")
-    label = words.take("the name behind AS") if words.word("AS") else ""
+    label = words.take("the name after AS") if words.word("AS") else ""
     plain = ",".join(argument.removeprefix("@").lower() for argument in arguments)
-    return label or f"__generated_alias{kind.lower()}{plain}", made(kind, Words(arguments), reads)
+    left = Words(arguments)
+    reducer = made(kind, left, reads)
+    if left:
+        raise SchemaError(f"ERR unexpected argument {left.take('it')[:64]} of the reducer {kind[:64]}")
+    return label or f"__generated_alias{kind.lower()}{plain}", reducer
 
 
 def made(kind: str, words: Words, reads: Callable[[str], None]) -> Reducer:
@@ -92,7 +97,7 @@ def made(kind: str, words: Words, reads: Callable[[str], None]) -> Reducer:
         case "TOLIST":
             return lambda rows: distinct(name, rows)
         case "QUANTILE":
-            return quantile(name, words.number("the quantile"))
+            return quantile(name, words.number("the quantile", 0, 1))
         case "FIRST_VALUE":
             return first_value(words, name, reads)
         case "RANDOM_SAMPLE":

@@ -5,13 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from workers.search.highlight import Highlight, Summary, parse_highlight, parse_summary
-from workers.search.query import METRES, Nearest, Node, parse, together
+from workers.search.query import METRES, Nearest, Node, bound, parse, together
 from workers.search.schema import Schema, SchemaError, Words, known_language, raw, text
 from workers.search.scorers import USUAL, parse_scorer
 from workers.search.wire import HITS_MAX
 
-NOT_YET = ("PAYLOAD", "EXPLAINSCORE")
-EXPANDERS = ("SBSTEM", "SYNONYM", "DEFAULT")  # stems and synonyms always count, but for VERBATIM
+EXPANDERS = ("SBSTEM", "SYNONYM", "DEFAULT")  # only stems, only synonyms, both
 
 
 @dataclass
@@ -40,10 +39,20 @@ class Request:
     inorder: bool = False
     language: str = ""  # none: the index's
     scorer: str = USUAL
+    expander: str = "DEFAULT"
+    stopwords: bool = True  # are left out of the query
 
-    def parsed(self) -> tuple[Node, Nearest | None]:
+    @property
+    def stems(self) -> bool:
+        return not self.verbatim and self.expander != "SYNONYM"
+
+    @property
+    def synonyms(self) -> bool:
+        return not self.verbatim and self.expander != "SBSTEM"
+
+    def parsed(self, schema: Schema) -> tuple[Node, Nearest | None]:
         """The query with the filters beside it."""
-        tree, nearest = parse(self.query, self.parameters)
+        tree, nearest = parse(self.query, self.parameters, schema.rules)
         if self.inorder or self.slop >= 0:
             tree = together(tree, self.slop, self.inorder)
         return (Node("and", children=(tree, *self.filters)) if self.filters else tree), nearest
@@ -55,8 +64,6 @@ def parse_search(argv: list[bytes]) -> Request:
     found = Request(words.take("the query"))
     while words:
         option = words.take("an option").upper()
-        if option in NOT_YET:
-            raise SchemaError(f"ERR FT.SEARCH does not know {option} yet")
         if not _switch(found, option) and not _bounds(found, option, words):
             _option(found, option, words)
     if found.offset + found.count > HITS_MAX:
@@ -79,7 +86,7 @@ def _switch(found: Request, option: str) -> bool:
         case "INORDER":
             found.inorder = True
         case "NOSTOPWORDS":
-            pass
+            found.stopwords = False
         case _:
             return False
     return True
@@ -88,24 +95,17 @@ def _switch(found: Request, option: str) -> bool:
 def _bounds(found: Request, option: str, words: Words) -> bool:
     if option == "FILTER":
         name, low, high = words.take("a field"), words.take("a number"), words.take("a number")
-        found.filters.append(Node("range", numbers=(*_bound(low), *_bound(high)), fields=(name,)))
+        found.filters.append(Node("range", numbers=(*bound(low), *bound(high)), fields=(name,)))
     elif option == "GEOFILTER":
         name = words.take("a field")
         longitude, latitude, radius = (words.number("a number") for _ in range(3))
         unit = words.take("a unit").lower()
         if unit not in METRES:
-            raise SchemaError(f"ERR a radius is in {', '.join(METRES)}, not {unit[:64]}")
+            raise SchemaError(f"ERR the unit of a radius must be one of {', '.join(METRES)}, not {unit[:64]}")
         found.filters.append(Node("geo", numbers=(longitude, latitude, radius * METRES[unit]), fields=(name,)))
     else:
         return False
     return True
-
-
-def _bound(text: str) -> tuple[float, bool]:
-    try:
-        return float(text.removeprefix("(")), text.startswith("(")
-    except ValueError:
-        raise SchemaError(f"ERR expected a number, not {text[:64]}") from None
 
 
 def _option(found: Request, option: str, words: Words) -> None:
@@ -117,13 +117,13 @@ def _option(found: Request, option: str, words: Words) -> None:
         case "RETURN":
             found.returned = _returned(Words(words.several("fields")))
         case "SORTBY":
-            found.sortby = words.take("the field behind SORTBY")
+            found.sortby = words.take("the field after SORTBY")
             found.down = words.word("ASC", "DESC") == "DESC"
         case "LIMIT":
             found.offset = words.integer("the offset of LIMIT", 0, HITS_MAX)
             found.count = words.integer("the number of LIMIT", 0, HITS_MAX)
         case "PARAMS":
-            found.parameters = parameters(words)
+            found.parameters |= parameters(words)
         case "TIMEOUT":
             found.timeout_ms = words.integer("TIMEOUT", 0, 1 << 31)
         case "DIALECT":
@@ -133,6 +133,7 @@ def _option(found: Request, option: str, words: Words) -> None:
         case "EXPANDER":
             if (name := words.take("the expander").upper()) not in EXPANDERS:
                 raise SchemaError(f"No such query expander: {name[:64]}")
+            found.expander = name
         case "HIGHLIGHT":
             found.highlight = parse_highlight(words)
         case "SUMMARIZE":
@@ -142,7 +143,7 @@ def _option(found: Request, option: str, words: Words) -> None:
         case "SCORER":
             found.scorer = parse_scorer(words)
         case _:
-            raise SchemaError(f"ERR FT.SEARCH does not know {option[:64]} yet")
+            raise SchemaError(f"ERR FT.SEARCH does not support {option[:64]}")
 
 
 def parameters(words: Words) -> dict[str, bytes]:
@@ -156,7 +157,7 @@ def _returned(words: Words) -> list[tuple[str, str]]:
     found = []
     while words:
         name = words.take("a field")
-        found.append((name, words.take("the name behind AS") if words.word("AS") else name))
+        found.append((name, words.take("the name after AS") if words.word("AS") else name))
     return found
 
 

@@ -5,14 +5,16 @@ Invariant: a schema never changes; an altered index is another one, with a numbe
 
 from __future__ import annotations
 
+import math
 import struct
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from typing import Self
 
 from msgspec import Struct, structs
 
 from nodedb_node._native import lib
-from nodedb_node.native.index import FIELDS_MAX, TEXTS_MAX, FieldSpec
+from nodedb_node.native.index import FIELDS_MAX, TEXTS_MAX, FieldSpec, fold
+from workers.resp import ReplyError
 from workers.search.lexicon import Lexicon
 
 HASH, JSON = 3, 9  # row types: csrc/store/store.h
@@ -23,7 +25,6 @@ DIMENSIONS_MAX = 32_768
 LINKS, TRIES, REACH = 16, 200, 200  # M, EF_CONSTRUCTION and EF_RUNTIME of those who name none
 LINKS_MAX, TRIES_MAX = 128, 1000  # more is not worth its time, and counts as this
 REACH_MAX = 1_000_000
-INDEXES_MAX = 50
 FENCES_MAX = 1000
 NAME_BYTES_MAX = 65_535
 WORDS_MAX = 100_000  # of all synonyms and dictionaries together
@@ -38,10 +39,24 @@ STOPWORDS = (
     "a an and are as at be but by for if in into is it no not of on or such that the their then there these they this "
     "to was will with"
 )
+HINTS = ("MAXTEXTFIELDS", "NOOFFSETS", "NOHL", "NOFIELDS", "NOFREQS", "SKIPINITIALSCAN")
+FIELD_OPTIONS = {  # and the types that take each
+    "WEIGHT": ("TEXT",),
+    "NOSTEM": ("TEXT",),
+    "PHONETIC": ("TEXT",),
+    "SEPARATOR": ("TAG",),
+    "CASESENSITIVE": ("TAG",),
+    **dict.fromkeys(("WITHSUFFIXTRIE", "INDEXEMPTY"), ("TEXT", "TAG")),
+    **dict.fromkeys(("SORTABLE", "UNF", "NOINDEX", "INDEXMISSING"), tuple(KINDS)),
+}
+VECTOR_TUNING = {  # attributes besides TYPE, DIM and DISTANCE_METRIC
+    "FLAT": ("INITIAL_CAP", "BLOCK_SIZE"),
+    "HNSW": ("INITIAL_CAP", "BLOCK_SIZE", "M", "EF_CONSTRUCTION", "EF_RUNTIME", "EPSILON"),
+}
 
 
-class SchemaError(ValueError):
-    """The reply to a declaration that cannot be."""
+class SchemaError(ReplyError):
+    """An invalid declaration or option. Its text is the reply."""
 
 
 class Field(Struct, frozen=True, omit_defaults=True):
@@ -64,6 +79,10 @@ class Field(Struct, frozen=True, omit_defaults=True):
     tries: int = TRIES  # EF_CONSTRUCTION
     reach: int = REACH  # EF_RUNTIME
     flat: bool = False  # of shapes: they lie in a plane
+    caseless: bool = False  # SORTABLE without UNF: it sorts without regard to case
+    splits: bool = False  # SEPARATOR was named, so it also splits the strings of JSON documents
+    hints: tuple[str, ...] = ()  # options that ask for what every field does anyway; FT.INFO reports them
+    tuning: dict[str, str] = {}  # of vectors: the optional attributes that were named, for FT.INFO
 
     @property
     def earth(self) -> bool:
@@ -75,14 +94,20 @@ class Field(Struct, frozen=True, omit_defaults=True):
         """Its vectors get a graph once there are many."""
         return self.kind == "VECTOR" and self.algorithm == "HNSW"
 
+    def legacy(self) -> Field:
+        """The field as nodes below levels.SEARCH_RULES understand it."""
+        return structs.replace(self, caseless=False, splits=False)
+
     def spec(self, schema: Schema) -> FieldSpec:
         """For C."""
         json = schema.json
-        flags = self.silent * lib.ND_INDEX_SILENT | (self.exact and self.kind == "TAG") * lib.ND_INDEX_EXACT
+        flags = schema.rules | self.silent * lib.ND_INDEX_SILENT | self.caseless * lib.ND_INDEX_CASELESS
+        flags |= (self.exact and self.kind == "TAG") * lib.ND_TEXT_EXACT
         if self.kind == "TAG" or (self.kind == "TEXT" and self.sortable):
             flags |= lib.ND_INDEX_KEPT
-        flags |= (schema.language == CHINESE) * lib.ND_INDEX_SIGNS
-        separator = 0 if json and self.separator == "," else ord(self.separator)
+        if json and self.kind in ("NUMERIC", "GEO") and not schema.legacy:
+            flags |= lib.ND_INDEX_MULTI
+        separator = 0 if json and self.separator == "," and not self.splits else ord(self.separator)
         return FieldSpec(
             KINDS[self.kind],
             flags,
@@ -106,10 +131,21 @@ class Schema(Struct, frozen=True, omit_defaults=True):
     fields: list[Field]
     stopwords: list[str]
     language: str = "english"
+    hints: tuple[str, ...] = ()  # options of HINTS, which change nothing here; FT.INFO reports them
+    legacy: bool = False  # never stored: set by the worker while the cluster is below levels.SEARCH_RULES
 
     @property
     def json(self) -> bool:
         return self.kind == "JSON"
+
+    @property
+    def rules(self) -> int:
+        """How its texts become words: ND_TEXT_* flags (csrc/search/text.h)."""
+        return int((self.language == CHINESE) * lib.ND_TEXT_IDEOGRAPHS | self.legacy * lib.ND_TEXT_LEGACY)
+
+    def fold(self, word: str) -> bytes:
+        """The word as the index stores it."""
+        return fold(word, self.rules)
 
     def number_of(self, name: str) -> int:
         """The number of the field; KeyError when there is none of this name."""
@@ -126,7 +162,8 @@ class Schema(Struct, frozen=True, omit_defaults=True):
         """The rows and fields that the worker follows: nd_engine_feed_open (csrc/groups/feed.h)."""
         texts = [field.path for field in self.fields] + self.prefixes
         parts = [len(name).to_bytes(2, "little") + name for name in map(raw, texts)]
-        return struct.pack("<BBH", JSON if self.json else HASH, len(self.fields), len(self.prefixes)) + b"".join(parts)
+        kind = (JSON if self.json else HASH) | (0 if self.legacy else lib.ND_FEED_EMPTY)
+        return struct.pack("<BBH", kind, len(self.fields), len(self.prefixes)) + b"".join(parts)
 
 
 class Fence(Struct, frozen=True):
@@ -153,11 +190,11 @@ class IndexCatalog(Struct, frozen=True, omit_defaults=True):
         name = self.aliases.get(name, name)
         return next((index for index in self.indexes if index.name == name), None)
 
-    def added(self, schema: Schema) -> Self:
+    def added(self, schema: Schema, most: int) -> Self:
         if self.find(schema.name):
             raise SchemaError("Index already exists")
-        if len(self.indexes) >= INDEXES_MAX:
-            raise SchemaError(f"ERR there are {INDEXES_MAX} indexes, and there may be no more: drop one")
+        if len(self.indexes) >= most:
+            raise SchemaError(f"ERR the limit of {most} indexes is reached: drop one")
         numbered = structs.replace(schema, number=self.next_number)
         return structs.replace(self, indexes=[*self.indexes, numbered], next_number=self.next_number + 1)
 
@@ -177,7 +214,7 @@ class IndexCatalog(Struct, frozen=True, omit_defaults=True):
         """The schemas with this fence, instead of another one of its name."""
         left = self.unfenced(fence.name)
         if len(left.fences) >= FENCES_MAX:
-            raise SchemaError(f"ERR there are {FENCES_MAX} fences, and there may be no more: delete one")
+            raise SchemaError(f"ERR the limit of {FENCES_MAX} fences is reached: delete one")
         return structs.replace(left, fences=[*left.fences, fence])
 
     def unfenced(self, name: str) -> Self:
@@ -193,7 +230,7 @@ class IndexCatalog(Struct, frozen=True, omit_defaults=True):
     def knowing(self, lexicon: Lexicon) -> Self:
         """The schemas with these synonyms and dictionaries."""
         if lexicon.size > max(WORDS_MAX, self.lexicon.size):
-            raise SchemaError(f"ERR synonyms and dictionaries have at most {WORDS_MAX} words together")
+            raise SchemaError(f"ERR synonyms and dictionaries may have at most {WORDS_MAX} words in total")
         return structs.replace(self, lexicon=lexicon)
 
 
@@ -245,12 +282,27 @@ class Words:
             raise SchemaError(f"ERR {what} must be a number from {least} to {most}, not {text[:64]}")
         return int(text)
 
-    def number(self, what: str) -> float:
+    def number(self, what: str, least: float = -math.inf, most: float = math.inf) -> float:
+        """A finite number within the bounds."""
         text = self.take(what)
         try:
-            return float(text)
+            number = float(text)
         except ValueError:
-            raise SchemaError(f"ERR {what} must be a number, not {text[:64]}") from None
+            number = math.nan
+        if not (math.isfinite(number) and least <= number <= most):
+            bounds = f" from {least:g} to {most:g}" if most < math.inf else f" of at least {least:g}"
+            raise SchemaError(f"ERR {what} must be a number{bounds * (least > -math.inf)}, not {text[:64]}")
+        return number
+
+    def pairs(self, what: str, known: Container[str]) -> dict[str, str]:
+        """A count, and as many names and values. The names are returned in capitals, and must be known."""
+        given = self.several(f"arguments of {what}")
+        if len(given) % 2:
+            raise SchemaError(f"ERR the arguments of {what} must be pairs of a name and a value")
+        for name in given[::2]:
+            if name.upper() not in known:
+                raise SchemaError(f"ERR {what} does not support {name[:64]}")
+        return {name.upper(): value for name, value in zip(given[::2], given[1::2], strict=True)}
 
     def several(self, what: str, most: int = 1000) -> list[str]:
         """A count, and as many."""
@@ -267,12 +319,13 @@ def parse_create(argv: list[bytes]) -> Schema:
         STOPWORDS.split(),
         "english",
     )
+    hints = dict[str, None]()
     while (option := words.take("SCHEMA").upper()) != "SCHEMA":
         match option:
             case "ON":
                 kind = words.word("HASH", "JSON")
                 if not kind:
-                    raise SchemaError("ERR an index is ON HASH or ON JSON")
+                    raise SchemaError("ERR ON must be followed by HASH or JSON")
             case "PREFIX":
                 prefixes = words.several("prefixes")
             case "STOPWORDS":
@@ -281,27 +334,26 @@ def parse_create(argv: list[bytes]) -> Schema:
                 language = known_language(words)
             case "SCORE":
                 if words.number("SCORE") != 1:
-                    raise SchemaError("ERR SCORE other than 1 is not known yet")
-            case "SKIPINITIALSCAN":
-                pass  # an index is always whole
-            case "MAXTEXTFIELDS" | "NOOFFSETS" | "NOHL" | "NOFIELDS" | "NOFREQS":
-                pass  # they save what the index does not spend
-            case "INDEXALL":
-                words.take("ENABLE or DISABLE")
+                    raise SchemaError("ERR a SCORE other than 1 is not supported")
+            case _ if option in HINTS:
+                hints[option] = None
+            case "INDEXALL":  # every index lists all of its documents
+                if not words.word("ENABLE", "DISABLE"):
+                    raise SchemaError("ERR INDEXALL must be followed by ENABLE or DISABLE")
             case _:
-                raise SchemaError(f"ERR FT.CREATE does not know {option[:64]} yet")
+                raise SchemaError(f"ERR FT.CREATE does not support {option[:64]}")
     fields = []
     while words:
-        fields.append(parse_field(words, kind == "JSON"))
+        fields.append(parse_field(words))
     check(fields, [name, *prefixes, *stopwords])
-    return Schema(name, 0, kind, prefixes or [""], fields, stopwords, language)
+    return Schema(name, 0, kind, prefixes or [""], fields, stopwords, language, tuple(hints))
 
 
 def known_language(words: Words) -> str:
     """Behind LANGUAGE."""
     language = words.take("the language").lower()
     if language not in LANGUAGES:
-        raise SchemaError(f"ERR LANGUAGE {language[:64]} is not known: there are {', '.join(LANGUAGES)}")
+        raise SchemaError(f"ERR LANGUAGE {language[:64]} is not supported: use one of {', '.join(LANGUAGES)}")
     return language
 
 
@@ -316,10 +368,10 @@ def is_name(text: str) -> bool:
 def check(fields: list[Field], others: Sequence[str] = ()) -> None:
     """Raises SchemaError for what no index can have; others: texts beside the fields' names."""
     if len(fields) > FIELDS_MAX or sum(field.kind == "TEXT" for field in fields) > TEXTS_MAX:
-        raise SchemaError(f"ERR an index has at most {FIELDS_MAX} fields, {TEXTS_MAX} of them TEXT")
+        raise SchemaError(f"ERR an index may have at most {FIELDS_MAX} fields, {TEXTS_MAX} of them TEXT")
     names = [field.name for field in fields]
     if not all(map(is_name, [*others, *names, *(field.path for field in fields)])):
-        raise SchemaError(f"ERR names and prefixes of an index are UTF-8 of at most {NAME_BYTES_MAX} bytes")
+        raise SchemaError(f"ERR names and prefixes of an index must be valid UTF-8 of at most {NAME_BYTES_MAX} bytes")
     twice = next((name for name in names if names.count(name) > 1), None)
     if twice is not None:
         raise SchemaError(f"Duplicate field in schema - {twice}")
@@ -327,37 +379,40 @@ def check(fields: list[Field], others: Sequence[str] = ()) -> None:
         raise SchemaError("Fields arguments are missing")
 
 
-def parse_alter(argv: list[bytes], schema: Schema) -> list[Field]:
+def parse_alter(argv: list[bytes]) -> list[Field]:
     """The new fields in the words behind FT.ALTER's index name."""
     words, fields = Words(map(text, argv)), list[Field]()
     words.word("SKIPINITIALSCAN")  # an index is always whole
     if words.take("SCHEMA").upper() != "SCHEMA" or words.take("ADD").upper() != "ADD":
-        raise SchemaError("ERR FT.ALTER wants SCHEMA ADD, and fields")
+        raise SchemaError("ERR FT.ALTER expects SCHEMA ADD, followed by fields")
     while words:
-        fields.append(parse_field(words, schema.json))
+        fields.append(parse_field(words))
     return fields
 
 
-def parse_field(words: Words, json: bool) -> Field:
+def parse_field(words: Words) -> Field:
     path = words.take("a field's name")
-    name = words.take("the name behind AS") if words.word("AS") else path
+    name = words.take("the name after AS") if words.word("AS") else path
     kind = words.take(f"the type of the field {name}").upper()
     if kind not in KINDS:
         raise SchemaError(f"Invalid field type for field `{name}`")
     found = Field(path, name, kind)
     if kind == "VECTOR":
-        return parse_vector(words, found)
+        found = parse_vector(words, found)
     if kind == "GEOSHAPE":
         found = structs.replace(found, flat=words.word("FLAT", "SPHERICAL") == "FLAT")
-    return parse_options(words, found, json)
+    return parse_options(words, found)
 
 
 def parse_vector(words: Words, found: Field) -> Field:
     algorithm = words.take("the algorithm").upper()
     if algorithm not in ("FLAT", "HNSW"):
-        raise SchemaError(f"ERR a vector field is FLAT or HNSW, not {algorithm[:64]}")
-    pairs = words.several("attributes of a vector field")
-    given = {name.upper(): value for name, value in zip(pairs[::2], pairs[1::2], strict=False)}
+        raise SchemaError(f"ERR a vector field must be FLAT or HNSW, not {algorithm[:64]}")
+    given = words.pairs(f"VECTOR {algorithm}", ("TYPE", "DIM", "DISTANCE_METRIC", *VECTOR_TUNING[algorithm]))
+    tuning = {name: value for name, value in given.items() if name in VECTOR_TUNING[algorithm]}
+    for name, value in tuning.items():
+        Words([value]).number(name, 0)
+    found = structs.replace(found, tuning=tuning)
     data_type, metric = given.get("TYPE", "").upper(), given.get("DISTANCE_METRIC", "").upper()
     dimension = given.get("DIM", "")
     if data_type not in WIDTHS or metric not in METRICS or not dimension.isdecimal():
@@ -366,7 +421,7 @@ def parse_vector(words: Words, found: Field) -> Field:
             f"({', '.join(METRICS)})"
         )
     if len(dimension) > 9 or not 0 < int(dimension) <= DIMENSIONS_MAX:
-        raise SchemaError(f"ERR vectors have 1 to {DIMENSIONS_MAX} dimensions")
+        raise SchemaError(f"ERR vectors must have 1 to {DIMENSIONS_MAX} dimensions")
     found = structs.replace(found, algorithm=algorithm, data_type=data_type, metric=metric, dimension=int(dimension))
     if not found.graphed:
         return found
@@ -377,12 +432,11 @@ def parse_vector(words: Words, found: Field) -> Field:
     return structs.replace(found, links=links, tries=tries, reach=reach)
 
 
-def parse_options(words: Words, found: Field, json: bool) -> Field:
-    changed = dict[str, object]()
-    while option := words.word(
-        "SORTABLE", "UNF", "NOINDEX", "NOSTEM", "WEIGHT", "SEPARATOR", "CASESENSITIVE", "WITHSUFFIXTRIE", "PHONETIC",
-        "INDEXEMPTY", "INDEXMISSING",
-    ):  # fmt: skip
+def parse_options(words: Words, found: Field) -> Field:
+    changed, hints = dict[str, object](), dict[str, None]()
+    while option := words.word(*FIELD_OPTIONS):
+        if found.kind not in FIELD_OPTIONS[option]:
+            raise SchemaError(f"ERR {option} does not apply to the {found.kind} field {found.name[:64]}")
         match option:
             case "SORTABLE":
                 changed["sortable"] = True
@@ -393,13 +447,16 @@ def parse_options(words: Words, found: Field, json: bool) -> Field:
             case "NOSTEM":
                 changed["nostem"] = True
             case "WEIGHT":
-                changed["weight"] = words.number("WEIGHT")
+                changed["weight"] = words.number("WEIGHT", 0)
             case "SEPARATOR":
-                changed["separator"] = separator = words.take("the separator")
+                separator = words.take("the separator")
                 if len(separator) != 1 or not separator.isascii():
-                    raise SchemaError("ERR a tag separator is one character of ASCII")
+                    raise SchemaError("ERR a tag separator must be one ASCII character")
+                changed |= {"separator": separator, "splits": True}
             case "PHONETIC":
-                raise SchemaError("ERR PHONETIC is not known yet")
-            case _:  # values are sorted by as UNF has it, and empty and missing ones found, without a word, too
-                pass  # WITHSUFFIXTRIE saves time that is not spent
-    return structs.replace(found, **changed)
+                raise SchemaError("ERR PHONETIC is not supported")
+            case _:
+                hints[option] = None
+    found = structs.replace(found, **changed, hints=tuple(hints))
+    caseless = found.sortable and found.kind in ("TEXT", "TAG") and not found.exact and "UNF" not in hints
+    return structs.replace(found, caseless=caseless)

@@ -28,7 +28,7 @@ def parse_scorer(words: Words) -> str:
     """Behind SCORER."""
     name = words.take("the scorer").upper()
     if name not in BY_WORDS and name not in BY_DOCUMENT:
-        raise SchemaError(f"No such scorer {name[:64]}: there are {', '.join([*BY_WORDS, *BY_DOCUMENT])}")
+        raise SchemaError(f"No such scorer {name[:64]}: use one of {', '.join([*BY_WORDS, *BY_DOCUMENT])}")
     return name
 
 

@@ -6,12 +6,13 @@ World file: it waits.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Any, ClassVar
 
 import msgspec
 
 from nodedb_node._native import lib
-from nodedb_node.membership.levels import OWN
+from nodedb_node.membership.levels import SEARCH_RULES
 from nodedb_node.native.feed import FeedEngine
 from nodedb_node.native.kernels import slot_of_key
 from nodedb_node.native.metrics import IndexRow, show_indexes
@@ -31,17 +32,19 @@ from workers.search.wire import (
     Open,
     Part,
     ReadDocuments,
+    Refill,
+    Rescan,
     Scatter,
     ToWorker,
 )
-from workers.sidecar.link import Refused
+from workers.sidecar.link import Link, Refused
 from workers.sidecar.manager import MOVED, MOVED_S, PASSING, PATIENCE, Host, Program, Sidecar
 from workers.sidecar.metrics import MetricsPoller, row_of, state_of
 from workers.sidecar.router import Peers
 from workers.sidecar.wire import Share
 
 FENCE = "__fence__:"  # before its name: the channel that tells who crosses it
-INDEXES = Program("workers.search", "index", "index", UNKNOWN)
+INDEXES = Program("workers.search", "index", "index", UNKNOWN, base_bytes=24 << 20)
 
 
 class Search:
@@ -50,17 +53,25 @@ class Search:
     FEED: ClassVar[int] = lib.ND_FEED_SEARCH
     REQUESTS: ClassVar[tuple[type, ...]] = (AskIndex, LookAtIndex, ReadDocuments)
 
-    def __init__(self, host: Host, feed: FeedEngine, peers: Peers, bytes_max: int) -> None:
+    def __init__(self, host: Host, feed: FeedEngine, peers: Peers) -> None:
         self._host, self._ask, self._shares, self._publish = host, peers.ask, peers.shares, peers.publish
         self.documents = feed.documents
-        self.sidecar = Sidecar[Schema](host, feed, INDEXES, self._answer, self._open, bytes_max)
+        self.sidecar = Sidecar[Schema](host, feed, INDEXES, self._answer, self._open)
         self.schemas = IndexCatalog()
+        self._legacy = self.sidecar.level < SEARCH_RULES
         self._poller = MetricsPoller(self.sidecar.spawn, self._rows, show_indexes)
 
     def adopt(self, schemas: IndexCatalog) -> None:
         """The indexes of all nodes."""
         self.schemas = schemas
-        self.sidecar.follow(schemas.indexes)
+        self.sidecar.follow(msgspec.structs.replace(index, legacy=self._legacy) for index in schemas.indexes)
+
+    def _follow_level(self) -> None:
+        """All nodes must split texts by the same rules. When the cluster's level changes them, indexes are rebuilt."""
+        if self._legacy != (self.sidecar.level < SEARCH_RULES):
+            self._legacy = not self._legacy
+            self.sidecar.restart()
+            self.adopt(self.schemas)
 
     def _open(self, indexes: dict[int, Schema]) -> Open:
         return Open(indexes, self.schemas.fences, self.schemas.lexicon)
@@ -77,7 +88,7 @@ class Search:
                 async with asyncio.timeout(deadline_ms / 1000):
                     return await self._command(number, argv, version, deadline_ms)
             except TimeoutError:
-                raise Refused("DEADLINE the index did not answer in time: ask for less, or try again") from None
+                raise Refused("DEADLINE the index did not answer in time: narrow the query, or try again") from None
             except resp.ReplyError as error:
                 if not str(error).startswith(PASSING) or self._host.loop.time() > until:
                     raise
@@ -92,15 +103,10 @@ class Search:
             else:
                 others.append(share)
         usual_ms = int(self.schemas.settings.get("TIMEOUT", 0))
+        self._follow_level()
         link = await self.sidecar.fresh([number], vshards)
-        asked = Ask(number, argv, version, deadline_ms, self.level, usual_ms, vshards, others)
+        asked = Ask(number, argv, version, deadline_ms, self.sidecar.level, usual_ms, vshards, others)
         return bytes(await link.call(asked, bytes))
-
-    @property
-    def level(self) -> int:
-        """The apply level that all nodes understand."""
-        cluster = self._host.boot.cluster
-        return OWN if cluster is None else cluster.level
 
     async def answer(self, request: AskIndex | LookAtIndex | ReadDocuments) -> Any:
         """The reply to another worker's request about this worker's share; raises Refused."""
@@ -113,6 +119,7 @@ class Search:
                 return msgspec.Raw(self.documents(keys, names))
 
     async def _part(self, number: int, question: bytes, share: Share) -> bytes:
+        self._follow_level()
         link = await self.sidecar.fresh([number], share.vshards)
         return bytes(await link.call(Part(question, share.vshards), msgspec.Raw))
 
@@ -125,6 +132,7 @@ class Search:
     def copy_metrics(self, metrics: Any) -> None:
         """Into the worker's nd_metrics."""
         metrics.index_behind, metrics.index_starts = self.sidecar.behind, self.sidecar.starts
+        self._follow_level()
         self._poller.copy(metrics, self.sidecar.active)
 
     async def _rows(self) -> list[IndexRow]:
@@ -147,12 +155,24 @@ class Search:
                 if self.sidecar.leads((1 << vshard).to_bytes(VSHARDS // 8, "little")):  # others tell of theirs
                     self._publish(raw(f"{FENCE}{fence}"), (b"enter " if enters else b"leave ") + key)
             return None
+        if isinstance(asked, Refill):
+            return self._refill(self.sidecar.link(), asked.indexes)
         if isinstance(asked, Scatter):
             index, question = asked.index, asked.question
             return asyncio.gather(
                 *(self._ask(share.worker, AskIndex(index, question, share)) for share in asked.shares)
             )
         return self._documents(asked.keys, packed(asked.names or []))
+
+    async def _refill(self, link: Link, numbers: list[int]) -> None:
+        """Sends all rows of these indexes again, unless they are dropped or the process ends meanwhile."""
+        for number in numbers:
+            await link.call(Rescan(number, done=False), None)
+            with suppress(Refused):
+                self.sidecar.rescan(number)
+                while self.sidecar.left(number):
+                    await asyncio.sleep(MOVED_S)
+                await link.call(Rescan(number, done=True), None)
 
     def _documents(self, keys: list[bytes], names: bytes) -> Any:
         """The contents of documents, and their places among the keys, by who leads them; at once if that is here."""

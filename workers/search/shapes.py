@@ -54,7 +54,7 @@ def one(text: bytes, earth: bool) -> Array:
     found = read([text], earth)
     if found[0] is None:
         raise Refused(
-            f"ERR {text[:64].decode('utf-8', 'replace')} is no shape that can be compared: write it as WKT"
+            f"ERR {text[:64].decode('utf-8', 'replace')} is not a valid shape: write it as WKT"
             + ", longitude before latitude, and smaller than half of the earth" * earth
         )
     return found
@@ -150,7 +150,7 @@ class Area:
         places = vectors(shapely.get_coordinates(both))
         centre, least = smallest(places, unit(places.sum(axis=0)))
         if least <= np.cos(RIGHT):
-            raise Refused("ERR a document's shape and the query's reach around half of the earth: ask for less")
+            raise Refused("ERR the query's shape and a document's together span half of the earth: use a smaller one")
         area, other = projected(both, centre)
         return bool(compared(relation, area, other))
 

@@ -6,14 +6,14 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from nodedb_node._native import lib
-from nodedb_node.native.index import fold, is_close
+from nodedb_node.native.index import is_close
 from workers import resp
 from workers.search.execute import Others
 from workers.search.lexicon import Lexicon
 from workers.search.plan import joined
-from workers.search.query import Node, parse
+from workers.search.query import Node, bounded, parse
 from workers.search.schema import Schema, SchemaError, Words, text
-from workers.search.wire import AS_IT_IS, Count, Known, Pattern
+from workers.search.wire import AS_IT_IS, TERMS_MAX, Count, Known, Pattern
 
 DISTANCE_MAX = 4
 
@@ -41,18 +41,18 @@ def parse_check(argv: list[bytes]) -> Check:
             case "TERMS":
                 which = words.word("INCLUDE", "EXCLUDE")
                 if not which:
-                    raise SchemaError("ERR TERMS is followed by INCLUDE or EXCLUDE, and a dictionary")
+                    raise SchemaError("ERR TERMS must be followed by INCLUDE or EXCLUDE and a dictionary")
                 (found.include if which == "INCLUDE" else found.exclude).append(words.take("the dictionary"))
             case option:
-                raise SchemaError(f"ERR FT.SPELLCHECK does not know {option[:64]}")
+                raise SchemaError(f"ERR FT.SPELLCHECK does not support {option[:64]}")
     return found
 
 
-def words_in(node: Node) -> Iterator[str]:
+def words_in(node: Node, schema: Schema) -> Iterator[str]:
     if node.op in ("term", "phrase"):
-        yield from (text(fold(word)) for word in node.words)
+        yield from (text(schema.fold(bounded(word))) for word in node.words if word)
     for child in node.children:
-        yield from words_in(child)
+        yield from words_in(child, schema)
 
 
 async def checked(
@@ -60,13 +60,17 @@ async def checked(
 ) -> dict[str, dict[str, float]]:
     """Each unknown word with what may be meant, and in what share of the documents that stands, the most frequent
     first. rest: lets others be served."""
-    passed = {*schema.stopwords, *dictionary(lexicon, check.exclude)}
-    words = [word for word in dict.fromkeys(words_in(parse(check.query, {})[0])) if word not in passed]
+    fold = schema.fold
+    passed = {text(fold(word)) for word in (*schema.stopwords, *dictionary(lexicon, check.exclude))}
+    tree, _ = parse(check.query, {}, schema.rules)
+    words = [word for word in dict.fromkeys(words_in(tree, schema)) if word not in passed]
     patterns = [Pattern(how, fold(word)) for word in words for how in (AS_IT_IS, lib.ND_EXPAND_FUZZY + check.distance)]
     known = joined(await others.ask(Count(schema.number, patterns), Known)) if patterns else Known()
     right = {word: fold(word) for word in dictionary(lexicon, check.include)}
     found = dict[str, dict[str, float]]()
     for word, itself, close in zip(words, known.terms[::2], known.terms[1::2], strict=True):
+        if len(close) > TERMS_MAX:
+            raise SchemaError(f"ERR more than {TERMS_MAX} terms are close to a word: lower the DISTANCE")
         if not any(itself.values()):
             found[word] = ranked(close, known.documents, close_words(fold(word), right, check.distance))
             await rest()  # dictionaries may be long, and words many

@@ -10,7 +10,7 @@ from workers.search.lexicon import Lexicon
 from workers.search.schema import Fence, Schema
 from workers.sidecar.wire import Share
 
-UNKNOWN = "TRYAGAIN the index has just been made or dropped: try again in a moment"
+UNKNOWN = "TRYAGAIN the index has just been created or dropped: try again in a moment"
 
 # ---- from the worker ----
 
@@ -43,7 +43,14 @@ class Part(Struct, frozen=True, tag="part"):
     vshards: bytes
 
 
-ToIndex = Open | Ask | Part
+class Rescan(Struct, frozen=True, tag="rescan"):
+    """All rows of a full index are about to be sent again, or (done) have been. Answer: null."""
+
+    index: int  # number
+    done: bool
+
+
+ToIndex = Open | Ask | Part | Rescan
 
 # ---- from the index process ----
 
@@ -79,7 +86,13 @@ class Crossed(Struct, frozen=True, tag="crossed"):
     crossings: list[Crossing]
 
 
-ToWorker = Scatter | Fetch | Crossed
+class Refill(Struct, frozen=True, tag="refill"):
+    """These indexes are full, and there is room again: send their rows, between two Rescans. Answer: null."""
+
+    indexes: list[int]  # numbers
+
+
+ToWorker = Scatter | Fetch | Crossed | Refill
 
 # ---- between workers ----
 
@@ -112,7 +125,7 @@ class ReadDocuments(Struct, frozen=True, tag="read"):
 AS_IT_IS, STEM = -1, -2
 HITS_MAX = 1_000_000  # that a search may ask for
 ROWS_MAX = 1_000_000  # that an aggregation may have
-EXPANSIONS_MAX = 200  # terms of a pattern: the first ones by their bytes, the same in all processes
+TERMS_MAX = 1_000_000  # that FT.TAGVALS and FT.SPELLCHECK may list
 
 
 class Pattern(Struct, frozen=True, array_like=True):
@@ -122,7 +135,7 @@ class Pattern(Struct, frozen=True, array_like=True):
     how: int
     text: bytes
     head: int = 0  # bytes at its beginning that are a tag's field
-    most: int = EXPANSIONS_MAX  # terms that a process tells of: the first ones of all together are among them
+    most: int = TERMS_MAX + 1  # terms that a process tells of: the first ones of all together are among them
 
 
 class Known(Struct, frozen=True, array_like=True):

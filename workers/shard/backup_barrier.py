@@ -16,14 +16,14 @@ COMMAND = struct.Struct("<HHI")  # csrc/groups/batch.c: id, vShard, arguments
 LENGTH = struct.Struct("<I")
 
 
-async def find_places(call: Callable[[list[bytes]], Awaitable[bytes]]) -> Places:
-    """call: runs an internal command on vShard 0 and gives its raw reply."""
+async def find_places(call: Callable[[list[bytes]], Awaitable[bytes]], vshards: int = VSHARDS) -> Places:
+    """call: runs an internal command on vShard 0 and gives its raw reply; vshards: only so many, from 0 on."""
     words = [b"nd.place", b"-"]
     number = BY_NAME["nd.place"].id
     arguments = b"".join(LENGTH.pack(len(word)) + word for word in words)
-    commands = (COMMAND.pack(number, vshard, len(words)) + arguments for vshard in range(VSHARDS))
-    reply = await call([b"nd.spread", HEAD.pack(VSHARDS, 0), b"", b"".join(commands)])
+    commands = (COMMAND.pack(number, vshard, len(words)) + arguments for vshard in range(vshards))
+    reply = await call([b"nd.spread", HEAD.pack(vshards, 0), b"", b"".join(commands)])
     lines = reply.split(b"\r\n")
-    if lines[0] != b"*%d" % VSHARDS:
+    if lines[0] != b"*%d" % vshards:
         return Places([], lines[0][1:].decode(errors="replace"))
     return Places([int(line[1:]) for line in lines[1:-1]])

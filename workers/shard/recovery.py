@@ -58,7 +58,7 @@ def open_store(boot: Boot, groups: list[Group]) -> Store:
 
 def memory_of(boot: Boot) -> Budget:
     """The memory that this worker may use."""
-    return budget(cgroup.memory_bytes(read_text), process_bytes(), boot.workers, boot.config.store)
+    return budget(cgroup.memory_bytes(read_text), process_bytes(), boot.workers, boot.config.store, boot.config.index)
 
 
 def checkpointer(boot: Boot, groups: list[Group], store: Store, kept: RaftLog, engine: Engine) -> Checkpointer:

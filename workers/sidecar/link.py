@@ -29,7 +29,7 @@ def say_why(fd: int, why: str) -> None:
         stream.sendall(HEAD.pack(len(body), END, 0) + body)
 
 
-ENDED = "TRYAGAIN the index process has ended and starts anew: try again in a moment"
+ENDED = "TRYAGAIN the helper process has ended and is restarting: try again in a moment"
 
 
 class Refused(resp.ReplyError):
@@ -54,7 +54,8 @@ class Link(asyncio.Protocol):
         self._answer, self._records, self._ended = answer, records, ended
         self._transport: asyncio.Transport | None = None
         self._buffer = bytearray()
-        self._calls: dict[int, asyncio.Future[bytes]] = {}
+        # Failures are results, not exceptions: an exception that nobody retrieves would stop the worker.
+        self._calls: dict[int, asyncio.Future[bytes | Refused]] = {}
         self._number = 0
         self._tasks: set[asyncio.Task[None]] = set()
         self.full = False  # the other side takes no more now
@@ -79,7 +80,7 @@ class Link(asyncio.Protocol):
         calls, self._calls = self._calls, {}
         for future in calls.values():
             if not future.done():
-                future.set_exception(Ended(self.why or ENDED))
+                future.set_result(Ended(self.why or ENDED))
         self._ended()
 
     def data_received(self, data: bytes) -> None:
@@ -104,10 +105,7 @@ class Link(asyncio.Protocol):
         elif kind == END:
             self.why = body.decode()
         elif (future := self._calls.pop(number, None)) is not None and not future.done():
-            if kind == ANSWER:
-                future.set_result(body)
-            else:
-                future.set_exception(Refused(body.decode()))
+            future.set_result(body if kind == ANSWER else Refused(body.decode()))
 
     def _begin(self, number: int, body: bytes) -> None:
         """A call is begun before anything behind it is looked at; one that waits goes on as a task."""
@@ -131,13 +129,18 @@ class Link(asyncio.Protocol):
 
     def _refuse(self, number: int, error: Exception) -> None:
         if not isinstance(error, resp.ReplyError):
-            log.exception("a question about an index failed", error=error)
+            log.exception("a request between a worker and its sidecar failed", error=error)
             error = Refused(Kind.INTERNAL.value.format(what=type(error).__name__))
         self._send(REFUSAL, number, str(error).encode())
 
     def _send(self, kind: int, number: int, body: bytes) -> None:
-        if self._transport is not None:
+        if self._transport is not None and not self._transport.is_closing():  # uvloop raises on a closed one
             self._transport.writelines((HEAD.pack(len(body), kind, number), body))
+
+    def close(self) -> None:
+        """Ends the stream at once; open calls fail with Ended."""
+        if self._transport is not None:
+            self._transport.abort()
 
     def send_records(self, records: bytes) -> None:
         self._send(RECORDS, 0, records)
@@ -145,14 +148,19 @@ class Link(asyncio.Protocol):
     def call(self, question: Any, answer: Any) -> Awaitable[Any]:
         """Sends the question at once. Returns the other side's answer, of the type `answer`; raises Refused."""
         self._number = self._number % 0xFFFFFFFF + 1
-        future = self._calls[self._number] = asyncio.get_running_loop().create_future()
-        self._send(CALL, self._number, msgspec.msgpack.encode(question))
+        future: asyncio.Future[bytes | Refused] = asyncio.get_running_loop().create_future()
+        if self._transport is None:
+            future.set_result(Ended(self.why or ENDED))
+        else:
+            self._calls[self._number] = future
+            self._send(CALL, self._number, msgspec.msgpack.encode(question))
         return self._said(self._number, future, answer)
 
-    async def _said(self, number: int, future: asyncio.Future[bytes], answer: Any) -> Any:
-        if self._transport is None:
-            raise Ended("TRYAGAIN the index process starts: try again in a moment")
+    async def _said(self, number: int, future: asyncio.Future[bytes | Refused], answer: Any) -> Any:
         try:
-            return msgspec.msgpack.decode(await future, type=answer)
+            outcome = await future
         finally:
             self._calls.pop(number, None)
+        if isinstance(outcome, Refused):
+            raise outcome
+        return msgspec.msgpack.decode(outcome, type=answer)

@@ -11,23 +11,27 @@ import asyncio
 import os
 import socket
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
 from nodedb_node import log
 from nodedb_node.host.boot import Boot
+from nodedb_node.membership import levels
 from nodedb_node.native.feed import FeedEngine
 from nodedb_node.native.index import PLACES
 from nodedb_node.native.page import Page
 from workers.sidecar.link import ENDED, Link, Refused
+from workers.sidecar.memory import SidecarMemory
 from workers.sidecar.spawn import spawn
 
 ROWS = 256  # told in one go: some tenths of a millisecond
+OLD_DECLARATIONS_MAX = 50  # while the cluster may have nodes below levels.SEARCH_RULES
 BEHIND_MAX = 65_536  # changes that are not told yet: writes wait while there are more
 PATIENCE = 0.8  # of the deadline: so long a question waits for what passes by itself
 MOVED_S = 0.05  # until who leads what is looked at again
-MOVED = "TRYAGAIN some keys have got another leader: try again in a moment"
+MOVED = "TRYAGAIN some keys have moved to another leader: try again in a moment"
 PASSING = ("TRYAGAIN", "CLUSTERDOWN")
 STUCK_MS = 1_000  # an index process that takes nothing for so long holds up nobody
 AGAIN_S = 0.5  # until an index process that died starts anew
@@ -40,6 +44,7 @@ class Host(Protocol):
     boot: Boot
     loop: asyncio.AbstractEventLoop
     page: Page
+    sidecar_memory: SidecarMemory
 
     def time_ms(self) -> int: ...
 
@@ -65,6 +70,7 @@ class Program(NamedTuple):
     name: str  # of its processes, before the worker's number
     follows: str  # what its declarations are called
     unknown: str  # the error for a number that no declaration has
+    base_bytes: int  # the memory that such a process takes before it holds any data
 
 
 class Waiting(NamedTuple):
@@ -72,7 +78,7 @@ class Waiting(NamedTuple):
 
     noted: int
     places: list[int]
-    ready: asyncio.Future[None]
+    ready: asyncio.Future[str]  # the error, or ""
 
 
 class Sidecar(Generic[D]):
@@ -85,11 +91,10 @@ class Sidecar(Generic[D]):
         program: Program,
         answer: Callable[[bytes], Any],
         opened: Callable[[dict[int, D]], msgspec.Struct],
-        bytes_max: int,
     ) -> None:
         """answer: to what the process asks; opened: the message that says what is in which place."""
         self._host, self._feed, self._program, self._answer = host, feed, program, answer
-        self._open, self._bytes_max = opened, bytes_max
+        self._open = opened
         self._places: dict[int, int] = {}  # of declarations, by number
         self._declared: dict[int, D] = {}  # by number
         self._link: Link | None = None
@@ -100,6 +105,7 @@ class Sidecar(Generic[D]):
         self._held = self._asked = False
         self._why = ""  # such processes cannot start now: an error for clients
         self._again_s = AGAIN_S
+        self._retry: asyncio.TimerHandle | None = None  # of the next start
         self.starts = 0
         self._again = False
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -115,9 +121,15 @@ class Sidecar(Generic[D]):
         return self._feed.noted() - self.taken
 
     @property
-    def unfilled(self) -> int:
-        """VShards still to be scanned, for all that is followed."""
-        return sum(self._feed.left(place) for place in self._places.values())
+    def level(self) -> int:
+        """The apply level that all nodes understand."""
+        cluster = self._host.boot.cluster
+        return levels.OWN if cluster is None else cluster.level
+
+    @property
+    def declarations_max(self) -> int:
+        """How many indexes, or tables, every node of the cluster can follow."""
+        return PLACES if self.level >= levels.SEARCH_RULES else OLD_DECLARATIONS_MAX
 
     def leads(self, vshards: bytes) -> bool:
         """Whether this worker leads all of these, as 1024 bits."""
@@ -134,12 +146,12 @@ class Sidecar(Generic[D]):
         self._declared = {one.number: one for one in declared}
         for number in [number for number in self._places if number not in self._declared]:
             self._feed.open(self._places.pop(number), b"")
+        free = iter(sorted({*range(PLACES)} - {*self._places.values()}))
         for number, one in self._declared.items():
             if number not in self._places:
-                place = next(place for place in range(PLACES) if place not in self._places.values())
-                self._places[number] = place
+                place = self._places[number] = next(free)
                 if not self._feed.open(place, one.feed()):
-                    log.error("a field has a bad path", name=one.name)
+                    log.error("a field has an invalid path", name=one.name)
         if self._link is None and self.active:
             self._start()
         elif self._opened:
@@ -147,10 +159,22 @@ class Sidecar(Generic[D]):
         self.pump()
 
     def understands(self, one: Declared) -> bool:
-        """Whether the paths of its fields are paths: tried in the last place, which no declaration gets."""
-        understood = self._feed.open(PLACES - 1, one.feed())
-        self._feed.open(PLACES - 1, b"")
-        return understood
+        """Whether the paths of its fields are valid."""
+        return self._feed.is_valid(one.feed())
+
+    def refusal(self) -> str:
+        """The error for a new declaration if the memory budget has no room for the process, and otherwise ""."""
+        try:
+            if self._link is None:
+                self._host.sidecar_memory.grant(self._program.name, self._program.base_bytes)
+        except Refused as error:
+            return str(error)
+        return ""
+
+    def rescan(self, number: int) -> None:
+        """Sends all rows of one declaration again. Requests about it wait for that."""
+        self._feed.open(self._place(number), self._declared[number].feed())
+        self.pump()
 
     def _tell(self) -> None:
         assert self._link is not None
@@ -175,39 +199,59 @@ class Sidecar(Generic[D]):
     # ---- the process ----
 
     def _start(self) -> None:
-        self.starts += 1
-        pid, stream = spawn(self._host.boot, self._program.module, self._program.name, self._bytes_max)
-        link = self._link = Link(self._answer, lambda _: None, lambda: self._ended(pid))
-        link.drained = self.pump
-        self.spawn(self._connect(link, stream))
+        """Starts the process. If that fails, requests get the reason until a later attempt succeeds."""
+        program = self._program
+        link = Link(self._answer, lambda _: None, lambda: self._ended(link, pid))
+        try:
+            bytes_max = self._host.sidecar_memory.grant(program.name, program.base_bytes)
+            on_kill = partial(setattr, link, "why")
+            pid, stream = spawn(self._host, program.module, program.name, bytes_max, program.base_bytes, on_kill)
+        except Refused as error:
+            self._failed("cannot start", str(error))
+        except OSError as error:
+            self._failed("cannot start", f"TRYAGAIN the {program.name} process cannot start: {error.strerror}")
+        else:
+            self.starts += 1
+            self._link, link.drained = link, self.pump
+            self.spawn(self._connect(link, stream))
 
     async def _connect(self, link: Link, stream: socket.socket) -> None:
         await self._host.loop.create_unix_connection(lambda: link, sock=stream)
+        if link is not self._link:  # it has died already
+            return
         self._tell()
         self._opened = True
         self._up.set()
         self.pump()
 
-    def _ended(self, pid: int) -> None:
-        """It died, or takes nothing more: another one is filled anew."""
-        assert self._link is not None
-        self._why = self._link.why
+    def restart(self) -> None:
+        """Replaces the process by a new one. The next `follow` starts from nothing."""
+        for place in self._places.values():
+            self._feed.open(place, b"")
+        self._places.clear()
+        if self._link is not None and self._opened:  # otherwise it has not been told anything yet
+            self._link.close()
+
+    def _ended(self, link: Link, pid: int) -> None:
+        """The process died, or its stream was closed."""
         self._link, self._opened = None, False
         self._up.clear()
         os.kill(pid, 9)
         os.waitpid(pid, 0)
-        log.error(
-            f"the {self._program.name} process has ended, and starts anew",
-            pid=pid,
-            after_s=self._again_s,
-            why=self._why,
-        )
         for number, place in self._places.items():
             self._feed.open(place, self._declared[number].feed())
+        self._failed("has ended", link.why)
+
+    def _failed(self, what: str, why: str) -> None:
+        """Schedules the next start. Until then requests fail with `why`, or wait if it is empty."""
+        self._why = why
+        log.error(f"the {self._program.name} process {what}, and will be restarted", after_s=self._again_s, why=why)
         for waiting in self._waiting:
-            if self._why and not waiting.ready.done():
-                waiting.ready.set_exception(Refused(self._why))
-        self._host.loop.call_later(self._again_s, self._restart)
+            if why and not waiting.ready.done():
+                waiting.ready.set_result(why)
+        if self._retry is not None:
+            self._retry.cancel()
+        self._retry = self._host.loop.call_later(self._again_s, self._restart)
         self._again_s = min(2 * self._again_s, AGAIN_S_MAX)
 
     def _restart(self) -> None:
@@ -218,11 +262,13 @@ class Sidecar(Generic[D]):
         """The process, which is started although nothing may be followed yet; raises Refused."""
         self._asked = True
         self._restart()
+        if self._link is None:
+            raise Refused(self._why)
         try:
             async with asyncio.timeout(self._host.boot.config.clients.deadline_ms * PATIENCE / 1000):
                 await self._up.wait()
         except TimeoutError:
-            raise Refused(f"TRYAGAIN the {self._program.name} process starts: try again in a moment") from None
+            raise Refused(f"TRYAGAIN the {self._program.name} process is starting: try again in a moment") from None
         return self.link()
 
     # ---- changes ----
@@ -240,7 +286,7 @@ class Sidecar(Generic[D]):
         if records:
             link.send_records(records)
         self._release()
-        if not self._again and (records or self.behind or self.unfilled):
+        if not self._again and (records or self.behind or self._feed.unscanned()):
             self._again = True
             self._host.loop.call_soon(self._pump_again)
 
@@ -260,7 +306,7 @@ class Sidecar(Generic[D]):
             if waiting.ready.done():
                 continue
             if waiting.noted <= self.taken and not any(map(self._feed.left, waiting.places)):
-                waiting.ready.set_result(None)
+                waiting.ready.set_result("")
             else:
                 left.append(waiting)
         self._waiting = left
@@ -288,6 +334,8 @@ class Sidecar(Generic[D]):
                     await ready
         except TimeoutError:
             raise Refused(self._late(places)) from None
+        if ready.result():
+            raise Refused(ready.result())
         if not self._feed.leads(vshards):  # rows of those that have moved away meanwhile may be gone already
             raise Refused(MOVED)
         return self.link()
@@ -301,5 +349,7 @@ class Sidecar(Generic[D]):
     def _late(self, places: list[int]) -> str:
         left, follows = sum(map(self._feed.left, places)), self._program.follows
         if left:
-            return f"TRYAGAIN the {follows} is being filled: {left} parts of 1024 are left; try again in a moment"
-        return f"TRYAGAIN the {follows} is behind the writes: try again in a moment"
+            return (
+                f"TRYAGAIN the {follows} is still being built, with {left} of 1024 vShards left: try again in a moment"
+            )
+        return f"TRYAGAIN the {follows} is behind the latest writes: try again in a moment"

@@ -12,6 +12,7 @@ from nodedb_node.native.metrics import IndexRow, IndexState
 from workers.sidecar.link import Refused
 
 MEASURED_S = 1.0  # how old they may be
+ROW_S = 0.01  # with many rows they may be this much older for each, so that polling does not slow the worker
 SILENT_S = 5.0  # a process that says nothing for so long is shown as down
 
 
@@ -38,7 +39,7 @@ class MetricsPoller:
             rows = await self._rows()
             self._shown = bool(rows)
             self._show(metrics, rows)
-            await asyncio.sleep(MEASURED_S)
+            await asyncio.sleep(max(MEASURED_S, ROW_S * len(rows)))
         finally:
             self._asks = False
 

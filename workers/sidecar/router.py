@@ -47,8 +47,7 @@ class Service(Protocol[C_contra]):
     FEED: ClassVar[int]  # its ND_FEED_* number in csrc/groups/feed.h
     REQUESTS: ClassVar[tuple[type, ...]]  # the Routed message types that `answer` takes
 
-    def __init__(self, host: Host, feed: FeedEngine, peers: Peers, bytes_max: int) -> None:
-        """bytes_max is the memory limit of its sidecar process."""
+    def __init__(self, host: Host, feed: FeedEngine, peers: Peers) -> None: ...
 
     @property
     def sidecar(self) -> Sidecar[Any]: ...
@@ -80,16 +79,13 @@ class Calls(Protocol):
 class Router(Generic[C]):
     """The services of one worker. It is also their Peers."""
 
-    def __init__(
-        self, host: RouterHost, calls: Calls, engines: Sequence[type[Service[C]]], catalog: type[C], bytes_max: int
-    ) -> None:
-        """bytes_max is the memory limit of each sidecar process."""
+    def __init__(self, host: RouterHost, calls: Calls, engines: Sequence[type[Service[C]]], catalog: type[C]) -> None:
         assert len({engine.FEED for engine in engines}) == len(engines), "each engine needs its own feed"
         self._host, self._calls, self._catalog = host, calls, catalog
         self._routes: list[Route] = []  # from which _shares was computed
         self._shares: list[Share] = []
         self.version = 0  # of the catalog
-        self._services = [engine(host, FeedEngine(host.engine, engine.FEED), self, bytes_max) for engine in engines]
+        self._services = [engine(host, FeedEngine(host.engine, engine.FEED), self) for engine in engines]
         self._sidecars = [service.sidecar for service in self._services]
         self._by_request = {request: service for service in self._services for request in service.REQUESTS}
 

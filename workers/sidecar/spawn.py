@@ -5,11 +5,14 @@ from __future__ import annotations
 import os
 import socket
 import sys
-from typing import NamedTuple
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import NamedTuple, Protocol
 
 import msgspec
 
 from nodedb_node.host.boot import Boot
+from workers.sidecar.memory import SidecarMemory
 from workers.sidecar.wire import Begin
 
 
@@ -18,8 +21,33 @@ class Spawned(NamedTuple):
     stream: socket.socket
 
 
-def spawn(boot: Boot, module: str, kind: str, bytes_max: int) -> Spawned:
-    """kind: of its name, before the worker's number."""
+class Parent(Protocol):
+    """The part of the worker that starting a sidecar needs."""
+
+    boot: Boot
+    sidecar_memory: SidecarMemory
+
+
+def _inheritable() -> Iterator[int]:
+    """The descriptors that a child would inherit. A sidecar that outlived the node with one of them would keep a port
+    or a file in use."""
+    for fd in map(int, os.listdir("/proc/self/fd")):
+        with suppress(OSError):  # that of the listing is closed by now
+            if fd > 2 and os.get_inheritable(fd):
+                yield fd
+
+
+def spawn(
+    parent: Parent,
+    module: str,
+    kind: str,
+    bytes_max: int,
+    base_bytes: int = 0,
+    on_kill: Callable[[str], None] = lambda why: None,
+) -> Spawned:
+    """Starts the process, named `kind` and the worker's number, and counts it against the memory budget (see
+    SidecarMemory.add). Raises OSError."""
+    boot, closed = parent.boot, [(os.POSIX_SPAWN_CLOSE, fd) for fd in _inheritable()]
     own, other = socket.socketpair()
     pins = boot.pins[boot.process]
     cores = boot.background_cores(pins[0] if pins else None) or sorted(os.sched_getaffinity(0))
@@ -30,7 +58,8 @@ def spawn(boot: Boot, module: str, kind: str, bytes_max: int) -> Spawned:
         other.set_inheritable(True)
         rest = msgspec.msgpack.encode(begin).hex()
         argv = [sys.executable, "-P", "-m", module, str(other.fileno()), str(os.getpid()), rest]
-        pid = os.posix_spawn(sys.executable, argv, os.environ, setpgroup=0)
+        pid = os.posix_spawn(sys.executable, argv, os.environ, file_actions=closed, setpgroup=0)
         stream = own.dup()
     stream.setblocking(False)
+    parent.sidecar_memory.add(kind, pid, base_bytes, on_kill)
     return Spawned(pid, stream)

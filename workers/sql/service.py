@@ -45,7 +45,7 @@ from workers.sql.wire import (
 UNKNOWN = "TRYAGAIN the table has just been made or dropped: try again in a moment"
 
 
-TABLES = Program("workers.sql", "sql", "table", UNKNOWN)
+TABLES = Program("workers.sql", "sql", "table", UNKNOWN, base_bytes=72 << 20)
 
 
 class TableCatalog(Protocol):
@@ -61,13 +61,13 @@ class Sql:
     FEED: ClassVar[int] = lib.ND_FEED_SQL
     REQUESTS: ClassVar[tuple[type, ...]] = (AskTables,)
 
-    def __init__(self, host: Host, feed: FeedEngine, peers: Peers, bytes_max: int) -> None:
+    def __init__(self, host: Host, feed: FeedEngine, peers: Peers) -> None:
         self._host, self._call, self._ask, self._shares = host, peers.call, peers.ask, peers.shares
-        self.sidecar = Sidecar[Table](host, feed, TABLES, self._answer, Open, bytes_max)
+        self.sidecar = Sidecar[Table](host, feed, TABLES, self._answer, Open)
         self.declared = list[Table]()  # all tables, including those over time series
         self._tables = list[Table]()  # whose rows the process holds
         self._poller = MetricsPoller(self.sidecar.spawn, self._rows, show_tables)
-        self.visible: Callable[[bytes], Visible]  # what a user may read
+        self.visible: Callable[[bytes], Awaitable[Visible]]  # what a user may read
         self.declare: Callable[[bytes, str], Awaitable[None]]  # raises SqlError
         self.enter: Callable[[Enter], Awaitable[str]]  # a client of the PostgreSQL protocol; raises SqlError
 

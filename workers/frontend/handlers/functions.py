@@ -8,10 +8,10 @@ from workers.frontend.handlers.scripts import kill, supplied
 
 
 async def known(ctx: Context, argv: list[bytes]) -> None:
-    """FCALL while this worker has just started: it learns which functions there are, and does the command. Or it
-    waits for a list of keys."""
+    """FCALL of an unknown function: the worker makes sure that it knows all functions, and runs the command again. Or
+    the function waits for a list of keys."""
     if not await supplied(ctx):
-        await ctx.libraries.loaded.wait()
+        await ctx.libraries.current()
 
 
 async def load(ctx: Context, argv: list[bytes]) -> bytes:
@@ -53,7 +53,7 @@ async def restore(ctx: Context, argv: list[bytes]) -> bytes:
 
 
 async def _all(ctx: Context) -> Libraries:
-    await ctx.libraries.loaded.wait()
+    await ctx.libraries.current()
     return ctx.functions.libraries
 
 

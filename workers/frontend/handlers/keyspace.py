@@ -113,7 +113,10 @@ async def flushall(ctx: Context, argv: list[bytes]) -> bytes:
 
 async def _drop_indexes(ctx: Context) -> None:
     """Database 0 has lost its keys, and its search indexes go with them."""
-    if ctx.shared_port and ctx.search.schemas.indexes:
+    if not ctx.shared_port:
+        return
+    await ctx.indexes.current()
+    if ctx.search.schemas.indexes:
         await ctx.indexes.change(EngineCatalog.emptied)
 
 

@@ -17,50 +17,78 @@ from workers.frontend.handlers.auth import AsyncHandler
 from workers.frontend.handlers.multikey import counted
 from workers.search.cursors import WORKER_BITS
 from workers.search.info import described
-from workers.search.schema import CHINESE, Fence, Schema, SchemaError, is_name, parse_alter, parse_create, raw, text
+from workers.search.schema import (
+    CHINESE,
+    Fence,
+    Field,
+    Schema,
+    SchemaError,
+    is_name,
+    parse_alter,
+    parse_create,
+    raw,
+    text,
+)
 from workers.search.wire import AskIndex, Judge, ReadCursor
 from workers.sidecar.dependencies import SHAPES, lacking
 from workers.sidecar.wire import Share
 
 UNKNOWN = "Unknown index name"
 NOPERM = "NOPERM User does not have the required permissions to query the index"
-MAY_NOT_DELETE = "NOPERM this user may not write all keys of the index, and so not delete its documents"
+MAY_NOT_DELETE = "NOPERM deleting the documents of an index requires write access to all of its keys"
 NO_VSHARDS = bytes(128)
 DELETED = 1000  # keys in one go
 
 
-async def _index(ctx: Context, argv: list[bytes]) -> Schema | None:
-    await ctx.indexes.loaded.wait()
-    return ctx.search.schemas.find(text(argv[1]))
+def _may(ctx: Context, schema: Schema, access: int, command: str) -> bool:
+    """Whether the user has this access to all keys of the index. Even a count of hits tells of them."""
+    known = ctx.access.find(ctx.user)
+    return known is not None and all(known.user.reaches_all(raw(prefix), access, command) for prefix in schema.prefixes)
 
 
-def _understood(ctx: Context, schemas: EngineCatalog) -> EngineCatalog:
-    """Raises SchemaError if the newest index cannot be filled."""
+def _guard(ctx: Context, schema: Schema | None, command: str) -> None:
+    """Raises ReplyError if there is such an index and the user may not read all of its keys."""
+    if schema is not None and not _may(ctx, schema, READ, command):
+        raise resp.ReplyError(NOPERM)
+
+
+async def index_for(ctx: Context, name: bytes, command: str, unknown: str = UNKNOWN) -> Schema:
+    """The index with this name or alias. Raises ReplyError if there is none, or if the user may not use it."""
+    await ctx.indexes.current()
+    schema = ctx.search.schemas.find(text(name))
+    if schema is None:
+        raise resp.ReplyError(unknown)
+    _guard(ctx, schema, command)
+    return schema
+
+
+def _fillable(ctx: Context, schemas: EngineCatalog) -> EngineCatalog:
+    """Raises SchemaError if the newest index cannot be built."""
     newest = max(schemas.indexes, key=lambda schema: schema.number)
     if missing := lacking(*[SHAPES] * any(field.kind == "GEOSHAPE" for field in newest.fields)):
         raise SchemaError(missing)
     if not ctx.search.sidecar.understands(newest):
-        raise SchemaError("ERR a field of the index has a path that is none")
+        raise SchemaError("ERR a field of the index has an invalid JSON path")
+    if why := ctx.search.sidecar.refusal():
+        raise SchemaError(why)
     return schemas
+
+
+def _common(ctx: Context, fields: list[Field]) -> list[Field]:
+    """The fields with only the options that all nodes act on."""
+    return [field.legacy() for field in fields] if ctx.search.sidecar.level < levels.SEARCH_RULES else fields
 
 
 async def create(ctx: Context, argv: list[bytes]) -> bytes:
     if ctx.db:
         return resp.error("ERR Cannot create index on db != 0")
-    try:
-        schema = parse_create(argv)
-        if schema.language == CHINESE and ctx.search.level < levels.SCORERS:
-            return resp.error(Kind.NEWER.value)
-        await ctx.indexes.change(lambda schemas: _understood(ctx, schemas.added(schema)))
-    except SchemaError as error:
-        return resp.error(str(error))
+    schema, sidecar = parse_create(argv), ctx.search.sidecar
+    if schema.language == CHINESE and sidecar.level < levels.SCORERS:
+        return resp.error(Kind.NEWER.value)
+    _guard(ctx, schema, "ft.create")
+    schema = msgspec.structs.replace(schema, fields=_common(ctx, schema.fields))
+    await ctx.indexes.change(lambda schemas: _fillable(ctx, schemas.added(schema, sidecar.declarations_max)))
     return resp.OK
-
-
-def _may(ctx: Context, schema: Schema, access: int, command: str) -> bool:
-    """All of its keys: numbers of hits would tell of those that the user may not see."""
-    known = ctx.access.find(ctx.user)
-    return known is not None and all(known.user.reaches_all(raw(prefix), access, command) for prefix in schema.prefixes)
 
 
 async def _delete(ctx: Context, schema: Schema) -> None:
@@ -71,9 +99,7 @@ async def _delete(ctx: Context, schema: Schema) -> None:
 
 
 async def drop(ctx: Context, argv: list[bytes]) -> bytes:
-    schema = await _index(ctx, argv)
-    if schema is None:
-        return resp.error(UNKNOWN)
+    schema = await index_for(ctx, argv[1], "ft.dropindex")
     if argv[2:] and (len(argv) > 3 or argv[2].lower() != b"dd"):
         return resp.error(Kind.SYNTAX.value)
     if argv[2:]:
@@ -85,60 +111,59 @@ async def drop(ctx: Context, argv: list[bytes]) -> bytes:
 
 
 async def alter(ctx: Context, argv: list[bytes]) -> bytes:
-    schema = await _index(ctx, argv)
-    if schema is None:
-        return resp.error(UNKNOWN)
-    try:
-        fields = parse_alter(argv[2:], schema)
-        await ctx.indexes.change(lambda schemas: _understood(ctx, schemas.altered(schema, fields)))
-    except SchemaError as error:
-        return resp.error(str(error))
+    await index_for(ctx, argv[1], "ft.alter")
+    fields = _common(ctx, parse_alter(argv[2:]))
+
+    def altered(schemas: EngineCatalog) -> EngineCatalog:
+        schema = schemas.find(text(argv[1]))  # another client may have altered it meanwhile
+        if schema is None:
+            raise SchemaError(UNKNOWN)
+        _guard(ctx, schema, "ft.alter")
+        return _fillable(ctx, schemas.altered(schema, fields))
+
+    await ctx.indexes.change(altered)
     return resp.OK
 
 
 async def alias(ctx: Context, argv: list[bytes]) -> bytes:
     """FT.ALIASADD, FT.ALIASUPDATE alias index; FT.ALIASDEL alias."""
-    adds, name = argv[0].lower() == b"ft.aliasadd", text(argv[1])
-    schema = await _index(ctx, argv[1:]) if len(argv) > 2 else None
-    if len(argv) > 2 and schema is None:
-        return resp.error(UNKNOWN)
-    if adds and ctx.search.schemas.find(name):
-        return resp.error("Alias already exists")
-    if len(argv) == 2 and name not in ctx.search.schemas.aliases:
-        return resp.error("Alias does not exist")
-    await ctx.indexes.change(lambda schemas: schemas.named(name, schema.name if schema else None))
+    command, name = text(argv[0]).lower(), text(argv[1])
+    target = (await index_for(ctx, argv[2], command)).name if len(argv) > 2 else None
+    if not is_name(name):
+        return resp.error("ERR an alias must be valid UTF-8")
+
+    def named(schemas: EngineCatalog) -> EngineCatalog:
+        before = schemas.find(name)
+        if target is None and name not in schemas.aliases:
+            raise SchemaError("Alias does not exist")
+        if before and (command == "ft.aliasadd" or name not in schemas.aliases):  # an alias must not hide an index
+            raise SchemaError("Alias already exists")
+        _guard(ctx, before, command)
+        return schemas.named(name, target)
+
+    await ctx.indexes.change(named)
     return resp.OK
 
 
 async def names(ctx: Context, argv: list[bytes]) -> bytes:
-    await ctx.indexes.loaded.wait()
-    return resp.encode([index.name for index in ctx.search.schemas.indexes], ctx.resp)
+    await ctx.indexes.current()
+    return resp.encode([one.name for one in ctx.search.schemas.indexes if _may(ctx, one, READ, "ft._list")], ctx.resp)
 
 
 async def info(ctx: Context, argv: list[bytes]) -> bytes:
-    schema = await _index(ctx, argv)
-    if schema is None:
-        return resp.error(UNKNOWN)
+    schema = await index_for(ctx, argv[1], "ft.info")
     return resp.encode(described(schema, await ctx.search.progress(schema.number)), ctx.resp)
 
 
 async def ask(ctx: Context, argv: list[bytes]) -> bytes:
-    schema = await _index(ctx, argv)
-    if schema is None:
-        return resp.error(f"{text(argv[1])}: no such index")
-    if not _may(ctx, schema, READ, text(argv[0])):
-        return resp.error(NOPERM)
+    schema = await index_for(ctx, argv[1], text(argv[0]), f"{text(argv[1])}: no such index")
     return await ctx.search.command(schema.number, argv, ctx.resp)
 
 
 async def cursor(ctx: Context, argv: list[bytes]) -> bytes:
     """FT.CURSOR READ index cursor [COUNT count], FT.CURSOR DEL index cursor. The number names its worker."""
-    schema = await _index(ctx, argv[1:])
+    schema = await index_for(ctx, argv[2], f"ft.cursor|{text(argv[1])}", f"{text(argv[2])}: no such index")
     number, count = resp.integer(argv[3]), resp.integer(argv[5]) if len(argv) == 6 else 0
-    if schema is None:
-        return resp.error(f"{text(argv[2])}: no such index")
-    if not _may(ctx, schema, READ, f"ft.cursor|{text(argv[1])}"):
-        return resp.error(NOPERM)
     if len(argv) not in (4, 6) or (len(argv) == 6 and argv[4].lower() != b"count") or count is None or count < 0:
         return resp.error(Kind.SYNTAX.value)
     worker = (number or 0) % (1 << WORKER_BITS)
@@ -150,41 +175,44 @@ async def cursor(ctx: Context, argv: list[bytes]) -> bytes:
     return reply
 
 
+def _unfenced(ctx: Context, schemas: EngineCatalog, name: str, command: str) -> EngineCatalog:
+    """The catalog without this fence. Raises ReplyError if the user may not use the fence's index."""
+    for fence in schemas.fences:
+        if fence.name == name:
+            _guard(ctx, schemas.find(fence.index), command)
+    return schemas.unfenced(name)
+
+
 async def fence_set(ctx: Context, argv: list[bytes]) -> bytes:
     """FENCE.SET name index field shape."""
-    schema = await _index(ctx, argv[1:])
-    if schema is None:
-        return resp.error(UNKNOWN)
-    if not _may(ctx, schema, READ, "fence.set"):
-        return resp.error(NOPERM)
+    schema = await index_for(ctx, argv[2], "fence.set")
     fence = Fence(text(argv[1]), schema.name, text(argv[3]), text(argv[4]))
     field = next((field for field in schema.fields if field.name == fence.field), None)
     if field is None or field.kind not in ("GEO", "GEOSHAPE"):
-        return resp.error("ERR a fence is around the places of a GEO or GEOSHAPE field")
-    if error := lacking(SHAPES) or ("" if is_name(fence.name) else "ERR the name of a fence is UTF-8"):
+        return resp.error("ERR a fence needs a GEO or GEOSHAPE field")
+    if error := lacking(SHAPES) or ("" if is_name(fence.name) else "ERR the name of a fence must be valid UTF-8"):
         return resp.error(error)
     judge = msgspec.msgpack.encode(Judge(schema.number, fence.shape, field.earth))
     await ctx.ask_one(ctx.worker, AskIndex(schema.number, judge, Share(ctx.node, ctx.worker, NO_VSHARDS)), None)
-    try:
-        await ctx.indexes.change(lambda schemas: schemas.fenced(fence))
-    except SchemaError as refused:
-        return resp.error(str(refused))
+    await ctx.indexes.change(lambda schemas: _unfenced(ctx, schemas, fence.name, "fence.set").fenced(fence))
     return resp.OK
 
 
 async def fence_del(ctx: Context, argv: list[bytes]) -> bytes:
     """FENCE.DEL name: 1, or 0 when there is none."""
-    await ctx.indexes.loaded.wait()
+    await ctx.indexes.current()
     found = [fence for fence in ctx.search.schemas.fences if fence.name == text(argv[1])]
     if found:
-        await ctx.indexes.change(lambda schemas: schemas.unfenced(found[0].name))
+        await ctx.indexes.change(lambda schemas: _unfenced(ctx, schemas, found[0].name, "fence.del"))
     return resp.encode(len(found), ctx.resp)
 
 
 async def fence_list(ctx: Context, argv: list[bytes]) -> bytes:
-    """The name, index, field and shape of each fence."""
-    await ctx.indexes.loaded.wait()
-    fences = ctx.search.schemas.fences
+    """The name, index, field and shape of each fence on an index that the user may use."""
+    await ctx.indexes.current()
+    schemas = ctx.search.schemas
+    seen = {schema.name for schema in schemas.indexes if _may(ctx, schema, READ, "fence.list")}
+    fences = [fence for fence in schemas.fences if fence.index in seen]
     return resp.encode([[one.name, one.index, one.field, one.shape] for one in fences], ctx.resp)
 
 

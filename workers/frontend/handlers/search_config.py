@@ -5,7 +5,7 @@ A change reaches the index processes the same way as a new index does, before th
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from typing import Any
 
 from msgspec import structs
@@ -13,12 +13,12 @@ from msgspec import structs
 from nodedb_node.errors import Kind
 from workers import resp
 from workers.frontend.context import Context
+from workers.frontend.handlers.search import UNKNOWN, index_for
 from workers.search.lexicon import Lexicon, groups_of
 from workers.search.schema import SchemaError, is_name, text
-from workers.search.wire import EXPANSIONS_MAX, HITS_MAX, ROWS_MAX
+from workers.search.wire import HITS_MAX, ROWS_MAX
 
-UNKNOWN = "Unknown index name"
-NO_WORD = "ERR words of synonyms and dictionaries are UTF-8"
+NO_WORD = "ERR words of synonyms and dictionaries must be valid UTF-8"
 
 
 async def _taught(ctx: Context, words: list[bytes], change: Callable[[Lexicon], Lexicon]) -> int:
@@ -26,7 +26,6 @@ async def _taught(ctx: Context, words: list[bytes], change: Callable[[Lexicon], 
     if not all(is_name(text(word)) for word in words):
         raise SchemaError(NO_WORD)
     grown = [0]
-    await ctx.indexes.loaded.wait()
 
     def changed(schemas: Any) -> Any:
         after = change(schemas.lexicon)
@@ -49,18 +48,15 @@ async def dictdel(ctx: Context, argv: list[bytes]) -> bytes:
 
 
 async def dictdump(ctx: Context, argv: list[bytes]) -> bytes:
-    await ctx.indexes.loaded.wait()
+    await ctx.indexes.current()
     words = ctx.search.schemas.lexicon.dictionaries.get(text(argv[1]), [])
     return resp.set_head(len(words), ctx.resp) + b"".join(resp.encode(word, ctx.resp) for word in words)
 
 
 async def synupdate(ctx: Context, argv: list[bytes]) -> bytes:
     """FT.SYNUPDATE index group [SKIPINITIALSCAN] word …: they count for all documents at once."""
-    await ctx.indexes.loaded.wait()
-    schema = ctx.search.schemas.find(text(argv[1]))
+    schema = await index_for(ctx, argv[1], text(argv[0]))
     words = argv[4:] if argv[3].lower() == b"skipinitialscan" else argv[3:]
-    if schema is None:
-        return resp.error(UNKNOWN)
     if not words:
         return resp.error(Kind.SYNTAX.value)
     index, group = schema.name, text(argv[2])
@@ -70,10 +66,7 @@ async def synupdate(ctx: Context, argv: list[bytes]) -> bytes:
 
 async def syndump(ctx: Context, argv: list[bytes]) -> bytes:
     """The groups of each word."""
-    await ctx.indexes.loaded.wait()
-    schema = ctx.search.schemas.find(text(argv[1]))
-    if schema is None:
-        return resp.error(UNKNOWN)
+    schema = await index_for(ctx, argv[1], text(argv[0]))
     found: dict[resp.Value, resp.Value] = {
         word: [*groups] for word, groups in groups_of(ctx.search.schemas.lexicon.synonyms.get(schema.name, {})).items()
     }
@@ -82,9 +75,9 @@ async def syndump(ctx: Context, argv: list[bytes]) -> bytes:
 
 async def aliaslist(ctx: Context, argv: list[bytes]) -> bytes:
     """The other names of an index."""
-    await ctx.indexes.loaded.wait()
+    schema = await index_for(ctx, argv[1], "ft.aliaslist")
     schemas, name = ctx.search.schemas, text(argv[1])
-    if all(index.name != name for index in schemas.indexes):
+    if schema.name != name:
         return resp.error(UNKNOWN)
     aliases = [alias for alias, of in schemas.aliases.items() if of == name]
     return resp.set_head(len(aliases), ctx.resp) + b"".join(resp.encode(alias, ctx.resp) for alias in aliases)
@@ -92,12 +85,12 @@ async def aliaslist(ctx: Context, argv: list[bytes]) -> bytes:
 
 # What FT.CONFIG SET may change, with its bounds; and what it only tells.
 SETTINGS = {"TIMEOUT": (0, 1 << 31, 0), "DEFAULT_DIALECT": (1, 4, 2)}
-FIXED = {"MAXSEARCHRESULTS": HITS_MAX, "MAXAGGREGATERESULTS": ROWS_MAX, "MAXPREFIXEXPANSIONS": EXPANSIONS_MAX}
+FIXED = {"MAXSEARCHRESULTS": HITS_MAX, "MAXAGGREGATERESULTS": ROWS_MAX, "MAXPREFIXEXPANSIONS": (1 << 32) - 1}
 
 
 async def config_get(ctx: Context, argv: list[bytes]) -> bytes:
     """FT.CONFIG GET name, or *."""
-    await ctx.indexes.loaded.wait()
+    await ctx.indexes.current()
     values = {name: str(usual) for name, (_, _, usual) in SETTINGS.items()} | ctx.search.schemas.settings
     values |= {name: str(value) for name, value in FIXED.items()}
     wanted = text(argv[2]).upper()
@@ -114,33 +107,18 @@ async def config_set(ctx: Context, argv: list[bytes]) -> bytes:
         return resp.error("Not modifiable at runtime" if name in FIXED else "No such configuration option")
     low, high, _ = SETTINGS[name]
     if value is None or not low <= value <= high:
-        return resp.error(f"ERR {name} is a number from {low} to {high}")
+        return resp.error(f"ERR {name} must be a number from {low} to {high}")
     await ctx.indexes.change(
         lambda schemas: structs.replace(schemas, settings=schemas.settings | {name: str(value)}),
     )
     return resp.OK
 
 
-Handler = Callable[[Context, list[bytes]], Coroutine[Any, Any, bytes]]
-
-
-def _refusing(handler: Handler) -> Handler:
-    """Answers with what the handler refuses."""
-
-    async def handled(ctx: Context, argv: list[bytes]) -> bytes:
-        try:
-            return await handler(ctx, argv)
-        except SchemaError as error:
-            return resp.error(str(error))
-
-    return handled
-
-
 HANDLERS = {
-    "ft.dictadd": _refusing(dictadd),
-    "ft.dictdel": _refusing(dictdel),
+    "ft.dictadd": dictadd,
+    "ft.dictdel": dictdel,
     "ft.dictdump": dictdump,
-    "ft.synupdate": _refusing(synupdate),
+    "ft.synupdate": synupdate,
     "ft.syndump": syndump,
     "ft.aliaslist": aliaslist,
     "ft.config|get": config_get,

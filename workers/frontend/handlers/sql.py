@@ -20,8 +20,6 @@ from workers.sql.service import Sql
 from workers.sql.table import Table
 from workers.sql.wire import Visible
 
-TABLES_MAX = 50
-
 
 class Tables:
     """The declared tables, as one user after the other may see and change them."""
@@ -38,19 +36,20 @@ class Tables:
         known = self._access.find(user)
         return self._asks(user) and known is not None and known.user.reaches_all(prefix.encode(), access, "sql")
 
-    def visible(self, user: bytes) -> Visible:
+    async def visible(self, user: bytes) -> Visible:
         """Raises Refused for a user who may not ask at all: the PostgreSQL protocol knows no commands."""
         if not self._asks(user):
             raise Refused("NOPERM this user has no permissions to run the 'sql' command")
+        await self._shared.current()
         tables = self._service.declared
         seen = [table for table in tables if self._may(user, table.prefix, READ)]
-        return Visible(seen, [table.name for table in tables if table not in seen])
+        names = {table.name for table in seen}
+        return Visible(seen, [table.name for table in tables if table.name not in names])
 
     async def declare(self, user: bytes, text: str) -> None:
         """CREATE TABLE, DROP TABLE; raises SqlError."""
         if why := lacking(always=SQL):
             raise SqlError("58000", why.removeprefix("ERR "))
-        await self._shared.loaded.wait()
         wanted = parse(text)
         try:
             if isinstance(wanted, Create):
@@ -74,8 +73,10 @@ class Tables:
             if wanted.unless_there:
                 return schemas
             raise SqlError("42P07", f'relation "{table.name}" already exists')
-        if len(schemas.tables) >= TABLES_MAX:
-            raise SqlError("54000", f"there are {TABLES_MAX} tables, and there may be no more", "drop one")
+        if len(schemas.tables) >= (most := self._service.sidecar.declarations_max):
+            raise SqlError("54000", f"the limit of {most} tables is reached", "drop one")
+        if why := self._service.sidecar.refusal():
+            raise SqlError("53200", why.removeprefix("OOM "))
         if table.kept and not self._service.sidecar.understands(table):
             raise SqlError("22023", "the path of a column is none")
         return schemas.with_table(table)

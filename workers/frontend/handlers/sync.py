@@ -76,7 +76,7 @@ async def _records(ctx: Context, group: int) -> AsyncIterator[tuple[bytes, int]]
 
 async def _file(ctx: Context) -> AsyncIterator[bytes]:
     yield b"REDIS%04d" % VERSION + _fact(b"redis-bits", b"64") + _fact(b"ctime", b"%d" % time.time())
-    await ctx.libraries.loaded.wait()
+    await ctx.libraries.current()
     yield libraries_of(ctx.functions.libraries)
     lacking = 0
     for group in () if ctx.session.functions_only else ctx.covered():
