@@ -38,6 +38,19 @@ groups:
         annotations:
           summary: 'losing one more node would stop writes to {{ $value }} groups'
           runbook: docs/runbook.md#nodedbnosparenode
+      - alert: NodedbMoveStuck
+        expr: 'nodedb_moves_blocked > 0'
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $value }} moves of groups are blocked'
+          runbook: docs/runbook.md#nodedbmovestuck
+      - alert: NodedbMovesUndone
+        expr: 'nodedb_moves_undone_recently > 2'
+        labels: { severity: warning }
+        annotations:
+          summary: 'moves of groups keep being undone'
+          runbook: docs/runbook.md#nodedbmovesundone
       - alert: NodedbProcessRestarts
         expr: 'increase(nodedb_process_restarts_total[30m]) > 2'
         labels: { severity: warning }

@@ -49,6 +49,11 @@ class NodeSection(Struct, frozen=True):
     announce: Annotated[
         str, about("host", "Name or address that clients and peers are given. Empty: the bind address.")
     ] = ""
+    zone: Annotated[
+        str,
+        Meta(pattern=r"^[A-Za-z0-9._-]{0,63}\Z"),
+        about("name", "Rack or availability zone. Copies of a key go to different zones. Empty: its own zone."),
+    ] = ""
 
 
 class ClientsSection(Struct, frozen=True):
@@ -351,6 +356,33 @@ class RingSection(Struct, frozen=True):
     ] = 64 * MIB
 
 
+class PlacementSection(Struct, frozen=True):
+    """The planner that moves groups between nodes. Give all nodes the same values: any of them may run it."""
+
+    window_ms: Annotated[
+        int, Meta(ge=1_000, le=3_600_000), about("ms", "Interval at which load is measured and a plan is made.")
+    ] = 30_000
+    busy_percent: Annotated[
+        int, Meta(ge=1, le=100), about("% of a core", "A worker with less load is never relieved.")
+    ] = 60
+    disk_high_percent: Annotated[
+        int, Meta(ge=1, le=100), about("% of the disk", "Copies are taken from a node whose disk is fuller.")
+    ] = 90
+    disk_target_percent: Annotated[
+        int, Meta(ge=1, le=100), about("% of the disk", "Only a repair may fill a node's disk further.")
+    ] = 80
+    target_silent_ms: Annotated[
+        int,
+        Meta(ge=1_000, le=86_400_000),
+        about("ms", "A move is undone if its target is silent for this long."),
+    ] = 60_000
+    stall_ms: Annotated[
+        int,
+        Meta(ge=1_000, le=86_400_000),
+        about("ms", "A move without progress is undone after this long, plus a second per 2 MiB of the group."),
+    ] = 600_000
+
+
 class SuperviseSection(Struct, frozen=True):
     """How the supervisor restarts and stops processes."""
 
@@ -407,6 +439,7 @@ class Config(Struct, frozen=True):
     series: SeriesSection = SeriesSection()
     reads: ReadsSection = ReadsSection()
     ring: RingSection = RingSection()
+    placement: PlacementSection = PlacementSection()
     supervise: SuperviseSection = SuperviseSection()
     log: LogSection = LogSection()
 

@@ -1,6 +1,7 @@
 """Real nodes of one cluster on this machine, for trying, tests and measurements.
 
     tools/cluster up --nodes 3 --workers 2     returns when all nodes serve; prints where clients connect, as JSON
+    tools/cluster up --nodes 4 --zones a,b,c,b the same, with a zone for each node
     tools/cluster kill 2                       SIGKILL to every process of node 2, at once
     tools/cluster stop 2 | start 2             in order; `start` returns when the node's processes serve
     tools/cluster wipe 2                       node 2 is killed and loses its log and rows; it keeps its identity
@@ -25,7 +26,7 @@ import subprocess
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
@@ -37,8 +38,9 @@ from nodedb_node.errors import StartError
 from nodedb_node.host import cgroup
 from nodedb_node.host.datadir import holder, identity_of
 from nodedb_node.host.system import read_text
-from nodedb_node.membership import placement
+from nodedb_node.membership import levels, placement
 from nodedb_node.membership.cluster import REPLICAS, Cluster, Node
+from nodedb_node.placement.overview import Overview
 
 ROOT = Path(__file__).resolve().parent.parent
 LAST = ROOT / "build" / "last-cluster"
@@ -46,6 +48,7 @@ HOST = "127.0.0.1"
 PORT_END = 32_768  # above it the kernel takes ports for outgoing connections
 WORKERS_MAX = 30
 READY_S = 60.0
+JOIN_S = 5.0  # more for each node
 STOP_S = 20.0
 SPREAD_S = 15.0
 LOOK_S = 0.02
@@ -68,6 +71,7 @@ class Local:
     peers: str
     settings: dict[str, str] = field(default_factory=dict)
     checkout: str = str(ROOT)  # whose code the nodes run
+    zones: list[str] = field(default_factory=list, kw_only=True)  # in node order; empty = none
 
     # ---- where things are ----
 
@@ -98,8 +102,9 @@ class Local:
     # ---- the whole cluster ----
 
     def up(self) -> None:
-        """Start all nodes, as a user would; returns when the cluster serves. New nodes join the first one."""
-        deadline = time.monotonic() + READY_S
+        """Start all nodes, as a user would; returns when the cluster serves. New nodes join the first one in
+        order, so the cluster gives them the numbers that they have here."""
+        deadline = time.monotonic() + READY_S + JOIN_S * self.nodes
         new = [node for node in self.numbers if not (self.data_dir(node) / "node.json").exists()]
         for node in self.numbers:
             if node == 1 or node not in new:
@@ -109,9 +114,22 @@ class Local:
             line = run_verb("token", "create", "--uses", str(len(joining)), "--data-dir", str(self.data_dir(1)))
             for node in joining:
                 self.spawn(node, *line.split()[2:])
+                self._wait_joined(node, deadline)
         for node in self.numbers:
             self.wait_serves(node, deadline)
         wait_for(lambda: not self.missing(), lambda: "; ".join(self.missing()), deadline)
+
+    def _wait_joined(self, node: int, deadline: float) -> None:
+        def joined() -> bool:
+            self._check_starts(node)
+            return (self.data_dir(node) / "node.json").exists()
+
+        wait_for(joined, lambda: f"node {node} does not join; see {self.log_file(node)}", deadline)
+
+    def _check_starts(self, node: int) -> None:
+        log = self.log_of(node)
+        if "nodedb-node: " in log and not self.pid(node):
+            raise Failed(f"node {node} cannot start: {log.strip().splitlines()[-1]}")
 
     def missing(self) -> list[str]:
         """Why the cluster does not serve; empty when every group has a leader that all nodes name."""
@@ -132,6 +150,10 @@ class Local:
         """The node's status."""
         return msgspec.json.decode(ask(HOST, self.port(node, 1)), type=Document)
 
+    def overview(self, node: int) -> Overview:
+        """The groups and their moves, as the node finds them now."""
+        return msgspec.json.decode(ask(HOST, self.port(node, 1), path="/placement"), type=Overview)
+
     def led(self, *without: int) -> Counter[int]:
         """Node → groups that it leads, as the first node that answers sees it; those in `without` are not asked."""
         for node in self.numbers:
@@ -143,16 +165,22 @@ class Local:
         return Counter()
 
     def is_spread(self) -> bool:
-        """Whether each group is led by the node whose turn it is, and all nodes know; no, while one does not answer."""
+        """Whether every group is where it should be, and all nodes know its leader; no, while one does not answer."""
         try:
             found = [self.document(node) for node in self.numbers]
+            leaders = self._planned_leaders(found[0])
         except StartError:
             return False
-        one = found[0]
+        return bool(leaders) and all(row.leader == leaders[row.group] for one in found for row in one.replicas)
+
+    def _planned_leaders(self, one: Document) -> list[int]:
+        """By group; empty while the planner has not settled."""
+        if one.level >= levels.PLACES:
+            found = None if one.moves else self.overview(1)
+            return [row.leader for row in found.groups] if found and found.status.settled else []
         nodes = tuple(Node(node.number, node.node_id, HOST, 0, 0, 0, 0) for node in one.nodes)
         cluster = Cluster(one.cluster_id, one.groups, self.workers, nodes, level=one.level, leaders=one.leaders)
-        turns = placement.leaders(cluster)
-        return all(replica.leader == turns[replica.group] for document in found for replica in document.replicas)
+        return placement.leaders(cluster)
 
     def places(self, document: Document) -> dict[int, int]:
         """By the number that the cluster gave a node, which follows from the order of joining, its number here."""
@@ -198,6 +226,7 @@ class Local:
         offsets = {"port": 0, "http-port": 1, "peer-port": 3, "worker-port": 10, "peer-worker-port": 40}
         for name, offset in offsets.items():
             flags += [f"--{name}", str(self.port(node, offset))]
+        flags += ["--zone", self.zones[node - 1]] if node <= len(self.zones) else []
         flags += more
         with self.log_file(node).open("wb") as log:
             subprocess.Popen(
@@ -227,8 +256,7 @@ class Local:
             log = self.log_of(node)
             if re.search(r'process=supervisor msg=ready |"process": "supervisor", "msg": "ready"', log):
                 return True
-            if "nodedb-node: " in log and not self.pid(node):
-                raise Failed(f"node {node} cannot start: {log.strip().splitlines()[-1]}")
+            self._check_starts(node)
             return False
 
         wait_for(serves, lambda: f"node {node} does not serve; see {self.log_file(node)}", deadline)
@@ -288,10 +316,12 @@ def last() -> Local:
         raise Failed("there is no cluster: tools/cluster up --nodes 3 --workers 2") from error
 
 
-def up(directory: str, nodes: int, workers: int, base_port: int, peers: str) -> Local:
+def up(directory: str, nodes: int, workers: int, base_port: int, peers: str, zones: Sequence[str] = ()) -> Local:
     """A cluster in this directory that serves: a new one, or the one that was there."""
     settings = {name: value for name, value in os.environ.items() if name.startswith("NODEDB_")}
-    wanted = Local(os.path.abspath(directory), nodes, workers, base_port, peers, settings)
+    wanted = Local(os.path.abspath(directory), nodes, workers, base_port, peers, settings, zones=list(zones))
+    if zones and len(zones) != nodes:
+        raise Failed(f"--zones takes one name for each of the {nodes} nodes, such as a,b,c")
     if not (1 <= workers <= WORKERS_MAX and nodes >= 1 and base_port > 0 and wanted.port(nodes, 100) <= PORT_END):
         raise Failed(f"takes 1 to {WORKERS_MAX} workers, and ports base + 100 x node below {PORT_END}")
     Path(wanted.directory).mkdir(parents=True, exist_ok=True)
@@ -303,13 +333,14 @@ def up(directory: str, nodes: int, workers: int, base_port: int, peers: str) -> 
             raise Failed(f"{directory} holds another cluster ({shape}): name another --dir, or remove that one")
         if any(there.pid(node) for node in there.numbers):
             raise Failed(f"the cluster in {directory} runs already: tools/cluster down ends it")
+        wanted.zones = wanted.zones or there.zones
     file.write_text(json.dumps(asdict(wanted)))
     LAST.parent.mkdir(exist_ok=True)
     LAST.write_text(f"{wanted.directory}\n")
     wanted.up()
     # A new cluster's first node led everything: what counts its masters, as redis-benchmark does, finds too few.
     with contextlib.suppress(Failed):
-        wait_for(wanted.is_spread, str, time.monotonic() + SPREAD_S)
+        wait_for(wanted.is_spread, str, time.monotonic() + SPREAD_S + JOIN_S * nodes)
     return wanted
 
 
@@ -337,6 +368,7 @@ def main() -> int:
     new = verbs.add_parser("up", help="start a cluster; returns when it serves")
     new.add_argument("--nodes", type=int, default=3)
     new.add_argument("--workers", type=int, default=1, help="of each node")
+    new.add_argument("--zones", type=lambda text: text.split(","), default=[], help="of each node, such as a,b,c")
     new.add_argument("--dir", default=str(ROOT / "build" / "cluster"))
     new.add_argument("--base-port", type=int, default=21_000)
     new.add_argument("--peers", choices=("mtls", "insecure"), default="mtls")
@@ -355,7 +387,7 @@ def main() -> int:
 
 def act(options: argparse.Namespace) -> None:
     if options.verb == "up":
-        cluster = up(options.dir, options.nodes, options.workers, options.base_port, options.peers)
+        cluster = up(options.dir, options.nodes, options.workers, options.base_port, options.peers, options.zones)
         print(json.dumps({"clients": cluster.clients}))
         return
     cluster = last()

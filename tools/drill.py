@@ -6,6 +6,8 @@
     tools/drill kill-worker                 the same to a worker of the node that leads most groups, while clients
                                             write and read at the others
     tools/drill transfer                    groups are led by one node after the other, as operators wish it
+    tools/drill move --nodes 4              groups move to other nodes; some moves are cancelled, and in some the source
+                                            or the target is killed
     tools/drill wipe                        a node is killed and loses its log and rows
     tools/drill partition                   packets between some nodes are dropped for 1 to 10 s; as root
     tools/drill restart                     a node is stopped in order and started again, as for an upgrade
@@ -43,10 +45,11 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from nodedb_node.admin.orders import Done, Transfer
+from nodedb_node.admin.orders import CancelMove, Done, MoveGroup, Moving, Transfer, Unpin
 from nodedb_node.cli.ask import Asked
 from nodedb_node.errors import StartError
 from nodedb_node.membership.cluster import REPLICAS
+from nodedb_node.placement.overview import Overview
 from tools.bench.servers import free_ports
 from tools.cluster import Failed, Local, down, run_verb, wait_for
 from tools.histories import Clients, Finding, judge, now_us
@@ -58,6 +61,7 @@ from tools.transfers import Transfers
 CALM_S_MAX = 1.0
 PAUSE_S = (1.0, 10.0)
 TRANSFERS, TRANSFER_S_MAX = 50, 0.2
+MOVES = 6
 WHOLE_S = 90.0
 FIGURES_S = 1.0  # as old may be what a node tells of its groups
 FINDINGS_SHOWN = 3
@@ -101,13 +105,35 @@ class Drill:
 
     def transfer(self) -> str:
         document, asked = self.cluster.document(1), Asked(data_dir=str(self.cluster.data_dir(1)))
-        numbers = [node.number for node in document.nodes]
+        groups = self.settled().groups
         for i in range(TRANSFERS):
-            asked.order(Transfer(i % document.groups, self.rng.choice(numbers)), Done)
+            row = groups[i % len(groups)]
+            asked.order(Transfer(row.group, self.rng.choice(row.voters)), Done)
             time.sleep(self.rng.uniform(0, TRANSFER_S_MAX))
         for group in range(document.groups):
             asked.order(Transfer(group, 0), Done)
         return f"groups given to other leaders {TRANSFERS} times"
+
+    def move(self) -> str:
+        if self.cluster.nodes <= REPLICAS:
+            raise Failed(f"groups move only among more than {REPLICAS} nodes: give --nodes")
+        asked, groups = Asked(data_dir=str(self.cluster.data_dir(1))), self.settled().groups
+        nodes = self.cluster.places(self.cluster.document(1))
+        rows = self.rng.sample(groups, MOVES)
+        for row in rows:
+            ends = self.rng.choice(row.voters), self.rng.choice(sorted(nodes.keys() - set(row.voters)))
+            asked.order(MoveGroup(row.group, *ends), Moving)
+            time.sleep(self.rng.uniform(0, TRANSFER_S_MAX))
+            if row is not rows[-1] and self.rng.random() < 0.3:
+                with contextlib.suppress(StartError):  # it has finished already
+                    asked.order(CancelMove(row.group), Done)
+        node = nodes[self.rng.choice(ends)]
+        self.cluster.signal(node, signal.SIGKILL)
+        self.cluster.spawn(node)
+        self.settled()
+        for row in rows:
+            asked.order(Unpin(row.group), Done)  # the planner moves groups back during the next fault
+        return f"{MOVES} groups moved, and node {node} killed meanwhile"
 
     def kill(self, node: int, name: str) -> str:
         """One process of the node whose name begins so."""
@@ -188,6 +214,8 @@ class Drill:
     def mixed(self) -> str:
         if not self.next:
             self.next = [name for name in FAULTS if name != "mixed" and (name != "partition" or os.geteuid() == 0)]
+            if self.cluster.nodes <= REPLICAS:
+                self.next.remove("move")
             self.rng.shuffle(self.next)
         return FAULTS[self.next.pop()](self)
 
@@ -203,6 +231,22 @@ class Drill:
             return bool(found) and not {0, node} & found.keys()
 
         wait_for(led, lambda: f"groups of node {node} have no new leader", time.monotonic() + WHOLE_S)
+
+    def settled(self) -> Overview:
+        """Waits until no group moves any more."""
+        seen: list[Overview] = []
+
+        def rests() -> bool:
+            time.sleep(TRANSFER_S_MAX)
+            with contextlib.suppress(StartError):
+                seen[:] = [self.cluster.overview(1)]
+            return bool(seen) and seen[0].status.settled
+
+        def why() -> str:
+            return f"placement does not settle: {[(one.status, one.waiting) for one in seen]}"
+
+        wait_for(rests, why, time.monotonic() + WHOLE_S)
+        return seen[0]
 
     def whole(self) -> None:
         """Wait until every replica serves: the next fault may hit any node."""
@@ -236,6 +280,7 @@ FAULTS: dict[str, Callable[[Drill], str]] = {
     "kill-process": Drill.kill_process,
     "kill-worker": Drill.kill_worker,
     "transfer": Drill.transfer,
+    "move": Drill.move,
     "wipe": Drill.wipe,
     "partition": Drill.partition,
     "restart": Drill.restart,
@@ -276,8 +321,8 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
     """Runs the drill and returns what is wrong."""
     shared = [cluster.port(node) for node in cluster.numbers]
     direct = [cluster.port(node, 10 + worker) for node in cluster.numbers for worker in range(cluster.workers)]
-    clients = Clients(shared, direct, len(cluster.document(1).replicas), options.clients, options.keys, seed)
-    transfers = Transfers(shared, len(cluster.document(1).replicas), TRANSFERRING, seed)
+    clients = Clients(shared, direct, cluster.document(1).groups, options.clients, options.keys, seed)
+    transfers = Transfers(shared, cluster.document(1).groups, TRANSFERRING, seed)
     searches = Searches(shared, SEARCHING, seed)
     queries = Queries(shared, QUERYING if options.queries else 0, seed)
     run = Drill(cluster, seed)

@@ -265,6 +265,8 @@ class Worker:
             case 0:
                 if self.documents is not None:
                     self.documents.begin()
+                if self.reconciler is not None:
+                    self.reconciler.reporter.begin()
             case documents.REPLACE:
                 assert self.documents is not None, "only worker 0 has them"
                 wanted = msgspec.msgpack.decode(mail.data, type=documents.Replace)
@@ -316,6 +318,7 @@ class Worker:
         from nodedb_node.rpc.messages import Type
         from workers.shard.member_lanes import MemberLanes  # with them comes what a node that is alone never needs
         from workers.shard.reconciler import Reconciler
+        from workers.shard.reporter import Reporter
 
         assert self.lane is not None
         numbers = (cluster, self.boot.node_number, int(self.boot.worker))
@@ -330,8 +333,10 @@ class Worker:
             self.engine,
             self.sessions.local_admin,
         )
+        reporter = Reporter(self.log, self.store, self.engine, self.eviction, self.metrics, self.access.send)
+        idle, lost = self.turns.when_idle, self._lost_nodes
         self.reconciler = Reconciler(
-            cluster, numbers[2], self.log, self.groups, self.turns.when_idle, self._lost_nodes, self.loop, now_us
+            cluster, numbers[2], self.log, self.groups, idle, lost, self.loop, now_us, reporter
         )
         self.lane.answers[Type.STATE_HASHES] = self._state_hashes
         self.lane.later[Type.INDEX] = self.sessions.relay.on_lane

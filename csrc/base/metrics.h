@@ -73,6 +73,7 @@ typedef struct nd_metrics {
     uint64_t store_rows, store_answers, store_resident_rows, store_dirty_rows, store_dirty_bytes, store_memory_bytes;
     uint64_t store_checkpoints;
     uint64_t store_cold_reads, store_evictions, store_expired, store_data_bytes, keys_evicted;
+    uint64_t maxmemory_counted_bytes;        /* store_data_bytes without learners' rows; 0 without a maxmemory */
     uint64_t keyspace_hits, keyspace_misses; /* keys that commands which only read have found, or not */
     uint64_t index_behind;                   /* changes that the index process has not been told */
     uint64_t index_starts;

@@ -222,6 +222,7 @@ struct nd_engine {
     struct tls_state *tls;
     struct feed *feed;
     struct colds *colds;
+    uint64_t vshard_commands[ND_VSHARDS + 1]; /* run by this process; the last: ND_VSHARD_PRIVATE */
 };
 
 /* Whether transactions may have keys of several workers and groups: not before all versions of the cluster know how. */

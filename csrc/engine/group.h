@@ -87,6 +87,7 @@ static inline bool reads_group(const nd_cmdrow *row)
 static inline void count_command(nd_engine *e, uint32_t vshard)
 {
     e->m->groups[vshard * e->cfg.groups / ND_VSHARDS].commands++;
+    e->vshard_commands[vshard]++;
 }
 
 /* The group of a key, if its commands depend on who leads it; NULL: this node is alone with it. */

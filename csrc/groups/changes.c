@@ -32,7 +32,7 @@ void vshard_changed(nd_engine *e, uint32_t vshard, change how)
 {
     feed_vshard(e, vshard);
     if (how != CHANGE_FLUSHED)
-        watch_forget(&e->txns->watched);
+        watch_void(&e->txns->watched, vshard);
     blocking_changed_all(e);
     if (how == CHANGE_FLUSHED)
         tracking_flushed(e);

@@ -223,10 +223,34 @@ static bool evict(nd_engine *e, uint64_t bytes)
     return keys > 0 || !any;
 }
 
+void nd_engine_evict_counts(nd_engine *e, uint32_t first, uint32_t last, bool counts)
+{
+    evictor *x = e->evictor;
+    uint16_t n = 0;
+    ND_ASSERT(first <= last && last < ND_VSHARDS);
+    for (uint32_t i = 0; i < x->uncounted_n; i++)
+        if (x->uncounted[i] < first || x->uncounted[i] > last)
+            x->uncounted[n++] = x->uncounted[i];
+    for (uint32_t v = first; !counts && v <= last; v++)
+        if (v >= e->vshard_first && v <= e->vshard_last)
+            x->uncounted[n++] = (uint16_t)v;
+    x->uncounted_n = n;
+}
+
+uint64_t nd_engine_evict_counted_bytes(nd_engine *e)
+{
+    const evictor *x = e->evictor;
+    uint64_t all = nd_store_data_bytes(e->store), uncounted = 0;
+    for (uint32_t i = 0; i < x->uncounted_n; i++)
+        uncounted += nd_store_vshard_bytes(e->store, x->uncounted[i]);
+    return all > uncounted ? all - uncounted : 0;
+}
+
 void evict_look(nd_engine *e)
 {
     evictor *x = e->evictor;
-    const uint64_t bytes = x->bytes_max ? nd_store_data_bytes(e->store) : 0;
+    const bool may_exceed = x->bytes_max && nd_store_data_bytes(e->store) > x->bytes_max;
+    const uint64_t bytes = may_exceed ? nd_engine_evict_counted_bytes(e) : 0;
     bool refuses = bytes > x->bytes_max;
     if (refuses && x->policy != ND_EVICT_NONE && e->now_us >= x->again_us) {
         if (e->gathered_bytes > e->cfg.gather_bytes_max || is_waiting(e))

@@ -17,6 +17,9 @@
 #define ND_EVICT_VOLATILE 8 /* only keys that expire */
 /* bytes_max: of keys and values here; 0 = no bound. */
 void nd_engine_evict(nd_engine *e, uint32_t policy, uint64_t bytes_max);
+/* Sets whether the rows of vShards first..last count for that limit. At first all do. */
+void nd_engine_evict_counts(nd_engine *e, uint32_t first, uint32_t last, bool counts);
+uint64_t nd_engine_evict_counted_bytes(nd_engine *e);
 /* cffi:end */
 
 typedef struct evict_candidate {
@@ -35,7 +38,8 @@ typedef struct evictor { /* of the engine */
     uint8_t *last; /* key that was evicted last: more go when it has gone */
     uint32_t last_len, last_vshard;
     uint64_t last_us;
-    uint64_t again_us; /* none may go: when to look again */
+    uint64_t again_us;                           /* none may go: when to look again */
+    uint16_t uncounted[ND_VSHARDS], uncounted_n; /* vShards of this worker whose rows do not count, in no order */
 } evictor;
 
 void evict_used(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);

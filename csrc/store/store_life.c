@@ -228,6 +228,12 @@ uint64_t nd_store_changes(const nd_store *s) { return s->changes; }
 
 uint64_t nd_store_data_bytes(const nd_store *s) { return (int64_t)s->data_bytes > 0 ? s->data_bytes : 0; }
 
+uint64_t nd_store_vshard_bytes(const nd_store *s, uint32_t vshard)
+{
+    ND_ASSERT(vshard < ND_VSHARDS);
+    return (int64_t)s->vs[vshard].bytes > 0 ? s->vs[vshard].bytes : 0;
+}
+
 uint64_t nd_store_hash(nd_store *s, uint32_t vshard) { return nd_vs_of(s, vshard)->hash; }
 
 void nd_store_trim_heap(void) { malloc_trim(0); }

@@ -331,3 +331,5 @@ int nd_engine_call(nd_engine *e, uint32_t token, uint32_t worker, uint32_t vshar
         peer_forward(e, worker, row, vshard, argv, argc, &to);
     return 0;
 }
+
+const uint64_t *nd_engine_vshard_commands(const nd_engine *e) { return e->vshard_commands; }

@@ -32,7 +32,8 @@ int nd_engine_poll(nd_engine *e, uint64_t now_us, uint64_t stamp, uint32_t rung)
 int nd_engine_flush(nd_engine *e, uint64_t now_us);
 int nd_engine_expire(nd_engine *e, uint64_t now_us); /* deadline sweep; call every 100 ms or so */
 void nd_engine_leave(nd_engine *e); /* from now on each connection ends after the next reply that leaves nothing owed */
-uint32_t nd_engine_close_all(nd_engine *e); /* at the end of a drain; returns how many were open */
+uint32_t nd_engine_close_all(nd_engine *e);                    /* at the end of a drain; returns how many were open */
+const uint64_t *nd_engine_vshard_commands(const nd_engine *e); /* by vShard, how many commands were run here */
 
 /* Run an internal command in a worker (this one or another) and get its raw reply through nd_engine_call_next. argv[0] is the
  * name. vshard chooses the group for ND_CMD_GROUP_ALL, and is the key's vShard otherwise. 0, -ENOENT, -EAGAIN (ring full). */

@@ -39,6 +39,7 @@ INDEX = """nodedb-node
 /metrics  Prometheus metrics
 /status   the status document, JSON
 /api/v1/write  Prometheus remote write
+/placement  where the groups are, their moves and the plan, JSON
 """
 
 
@@ -53,10 +54,11 @@ class Endpoints:
         loops: Callable[[], Iterable[LoopMetrics]],
         order: Callable[[AnyOrder], Awaitable[Struct]],
         enter: Enter,
+        placement: Callable[[], Awaitable[Struct]],
         only_tls: bool = False,
     ) -> None:
         self.remote_write = RemoteWrite(enter, only_tls)
-        self._order = order
+        self._order, self._placement = order, placement
         self._facts = facts
         self._document = document
         self._metrics = CollectorRegistry(auto_describe=False)
@@ -100,6 +102,9 @@ class Endpoints:
     async def status(self, _: Request) -> Response:
         return Response(msgspec.json.encode(self._document()), media_type="application/json")
 
+    async def placement(self, _: Request) -> Response:
+        return Response(msgspec.json.encode(await self._placement()), media_type="application/json")
+
 
 async def _body(request: Request) -> bytes:
     body = b""
@@ -131,6 +136,7 @@ def application(endpoints: Endpoints) -> Starlette:
             Route("/readyz", endpoints.ready),
             Route("/metrics", endpoints.metrics),
             Route("/status", endpoints.status),
+            Route("/placement", endpoints.placement),
             Route("/cluster", endpoints.cluster, methods=["POST"]),
             Route(PATH, endpoints.remote_write.write, methods=["POST"]),
         ]

@@ -21,6 +21,7 @@ from nodedb_node.admin.readiness import readiness
 from nodedb_node.membership.cluster import REPLICAS, node_of
 from nodedb_node.multiraft.messages import Reason
 from nodedb_node.native.metrics import GroupRow, Histogram, IndexRow, bucket_of, bucket_start
+from nodedb_node.placement.tracker import PHASES
 from nodedb_node.raft.messages import Role
 
 GROUP_COUNTS: dict[str, Callable[[GroupRow], bool]] = {
@@ -28,6 +29,8 @@ GROUP_COUNTS: dict[str, Callable[[GroupRow], bool]] = {
     "halted": lambda row: row.reason == Reason.HALTED,
     "stuck": lambda row: row.reason not in (Reason.MOVES, Reason.APPLYING, Reason.ELSEWHERE),
 }
+
+RECENT_S = 3600
 
 Samples = Iterable[tuple[list[str], float]]
 
@@ -51,6 +54,7 @@ class NodeCollector(Collector):
 def families(facts: NodeFacts, loops: tuple[LoopMetrics, ...]) -> Iterator[Metric]:
     """Every family of the registry."""
     yield from _node(facts)
+    yield from _placement(facts)
     yield from _peers(facts.peers)
     for metric in registry.PROCESS_METRICS:
         yield _simple(metric, _process_samples(metric, facts.processes))
@@ -95,6 +99,18 @@ def _node(facts: NodeFacts) -> Iterator[Metric]:
     counts = [(registry.GROUPS_THIN, _without_spare(facts)), (registry.ADMIN_REFUSALS, facts.admin_refusals)]
     for metric, value in (*disk, *counts):
         yield _simple(metric, [([], value)])
+
+
+def _placement(facts: NodeFacts) -> Iterator[Metric]:
+    moves, undone = facts.moves, facts.cluster.undone if facts.cluster else ()
+    yield _simple(registry.MOVES, (([phase], sum(move.phase == phase for move in moves)) for phase in PHASES))
+    values = {
+        registry.MOVES_BLOCKED: sum(bool(move.blocked) for move in moves),
+        registry.MOVES_LEFT: sum(move.bytes_total - move.bytes for move in moves),
+        registry.MOVES_UNDONE: sum(facts.wall_ms // 1000 < one.at_s + RECENT_S for one in undone),
+        registry.PLACEMENT_PAUSED: int(facts.cluster is not None and facts.cluster.paused),
+    }
+    yield from (_simple(metric, [([], value)]) for metric, value in values.items())
 
 
 def _without_spare(facts: NodeFacts) -> int:

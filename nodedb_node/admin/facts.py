@@ -16,6 +16,8 @@ from msgspec import Struct
 from nodedb_node.ids import Process
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.native.metrics import Block, CommandRow
+from nodedb_node.placement.overview import VShardRow
+from nodedb_node.placement.tracker import Progress
 from nodedb_node.rpc.reports import Report
 from nodedb_node.transport.board import LaneBoard
 
@@ -75,6 +77,7 @@ class Disk(Struct, frozen=True):
 
     size_bytes: int
     free_bytes: int
+    used_bytes: int = 0  # with `free_bytes` less than the size, if the file system reserves blocks
 
 
 class Limits(Struct, frozen=True, kw_only=True):
@@ -123,6 +126,8 @@ class NodeFacts(Struct, frozen=True, kw_only=True):
     lanes: tuple[tuple[str, LaneBoard], ...] = ()  # by process, of those that have one
     cluster: Cluster | None = None  # None: the node is alone
     reports: Mapping[str, Report] = {}  # of other nodes, by their ids
+    moves: tuple[Progress, ...] = ()  # of the whole cluster; only with `usage`
+    busiest: tuple[VShardRow, ...] = ()  # likewise
 
     @property
     def uptime_seconds(self) -> float:

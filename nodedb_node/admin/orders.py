@@ -61,6 +61,38 @@ class Transfer(Struct, frozen=True, tag="transfer group"):
     node: int
 
 
+class MoveGroup(Struct, frozen=True, tag="move group"):
+    """Moves the group's copy from one node to another, and pins the group."""
+
+    group: int
+    source: int
+    target: int
+
+
+class Moving(Struct, frozen=True):
+    """The move is recorded; `epoch` identifies it among the group's moves."""
+
+    epoch: int
+
+
+class CancelMove(Struct, frozen=True, tag="cancel move"):
+    """Undoes the group's move."""
+
+    group: int
+
+
+class Unpin(Struct, frozen=True, tag="unpin group"):
+    """The planner may move the group again."""
+
+    group: int
+
+
+class Pause(Struct, frozen=True, tag="pause placement"):
+    """Stops or resumes balancing by count and load."""
+
+    paused: bool
+
+
 class FinishUpgrade(Struct, frozen=True, tag="finish upgrade"):
     """Every node has the newer version: the cluster uses what it brings."""
 
@@ -147,4 +179,8 @@ AnyOrder = (
     | FindPlaces
     | Check
     | Resume
+    | MoveGroup
+    | CancelMove
+    | Unpin
+    | Pause
 )

@@ -112,6 +112,8 @@
     const found = now.reasons.map((reason) => [reason, true]);
     if (now.limited_by.name !== "none") found.push([`Limited by ${now.limited_by.name}: ${now.limited_by.detail}`, false]);
     if (now.peers.insecure) found.push(["Peers are not authenticated: anyone can act as a node.", false]);
+    if (now.paused) found.push(["Balancing is paused: nodedb-node placement resume starts it again.", false]);
+    for (const move of now.moves) if (move.blocked) found.push([`The move of group ${move.group} is blocked: ${move.blocked}`, true]);
     const shown = children(byId("notes"), found.length, () => made("p"));
     found.forEach(([text, bad], at) => {
       say(shown[at], text);
@@ -221,6 +223,7 @@
   function about(node, now) {
     if (!node.number) return `${node.clients} · ${now.groups} groups`;
     const parts = [node.clients, `leads ${node.led} groups`];
+    if (node.zone) parts.unshift(`zone ${node.zone}`);
     if (node.reached < now.workers.length)
       parts.push(node.reached ? `${node.reached} of ${now.workers.length} workers reached` : "UNREACHABLE");
     if (node.behind) parts.push(`${count(node.behind)} entries behind`);
@@ -298,6 +301,36 @@
     table(byId("tables"), ["table", "state", "rows", "refused", "memory", "scanned"], others);
   }
 
+  function moves(now) {
+    byId("moving").hidden = !now.moves.length;
+    const rows = now.moves.map((move) => {
+      const percent = move.bytes_total ? ` (${Math.floor((100 * move.bytes) / move.bytes_total)} %)` : "";
+      const progress = `${bytes(move.bytes)} of ${bytes(move.bytes_total)}${percent}`;
+      return [String(move.group), `node ${move.from}`, `node ${move.to}`, move.phase, progress, move.reason, [move.blocked, true]];
+    });
+    table(byId("moves"), ["group", "from", "to", "phase", "progress", "reason", "blocked"], rows);
+  }
+
+  function zones(now) {
+    byId("zoned").hidden = !now.nodes.some((node) => node.zone);
+    const rows = [...new Set(now.nodes.map((node) => node.zone))].sort().map((zone) => {
+      const nodes = now.nodes.filter((node) => node.zone === zone);
+      const ready = nodes.filter((node) => node.report?.ready).length;
+      const row = [zone || "none", nodes.map((node) => node.number).join(", "), [`${ready} of ${nodes.length}`, ready < nodes.length]];
+      return [...row, count(sum(nodes, (node) => node.report?.replicas?.length)), count(sum(nodes, (node) => node.led))];
+    });
+    table(byId("zones"), ["zone", "nodes", "ready", "replicas", "groups led"], rows);
+  }
+
+  function busiest(now) {
+    byId("busy").hidden = !now.busiest.length;
+    const rows = now.busiest.map((one) => {
+      const row = [String(one.vshard), String(one.group), `node ${one.leader}`];
+      return [...row, count(one.commands_per_second), `${(100 * one.cores).toFixed(1)} %`, bytes(one.bytes)];
+    });
+    table(byId("vshards"), ["vShard", "group", "leader", "commands/s", "CPU", "size"], rows);
+  }
+
   function jobs(now) {
     const rows = now.workers.map((worker) => {
       const share = now.dirty_bytes_max ? Math.round((100 * worker.dirty_bytes) / now.dirty_bytes_max) : 0;
@@ -324,7 +357,7 @@
       if (!answer.ok) throw new Error(`HTTP status ${answer.status}`);
       const now = await answer.json();
       answeredAt = performance.now();
-      for (const part of [heading, notes, tiles, map, processes, indexes, jobs]) part(now);
+      for (const part of [heading, notes, tiles, map, processes, moves, zones, busiest, indexes, jobs]) part(now);
       earlier = now;
       earlier.answeredAt = answeredAt;
       name(document.body, "");

@@ -159,6 +159,12 @@ WORKER_METRICS: tuple[Metric, ...] = (
     ),
     _level("store_memory_bytes", "store_memory_bytes", "bytes", "Memory used by the store."),
     _level("store_data_bytes", "store_data_bytes", "bytes", "Size of all keys and values, in memory and on disk."),
+    _level(
+        "maxmemory_counted_bytes",
+        "maxmemory_counted_bytes",
+        "bytes",
+        "Size of the keys and values that count for maxmemory: all but learners'. Measured only while it is set.",
+    ),
     _count("keys_evicted", "keys_evicted", "keys", "Keys evicted because of maxmemory."),
     _count("store_checkpoints", "store_checkpoints", "checkpoints", "Checkpoints finished."),
     _count("keyspace_hits", "keyspace_hits", "keys", "Keys found by read-only commands."),
@@ -265,6 +271,11 @@ GROUPS_THIN = _node(
     "groups",
     "Groups led here that would stop if one more node failed (clusters of three or more).",
 )
+MOVES = _node("moves", "moves", "Moves of groups under way in the whole cluster, by phase.", ("phase",))
+MOVES_BLOCKED = _node("moves_blocked", "moves", "Moves in the whole cluster that wait for something or stand still.")
+MOVES_LEFT = _node("moves_remaining_bytes", "bytes", "Bytes that the moves under way have yet to copy.")
+MOVES_UNDONE = _node("moves_undone_recently", "moves", "Moves in the whole cluster that were undone in the last hour.")
+PLACEMENT_PAUSED = _node("placement_paused", "1", "1 while balancing by count and load is paused.")
 ADMIN_REFUSALS = Metric(
     name="admin_refusals",
     kind=Kind.COUNTER,
@@ -275,6 +286,7 @@ ADMIN_REFUSALS = Metric(
 )
 NODE_METRICS: tuple[Metric, ...] = (
     *(INFO, READY, READY_CHECK, START_TIME, DISK_SIZE, DISK_FREE, DISK_FLOOR, GROUPS_THIN, ADMIN_REFUSALS),
+    *(MOVES, MOVES_BLOCKED, MOVES_LEFT, MOVES_UNDONE, PLACEMENT_PAUSED),
 )
 
 PEERS_INSECURE = _node("peers_insecure", "1", "1 while peers are not authenticated.")

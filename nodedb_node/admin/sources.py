@@ -15,8 +15,10 @@ from nodedb_node import __version__
 from nodedb_node.admin.facts import Disk, Limits, Lives, NodeFacts, PeerFacts, ProcessFacts, State, Usage
 from nodedb_node.host.boot import Boot
 from nodedb_node.ids import CONTROL, Process, process_name
+from nodedb_node.placement.overview import VShardRow
+from nodedb_node.placement.tracker import Progress
 from nodedb_node.routing.partition import VSHARDS, groups_of_worker
-from nodedb_node.rpc.reports import Report
+from nodedb_node.rpc.reports import Holdings, Report, WorkerState
 from nodedb_node.transport import board
 from nodedb_node.transport.board import LaneBoard
 
@@ -40,6 +42,7 @@ class Sources:
         self.draining = False
         self.cluster = boot.cluster
         self.reports: Callable[[], Mapping[str, Report]] = dict  # of other nodes
+        self.placement: Callable[[], tuple[tuple[Progress, ...], tuple[VShardRow, ...]]] = lambda: ((), ())
         self.peers = PeerFacts()
         self.admin_refusals = 0
 
@@ -47,6 +50,7 @@ class Sources:
         """Everything now; what processes use only with `usage`."""
         boot, now_us = self._boot, boottime_us()
         config = boot.config
+        moves, busiest = self.placement() if usage else ((), ())
         return NodeFacts(
             version=__version__,
             node_id=boot.node_id,
@@ -75,6 +79,22 @@ class Sources:
             lanes=self._lanes() if usage else (),
             cluster=self.cluster,
             reports=self.reports(),
+            moves=moves,
+            busiest=busiest,
+        )
+
+    def holdings(self, states: Mapping[int, WorkerState], data_bytes: int) -> Holdings:
+        """This node for the planner. states: what its workers have told, by process."""
+        boot, disk = self._boot, _disk(self._boot.data_dir) or Disk(0, 0)
+        workers = [Process(worker + 1) for worker in range(boot.workers)]
+        ready = all(worker in states and self._lives.life(worker).state is State.READY for worker in workers)
+        return Holdings(
+            serves=ready and not self.draining,
+            workers=tuple(states.get(worker, WorkerState()) for worker in workers),
+            disk_bytes=disk.used_bytes + disk.free_bytes,
+            disk_used_bytes=disk.used_bytes,
+            disk_spare_bytes=max(0, disk.free_bytes - boot.config.wal.floor_bytes),
+            data_bytes=data_bytes,
         )
 
     def _lanes(self) -> tuple[tuple[str, LaneBoard], ...]:
@@ -171,4 +191,5 @@ def _disk(path: str) -> Disk | None:
         found = os.statvfs(path)
     except OSError:
         return None
-    return Disk(size_bytes=found.f_blocks * found.f_frsize, free_bytes=found.f_bavail * found.f_frsize)
+    blocks = found.f_blocks, found.f_bavail, found.f_blocks - found.f_bfree
+    return Disk(*(count * found.f_frsize for count in blocks))

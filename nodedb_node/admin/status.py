@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from nodedb_node.admin.facts import NodeFacts, PeerFacts, ProcessFacts, State, Usage
 from nodedb_node.admin.loops import LoopMetrics
@@ -21,6 +22,8 @@ from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import node_of
 from nodedb_node.multiraft.messages import REASON_TEXT, Reason
 from nodedb_node.native.metrics import Histogram, IndexRow
+from nodedb_node.placement.overview import VShardRow
+from nodedb_node.placement.tracker import Progress
 from nodedb_node.raft.messages import Role
 from nodedb_node.rpc.reports import Replica, Report
 from nodedb_node.transport.board import LaneBoard
@@ -160,6 +163,7 @@ class Node(Struct, frozen=True, kw_only=True):
     led: int
     behind: int | None
     report: Report | None = None
+    zone: str = ""
 
 
 class Job(Struct, frozen=True, kw_only=True):
@@ -217,6 +221,10 @@ class Document(Struct, frozen=True, kw_only=True):
     leaders: dict[int, int] = {}  # group → node that operators want to lead it
     nodes_to_lose: int | None = None  # how many may fail before a key cannot be written; None = not all groups tell
     jobs: tuple[Job, ...] = ()
+    paused: bool = False  # balancing by count and load
+    pinned: tuple[int, ...] = ()  # groups
+    moves: tuple[Progress, ...] = ()  # of the whole cluster
+    busiest: tuple[VShardRow, ...] = ()  # likewise
 
 
 def document(now: NodeFacts, earlier: NodeFacts | None, loops: Iterable[LoopMetrics] = ()) -> Document:
@@ -270,6 +278,10 @@ def document(now: NodeFacts, earlier: NodeFacts | None, loops: Iterable[LoopMetr
         leaders=now.cluster.leaders if now.cluster else {},
         nodes_to_lose=_nodes_to_lose(nodes, now.groups),
         jobs=tuple(_job(loop) for loop in loops),
+        paused=now.cluster is not None and now.cluster.paused,
+        pinned=now.cluster.pinned if now.cluster else (),
+        moves=now.moves,
+        busiest=now.busiest,
     )
 
 
@@ -315,6 +327,7 @@ def _nodes(now: NodeFacts, own: Report) -> Iterator[Node]:
         behind[node_of(row.member)] = max(row.behind, behind.get(node_of(row.member), 0))
     for node in now.cluster.nodes if now.cluster else ():
         here = node.node_id == now.node_id
+        report = own if here else now.reports.get(node.node_id)
         yield Node(
             number=node.number,
             node_id=node.node_id,
@@ -323,7 +336,8 @@ def _nodes(now: NodeFacts, own: Report) -> Iterator[Node]:
             reached=len(now.workers) if here else sessions[NodeId(node.node_id)],
             led=leaders[node.number],
             behind=behind.get(node.number),
-            report=own if here else now.reports.get(node.node_id),
+            report=replace(report, holdings=None) if report else None,
+            zone=node.zone,
         )
 
 

@@ -16,6 +16,7 @@ from nodedb_node.cli.start import flags
 from nodedb_node.cli.status import ANSWER_BYTES_MAX, ask, configured, connect, parse, running, token_of
 from nodedb_node.config import Config
 from nodedb_node.errors import UNREADABLE, Exit, StartError
+from nodedb_node.placement.overview import Overview
 
 T = TypeVar("T", bound=Struct)
 SECONDS = 30  # the cluster may need some to decide
@@ -40,11 +41,25 @@ class Asked(Struct, frozen=True):
 
     def document(self) -> Document:
         """The node's status; StartError in one line when there is none."""
+        return self._get("/status", Document)
+
+    def overview(self) -> Overview:
+        """The groups and their moves, as all nodes report them now."""
+        return self._get("/placement", Overview)
+
+    def placement(self) -> Overview:
+        """As `overview`, but refused while the cluster's upgrade is not finished."""
+        found = self.overview()
+        if found.refusal:
+            raise StartError(Exit.UNAVAILABLE, found.refusal)
+        return found
+
+    def _get(self, path: str, kind: type[T]) -> T:
         config = load_config(self.config_file, flags({"data_dir": self.data_dir}))
         host, port = self._place(config)
-        raw = ask(host, port, token_of(config, self.token_file), self._trusted(config))
+        raw = ask(host, port, token_of(config, self.token_file), self._trusted(config), path)
         try:
-            return msgspec.json.decode(raw, type=Document)
+            return msgspec.json.decode(raw, type=kind)
         except UNREADABLE as error:
             line = f"{host}:{port} answers, but not with a status this version knows ({error})"
             raise StartError(Exit.UNAVAILABLE, line) from error

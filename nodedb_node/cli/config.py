@@ -17,7 +17,7 @@ A node needs no configuration. Each of these sources overrides the one before it
 1. The defaults below.
 2. A TOML file, named by `--config FILE` or `NODEDB_CONFIG`. It can be UTF-8, or UTF-16 with a byte-order mark.
 3. Environment variables named `NODEDB_SECTION_KEY`, such as `NODEDB_CLIENTS_PORT=6380`.
-4. The options of `nodedb-node start`: `--data-dir` ([node] data_dir), `--bind` ([node] bind),
+4. The options of `nodedb-node start`: `--data-dir` ([node] data_dir), `--bind` ([node] bind), `--zone` ([node] zone),
    `--port` ([clients] port), `--worker-port` ([clients] worker_port), `--http-port` ([http] port),
    `--peer-port` ([peers] port), `--peer-worker-port` ([peers] worker_port), `--peers` ([peers] security),
    `--workers` ([cpu] workers), `--cores` ([cpu] cores) and `--log-level` ([log] level).

@@ -8,10 +8,12 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 import click
+import msgspec
 
-from nodedb_node.admin.orders import Done, Transfer
+from nodedb_node.admin.orders import CancelMove, Done, MoveGroup, Moving, Transfer, Unpin
 from nodedb_node.admin.status import Document
 from nodedb_node.cli.ask import Asked, asks_a_node
+from nodedb_node.cli.progress import wait_for_move
 from nodedb_node.cli.status import printable, table
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.routing.partition import vshards_of_group, worker_of_group
@@ -37,9 +39,13 @@ def command() -> None:
 
 
 @command.command("list")
+@click.option("--json", "as_json", is_flag=True, help="print JSON: vShards, leader, voters, learners, pinned")
 @asks_a_node
-def list_(**asked: str | None) -> int:
+def list_(as_json: bool, **asked: str | None) -> int:
     """Every group: its slots, who leads it, where its replicas are, and how many of these may fail."""
+    if as_json:
+        click.echo(msgspec.json.encode(Asked(**asked).overview().groups).decode())
+        return Exit.OK.value
     document = _document(Asked(**asked))
     for line in table(COLUMNS, (_row(document, group) for group in range(document.groups))):
         click.echo(printable(line))
@@ -77,6 +83,31 @@ def transfer(group: int, node: int | None, auto: bool, **asked: str | None) -> i
             line = f"it is decided, but {now}: node {node} takes over when it answers and has caught up"
             raise StartError(Exit.TEMPORARY, line)
         time.sleep(LOOK_S)
+    return Exit.OK.value
+
+
+@command.command("move")
+@click.argument("group", type=int)
+@click.option("--from", "source", type=int, metavar="NODE", help="the node that gives up its copy")
+@click.option("--to", "target", type=int, metavar="NODE", help="the node that gets a copy")
+@click.option("--no-wait", is_flag=True, help="return as soon as the move is recorded")
+@click.option("--cancel", is_flag=True, help="undo the move that is under way")
+@click.option("--auto", is_flag=True, help="unpin the group, so that the planner may move it again")
+@asks_a_node
+def move(
+    group: int, source: int | None, target: int | None, no_wait: bool, cancel: bool, auto: bool, **asked: str | None
+) -> int:
+    """Move one copy of GROUP to another node while clients keep working. The group is then pinned: until --auto, the
+    planner moves it only for a repair."""
+    of = Asked(**asked)
+    if source is not None and target is not None and not (cancel or auto):
+        moving = of.order(MoveGroup(group, source, target), Moving)
+        if not no_wait:
+            wait_for_move(of, group, target, moving.epoch)
+    elif source is None and target is None and cancel != auto and not no_wait:
+        of.order(CancelMove(group) if cancel else Unpin(group), Done)
+    else:
+        raise StartError(Exit.USAGE, "give either --from NODE --to NODE [--no-wait], or --cancel, or --auto")
     return Exit.OK.value
 
 
@@ -121,6 +152,9 @@ def _slots(document: Document, group: int) -> str:
 def _remarks(document: Document, group: int, replicas: Iterable[Held], leader: int) -> Iterator[str]:
     if wanted := document.leaders.get(group):
         yield "led as asked for" if wanted == leader else f"node {wanted} is to lead"
+    if group in document.pinned:
+        yield "pinned"
+    yield from (f"moving from node {m.source} to node {m.target}" for m in document.moves if m.group == group)
     yield from (f"node {one.node}: {one.replica.reason}" for one in replicas if one.replica.reason)
 
 

@@ -30,6 +30,8 @@ VERBS = {
     "token": "permissions to join the cluster",
     "node": "the nodes of the cluster, and how they leave it",
     "group": "the groups that keys are in, and who leads them",
+    "vshard": "the vShards, with their sizes and loads",
+    "placement": "moves of groups between nodes, and the plan",
     "upgrade": "the upgrade of a cluster to a newer version",
     "peer": "other nodes, as this one can talk to them",
 }

@@ -1,11 +1,14 @@
-"""nodedb-node node: the nodes of the cluster, and how they leave it."""
+"""nodedb-node node: the nodes of the cluster, and how they leave it. World file: the terminal."""
 
 from __future__ import annotations
+
+import sys
 
 import click
 
 from nodedb_node.admin.orders import Done, Drain, Remove
 from nodedb_node.cli.ask import Asked, asks_a_node
+from nodedb_node.cli.progress import wait_for_drain
 from nodedb_node.cli.status import cluster_lines
 from nodedb_node.errors import Exit
 
@@ -31,10 +34,14 @@ def list_(**asked: str | None) -> int:
 @command.command("drain")
 @click.argument("number", type=int)
 @click.option("--cancel", is_flag=True, help="let it stay after all")
+@click.option("--wait/--no-wait", default=None, help="wait until it holds no groups (default: only on a terminal)")
 @asks_a_node
-def drain(number: int, cancel: bool, **asked: str | None) -> int:
+def drain(number: int, cancel: bool, wait: bool | None, **asked: str | None) -> int:
     """Take a node that runs out of the cluster: it hands over what it has, and ends when nothing depends on it."""
-    Asked(**asked).order(Drain(number, stay=cancel), Done)
+    of = Asked(**asked)
+    of.order(Drain(number, stay=cancel), Done)
+    if not cancel and (sys.stdout.isatty() if wait is None else wait):
+        wait_for_drain(of, number)
     return Exit.OK.value
 
 

@@ -28,6 +28,7 @@ from nodedb_node.supervisor.run import run
 @click.option(
     "--join", metavar="HOST:PORT", help="become a member of this node's cluster; later, look there for the others"
 )
+@click.option("--zone", metavar="NAME", help="the rack or availability zone; copies of a key go to different zones")
 @click.option("--token", metavar="TOKEN", help="what allows it: nodedb-node token create, on a member")
 @click.option("--log-level", metavar="LEVEL", help="debug, info, warning or error (default info)")
 def command(config_file: str | None, join: str | None, token: str | None, **options: str | None) -> int:
@@ -65,6 +66,7 @@ def _join(config: Config, address: str, token: str) -> Config:
 KEYS = {
     "data_dir": ("node", "data_dir"),
     "bind": ("node", "bind"),
+    "zone": ("node", "zone"),
     "port": ("clients", "port"),
     "worker_port": ("clients", "worker_port"),
     "http_port": ("http", "port"),

@@ -161,11 +161,11 @@ def connect(host: str, port: int, ca: str, seconds: float = ANSWER_SECONDS) -> h
     return http.client.HTTPSConnection(host, port, timeout=seconds, context=context)
 
 
-def ask(host: str, port: int, token: bytes = b"", ca: str = "") -> bytes:
+def ask(host: str, port: int, token: bytes = b"", ca: str = "", path: str = "/status") -> bytes:
     """The document's bytes; StartError in one line when there are none."""
     connection = connect(host, port, ca)
     try:
-        connection.request("GET", "/status", headers={"Authorization": f"Bearer {token.decode()}"} if token else {})
+        connection.request("GET", path, headers={"Authorization": f"Bearer {token.decode()}"} if token else {})
         answer = connection.getresponse()
         raw = answer.read(ANSWER_BYTES_MAX)
         if answer.status == 401:
@@ -293,7 +293,8 @@ def node_row(node: Node, workers: int) -> tuple[str, ...]:
 
 def cluster_lines(document: Document) -> Iterator[str]:
     """All nodes, how much more may go wrong, and why a node is not ready."""
-    yield from table(NODE_COLUMNS, (node_row(node, len(document.workers)) for node in document.nodes))
+    rows = ((*node_row(node, len(document.workers)), node.zone) for node in document.nodes)
+    yield from table((*NODE_COLUMNS, "zone" if any(node.zone for node in document.nodes) else ""), rows)
     match document.nodes_to_lose:
         case None:
             yield "some groups have no leader that answers now"

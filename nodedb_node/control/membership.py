@@ -30,6 +30,7 @@ from nodedb_node.membership.cluster import Cluster, Node
 from nodedb_node.membership.documents import Members, Replaced, Token
 from nodedb_node.membership.placement import holders
 from nodedb_node.membership.rules import Refused
+from nodedb_node.placement import table
 
 T = TypeVar("T")
 AGAIN_S = 0.05
@@ -150,7 +151,8 @@ class Membership:
             wanted = decide(members)
             if wanted == members:
                 return members
-            wanted = replace(wanted, cluster=replace(wanted.cluster, epoch=members.cluster.epoch + 1))
+            fitted = table.fitted(wanted.cluster, wall_s())
+            wanted = replace(wanted, cluster=replace(fitted, epoch=members.cluster.epoch + 1))
             ended: asyncio.Future[Replaced] = loop.create_future()
             self._documents.replace(documents.MEMBERS, wanted, partial(_end, ended))
             how = await ended
@@ -159,6 +161,10 @@ class Membership:
             why = how.why or why
             await asyncio.sleep(AGAIN_S)  # the newer document is on its way here
         raise Refused(f"the cluster cannot be changed now: {why}")
+
+    async def change_cluster(self, decide: Callable[[Cluster], Cluster]) -> Cluster:
+        """As `change`, for a decision that does not concern tokens."""
+        return (await self.change(lambda members: replace(members, cluster=decide(members.cluster)))).cluster
 
     async def announce(self) -> None:
         """Tell the others where this node is, if it started at other ports or another address than they know."""
@@ -310,4 +316,5 @@ def here(boot: Boot, number: int, was_alone: bool) -> Node:
         peer_workers=ports.peers[1],
         tls_workers=ports.tls_workers[0] if ports.tls_workers else 0,
         was_alone=was_alone,
+        zone=boot.config.node.zone,
     )

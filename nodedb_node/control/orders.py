@@ -6,11 +6,13 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
 from nodedb_node.admin.orders import (
     AnyOrder,
+    CancelMove,
     Check,
     CreateToken,
     Done,
@@ -19,6 +21,9 @@ from nodedb_node.admin.orders import (
     FinishUpgrade,
     Gather,
     ListTokens,
+    MoveGroup,
+    Moving,
+    Pause,
     Places,
     Remove,
     Resume,
@@ -26,13 +31,18 @@ from nodedb_node.admin.orders import (
     Token,
     Tokens,
     Transfer,
+    Unpin,
 )
 from nodedb_node.control.joinserver import JoinServer
 from nodedb_node.control.membership import Membership, wall_s
 from nodedb_node.host.boot import Boot
 from nodedb_node.ids import CONTROL
 from nodedb_node.membership.rules import USES_MAX, Refused
+from nodedb_node.placement import table
 from nodedb_node.transport import board
+
+if TYPE_CHECKING:
+    from nodedb_node.control.balancer import Balancer
 
 SECONDS_MAX = 7 * 86_400
 NOTICED_S = 3.0  # by then everybody knows of a node that has died
@@ -43,9 +53,15 @@ class Orders:
     """The operators' orders, as one control process carries them out."""
 
     def __init__(
-        self, boot: Boot, membership: Membership, joining: JoinServer, levels: Callable[[], Mapping[int, int]]
+        self,
+        boot: Boot,
+        membership: Membership,
+        joining: JoinServer,
+        levels: Callable[[], Mapping[int, int]],
+        balancer: Callable[[], Balancer | None],
     ) -> None:
-        """levels: of each node that answers, by its number."""
+        """levels: of each node that answers, by its number. balancer: None while the node is alone."""
+        self._balancer = balancer
         self._boot, self._membership, self._joining, self._levels = boot, membership, joining, levels
 
     async def carry_out(self, order: AnyOrder) -> Struct:
@@ -77,7 +93,23 @@ class Orders:
                 await self._membership.check(order)
             case Transfer():
                 await self._membership.lead(order.group, order.node)
+            case MoveGroup():
+                return await self._move(order)
+            case CancelMove(group):
+                await self._membership.change_cluster(lambda cluster: table.cancel(cluster, group, wall_s()))
+            case Unpin(group):
+                await self._membership.change_cluster(lambda cluster: table.unpin(cluster, group))
+            case Pause(paused):
+                await self._membership.change_cluster(lambda cluster: table.pause(cluster, paused))
         return Done()
+
+    async def _move(self, order: MoveGroup) -> Moving:
+        balancer = self._balancer()
+        if balancer is None:
+            raise Refused("this node is alone: join other nodes first (nodedb-node token create)")
+        move = (await balancer.move(order.group, order.source, order.target)).move_of(order.group)
+        assert move is not None
+        return Moving(move.epoch)
 
     async def _create(self, order: CreateToken) -> Token:
         if not (1 <= order.uses <= USES_MAX and 1 <= order.seconds <= SECONDS_MAX):

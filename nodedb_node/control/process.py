@@ -17,6 +17,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 import uvloop
+from msgspec.structs import replace
 
 from nodedb_node import log
 from nodedb_node.admin.app import Endpoints, application
@@ -49,12 +50,14 @@ from nodedb_node.membership.rules import Refused
 from nodedb_node.metadata.catalog import Catalog
 from nodedb_node.metadata.securitycatalog import rows
 from nodedb_node.multiraft.messages import Reason
+from nodedb_node.placement.overview import Overview, alone
 from nodedb_node.raft.messages import Role
 from nodedb_node.rpc import reports
-from nodedb_node.rpc.reports import Report
+from nodedb_node.rpc.reports import Holdings, Report
 from nodedb_node.transport.nodelane import NodeLane
 
 if TYPE_CHECKING:
+    from nodedb_node.control.balancer import Balancer
     from nodedb_node.control.discovery import Discovery
     from nodedb_node.control.reports import Reports
 
@@ -88,6 +91,7 @@ class Control:
         self._ticks = 0
         self._reports: Reports | None = None  # with other nodes
         self._finder: Discovery | None = None  # of them
+        self._balancer: Balancer | None = None
         self._stop = asyncio.Event()
         self._tasks = set[asyncio.Task[None]]()
 
@@ -118,7 +122,7 @@ class Control:
         await self._stop.wait()
         self._sources.draining = True
         await self._workers_gone()
-        for task in ticking:
+        for task in (*ticking, *self._tasks):
             task.cancel()
         await self._lane_drained()
         await server.stop()
@@ -138,6 +142,9 @@ class Control:
         if self._reports is None:
             self._look_at_leaders(asyncio.get_running_loop(), Leaders(self._boot, self._memory))
             self._reports = self._exchange_reports()
+            self._balancer = self._balance(self._reports)
+        assert self._balancer is not None
+        self._balancer.follow()
         self._reports.follow(cluster)
         assert self._finder is not None
         self._finder.follow(cluster)
@@ -175,10 +182,29 @@ class Control:
         self._lane.join(found)
         return found
 
+    def _balance(self, found: Reports) -> Balancer:
+        """This node takes part in placement from now on."""
+        from nodedb_node.control.balancer import Balancer
+
+        balancer = Balancer(self._boot.config.placement, self._membership, found, self._holdings, self._own_report)
+        self._sources.placement = balancer.summary
+        self._tasks.add(asyncio.create_task(balancer.run(self._loops.add("placement"))))
+        return balancer
+
+    def _holdings(self) -> Holdings:
+        blocks = (self._memory.shared.metrics(Process(worker + 1)) for worker in range(self._boot.workers))
+        return self._sources.holdings(self._users.worker_states, sum(block.store_data_bytes for block in blocks))
+
+    async def _overview(self) -> Overview:
+        return await self._balancer.overview() if self._balancer else alone(self._membership.members.cluster)
+
+    def _own_report(self) -> Report:
+        own = next((node.report for node in self._document(usage=False).nodes if node.here), None)
+        return replace(own or Report(), holdings=self._holdings())
+
     def _report(self, _: object) -> bytes:
         """How this node is, for another one."""
-        own = next((node.report for node in self._document(usage=False).nodes if node.here), None)
-        return reports.encode(own or Report())
+        return reports.encode(self._own_report())
 
     def _levels(self) -> dict[int, int]:
         """The highest level that each node's version understands, by number; nodes that do not answer are left out."""
@@ -221,6 +247,10 @@ class Control:
 
     def _holds_nothing(self) -> bool:
         """No group depends on this node any more, as far as every worker has told: all members follow group 0."""
+        cluster, number = self._membership.cluster, self._membership.me.number
+        assert cluster is not None
+        if any(number in place.holders for place in (*cluster.places, *(move.before for move in cluster.moves))):
+            return False
         workers = [Process(worker + 1) for worker in range(self._boot.workers)]
         if any(self._memory.life(worker).state is not State.READY for worker in workers):
             return False
@@ -258,9 +288,10 @@ class Control:
             measured=lambda: sources.facts(usage=True),
             document=self._document,
             loops=self._loops.all,
-            order=Orders(self._boot, self._membership, self._joining, self._levels).carry_out,
+            order=Orders(self._boot, self._membership, self._joining, self._levels, lambda: self._balancer).carry_out,
             enter=Door(self._boot.door_fds[0]).enter,
             only_tls=self._boot.config.clients.tls == "only",
+            placement=self._overview,
         )
 
     def _document(self, *, usage: bool = True) -> Document:

@@ -6,9 +6,9 @@ of this process, the clock.
 
 from __future__ import annotations
 
+import asyncio
 import time
-from collections.abc import Callable, Mapping
-from functools import partial
+from collections.abc import Callable, Collection, Mapping
 
 import msgspec
 
@@ -19,9 +19,10 @@ from nodedb_node.rpc.frame import Kind
 from nodedb_node.rpc.messages import Type
 from nodedb_node.rpc.reports import Report
 from nodedb_node.rpc.status import AnyStatus
-from nodedb_node.transport.interface import Address, Answer, Arrival, Message, PeerDown, PeerUp, Transport
+from nodedb_node.transport.interface import Address, Answer, Arrival, Full, Message, PeerDown, PeerUp, Transport
 
 CALL_MS = 2_000
+REFRESH_S = 1.0  # a node that hangs delays nobody for longer
 FRESH_S = 15.0  # three questions
 
 
@@ -77,9 +78,25 @@ class Reports:
 
     def _ask(self, node: NodeId) -> None:
         if self._transport is not None:
-            question = Message(Type.NODE_REPORT, b"")
-            self._transport.call(node, CONTROL, Kind.QUERY, question, CALL_MS, partial(self._answered, node))
+            self._call(self._transport, node)
             self._reached(node)
+
+    async def refresh(self, nodes: Collection[str] | None = None) -> None:
+        """Asks these nodes now, or all of them, and waits a moment for their answers."""
+        asked = [node for node in self._up & self._places.keys() if nodes is None or node in nodes]
+        if asked and self._transport is not None:
+            await asyncio.wait([self._call(self._transport, node) for node in asked], timeout=REFRESH_S)
+
+    def _call(self, transport: Transport, node: NodeId) -> asyncio.Future[None]:
+        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+        def ended(end: Answer | AnyStatus) -> None:
+            self._answered(node, end)
+            done.set_result(None)
+
+        if isinstance(transport.call(node, CONTROL, Kind.QUERY, Message(Type.NODE_REPORT, b""), CALL_MS, ended), Full):
+            done.set_result(None)
+        return done
 
     def _answered(self, node: NodeId, end: Answer | AnyStatus) -> None:
         if isinstance(end, Answer) and node in self._places:

@@ -33,6 +33,7 @@ from nodedb_node.membership.documents import Replaced
 from nodedb_node.metadata.catalog import CannotStore, Catalog
 from nodedb_node.native import shm
 from nodedb_node.native.ringset import Message, NativeRingSet, PeerDown
+from nodedb_node.rpc.reports import WorkerState
 
 T = TypeVar("T", bound=Struct)
 KINDS = {messages.Users: messages.USERS, messages.Result: messages.RESULT}
@@ -57,6 +58,7 @@ class UserSync:
         self.cluster = boot.cluster
         self.lead: Callable[[documents.Lead, Callable[[str], None]], None]  # and says why not
         self._alive: set[int] = set()
+        self.worker_states: dict[int, WorkerState] = {}  # by process, of the workers that run
         self._rings = NativeRingSet(memory.shared, CONTROL, boot.bell_fds, boot.config.ring.overflow_bytes)
         self.bell = self._rings.bell
         for worker in range(1, boot.workers + 1):  # later changes are told as events
@@ -81,6 +83,8 @@ class UserSync:
     def _life(self, worker: int, state: int, another: bool) -> None:
         """The worker's state, and whether it is another life than the one known."""
         alive = state in (shm.STARTING, shm.READY)
+        if another or not alive:
+            self.worker_states.pop(worker, None)
         if alive and (another or worker not in self._alive):
             self._alive.add(worker)
             self._send(self._book.came(worker))
@@ -101,6 +105,8 @@ class UserSync:
                 self._denials.add(_decoded(message.data, messages.Denial))
             case messages.READ_LOG:
                 self._read_log(worker, message)
+            case documents.WORKER_STATE:
+                self.worker_states[worker] = _decoded(message.data, WorkerState)
             case documents.LEAD:
                 self.lead(_decoded(message.data, documents.Lead), partial(self._led, worker, message.request_id))
             case _:

@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from nodedb_node.ids import NodeNumber
 from nodedb_node.membership import levels
+from nodedb_node.routing.partition import VSHARDS, vshards_of_group
 
 WORKERS_MAX = 64  # of one node
 REPLACE_AFTER_S = 600
@@ -39,11 +40,61 @@ class Node(Struct, frozen=True):
     tls_workers: int = 0  # as `workers`, for TLS where plain ports exist too
     was_alone: bool = False  # every worker of it is member 1
     intent: Intent = Intent.MEMBER
+    zone: str = ""  # nodes of one zone may fail together
+
+    @property
+    def failure_zone(self) -> str:
+        """A node without a zone is a zone of its own. Names of zones have no spaces."""
+        return self.zone or f"node {self.number}"
 
     def member(self, worker: int) -> NodeNumber:
         """The number of a worker of this node in the groups that run there."""
         assert 0 <= worker < WORKERS_MAX
         return NodeNumber((self.number - 1) * WORKERS_MAX + (0 if self.was_alone else worker) + 1)
+
+
+class Place(Struct, frozen=True, omit_defaults=True):
+    """The nodes that should hold a group, in ascending order, and the one that should lead it."""
+
+    holders: tuple[int, ...]
+    leader: int
+    rests_until_s: int = 0  # seconds since 1970; until then only a repair or an operator changes the place
+
+
+class Cause(StrEnum):
+    """Why a copy or a leadership moves."""
+
+    REPAIR = "repair"
+    DRAIN = "drain"
+    ZONE = "zone"
+    DISK = "disk"
+    COUNT = "count"
+    LOAD = "load"
+    OPERATOR = "operator"
+
+
+class Move(Struct, frozen=True):
+    """A copy of a group on its way from one node to another. The group's place already names the target."""
+
+    group: int
+    source: int
+    target: int
+    cause: Cause
+    reason: str
+    before: Place  # restored if the move is undone
+    epoch: int  # of the list that began it
+    was_pinned: bool = False
+
+
+class Undone(Struct, frozen=True):
+    """A move that was undone. If it had stalled, the planner avoids this target for this group for a while."""
+
+    group: int
+    target: int
+    epoch: int  # that of the move
+    why: str
+    at_s: int  # seconds since 1970
+    stalled: bool = False
 
 
 class Cluster(Struct, frozen=True):
@@ -60,6 +111,24 @@ class Cluster(Struct, frozen=True):
     level: int = levels.UNTOLD  # of what versions understand, that which is in use
     leaders: dict[int, int] = {}  # group → node that operators want to lead it; the others are led in turn
     gathering: tuple[int, ...] = ()  # nodes that follow every group, for as long as a backup needs that
+    # The table of nodedb_node/placement/table.py. It is empty below levels.PLACES.
+    places: tuple[Place, ...] = ()  # by group number
+    moves: tuple[Move, ...] = ()
+    undone: tuple[Undone, ...] = ()  # the latest ones
+    pinned: tuple[int, ...] = ()  # groups that the planner moves only for a repair
+    paused: bool = False  # the planner begins no steps for count and load
+
+    def ranges(self) -> list[tuple[int, int]]:
+        """The first and the last vShard of each group, by group number."""
+        runs = (vshards_of_group(group, self.groups) for group in range(self.groups))
+        return [(run[0], run[-1]) for run in runs]
+
+    def bounds(self, node: Node) -> tuple[int, ...]:
+        """The first vShard of each of the node's workers. A group runs in the worker that has its first vShard."""
+        return tuple(-(-worker * VSHARDS // self.workers) for worker in range(self.workers))
+
+    def move_of(self, group: int) -> Move | None:
+        return next((move for move in self.moves if move.group == group), None)
 
     def node(self, number: int) -> Node:
         """KeyError: there is no node of that number."""

@@ -27,6 +27,7 @@ REPLACED: Final = 6
 LEAD: Final = 7  # answered by a Result of acl/messages.py
 PLACES: Final = 8
 CHECKED: Final = 9  # a Checked of admin/orders.py, or a text that says why there is none
+WORKER_STATE: Final = 10  # a WorkerState of rpc/reports.py
 # Control to worker.
 REPLACE: Final = 20
 CLUSTER: Final = 21

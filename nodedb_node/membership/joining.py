@@ -88,6 +88,7 @@ def _node(config: Config, node_id: str) -> Node:
         peers=peers.port,
         peer_workers=peers.worker_port,
         tls_workers=tls,
+        zone=config.node.zone,
     )
 
 

@@ -20,13 +20,14 @@ UNTOLD = 3  # of versions that do not speak of levels
 # The features that came with a level, beside commands, whose rows name theirs (workers/commands).
 NAMED_LEADERS = 4
 BUNDLES = 4  # between members of groups: nodedb_node/multiraft/bundle.py
-BALANCED = 5  # nodes that count what each of them holds and leads: placement.py
+BALANCED = 5  # nodes that count what each of them holds and leads: placement/hashed.py
 SPREAD = 6  # transactions whose parts are in several logs: csrc/groups/txn/coordinator.h
 COLD = 7  # series, some of which lies in objects: csrc/commands/series/cold.h
 SCORERS = 7  # of searches: workers/search/scorers.py; texts in Chinese
 SEARCH_RULES = 8  # Unicode's text rules (csrc/search/text.h), more field options, and 1,000 indexes and tables
 GATHERING = 7  # nodes that follow every group for a while: placement.py
 REPAIRS: int = lib.ND_LEVEL_REPAIRS  # of damaged keys: csrc/groups/damage.h
+PLACES = 8  # the list of members says where each group is: placement/table.py
 TIMED = 6  # entries that name the time by which they judge expiry: csrc/groups/entry_time.h
 
 

@@ -107,7 +107,7 @@ def _overlap(one: Node, other: Node, workers: int) -> bool:
 
 def draining(members: Members, number: int) -> Members:
     """The node hands its groups over to the others."""
-    cluster, node = members.cluster, _node(members.cluster, number)
+    cluster, node = members.cluster, node_numbered(members.cluster, number)
     staying = [other for other in cluster.nodes if other.number != number and other.intent is Intent.MEMBER]
     if len(staying) < min(cluster.replicas, len(cluster.nodes)) and len(cluster.nodes) > 1:
         raise Refused(
@@ -121,14 +121,14 @@ def draining(members: Members, number: int) -> Members:
 
 def staying(members: Members, number: int) -> Members:
     """The node is not to go after all."""
-    node = replace(_node(members.cluster, number), intent=Intent.MEMBER)
+    node = replace(node_numbered(members.cluster, number), intent=Intent.MEMBER)
     return replace(members, cluster=_with(members.cluster, node))
 
 
 def without_node(members: Members, number: int) -> Members:
     """The node is gone; its number is not given again."""
     cluster = members.cluster
-    _node(cluster, number)
+    node_numbered(cluster, number)
     if len(cluster.nodes) == 1:
         raise Refused(f"node {number} is the only one")
     left = tuple(node for node in cluster.nodes if node.number != number)
@@ -144,8 +144,8 @@ def led_by(members: Members, group: int, number: int) -> Members:
     cluster = members.cluster
     if cluster.level < levels.NAMED_LEADERS:
         raise Refused("nodes of an older version would not keep to it: upgrade all, then nodedb-node upgrade finish")
-    _check_group(cluster, group)
-    _node(cluster, number)
+    check_group(cluster, group)
+    node_numbered(cluster, number)
     able = sorted(holders(cluster, group))
     if number not in able:
         raise Refused(f"node {number} has no replica of group {group}: {levels.names(able)} can lead it")
@@ -156,7 +156,7 @@ def led_by(members: Members, group: int, number: int) -> Members:
 
 def led_in_turn(members: Members, group: int) -> Members:
     """The group is led by whose turn it is, as those that nobody spoke of."""
-    _check_group(members.cluster, group)
+    check_group(members.cluster, group)
     leaders = {other: node for other, node in members.cluster.leaders.items() if other != group}
     return replace(members, cluster=replace(members.cluster, leaders=leaders))
 
@@ -182,7 +182,7 @@ def upgraded(members: Members, told: Mapping[int, int]) -> Members:
     return replace(members, cluster=replace(cluster, level=common))
 
 
-def _check_group(cluster: Cluster, group: int) -> None:
+def check_group(cluster: Cluster, group: int) -> None:
     if not 0 <= group < cluster.groups:
         raise Refused(f"there is no group {group}: they are 0 to {cluster.groups - 1} (nodedb-node group list)")
 
@@ -196,7 +196,7 @@ def _with(cluster: Cluster, node: Node) -> Cluster:
     return replace(cluster, nodes=tuple(node if other.number == node.number else other for other in cluster.nodes))
 
 
-def _node(cluster: Cluster, number: int) -> Node:
+def node_numbered(cluster: Cluster, number: int) -> Node:
     try:
         return cluster.node(number)
     except KeyError:

@@ -415,6 +415,10 @@ class RaftLog:
         self._take_turns(self._now_us(), None)
         return answer
 
+    def snapshot_progress(self, group: GroupId, member: NodeNumber) -> tuple[int, int]:
+        """The bytes of a snapshot that the member has received, and its size; zeros when none is on its way."""
+        return self._multi.transfers.progress(group, member)
+
     def reaches(self, member: NodeNumber) -> bool:
         """There is a lane to it, or it is this process."""
         return member == self._multi.node or member in self._multi.connected

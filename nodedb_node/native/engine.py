@@ -4,7 +4,7 @@ Invariant: one C call per turn and verb; nothing here runs once per command, but
 A negative return is fatal for the worker and becomes an OSError.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
 from nodedb_node._native import ffi, lib
@@ -392,6 +392,20 @@ class Engine:
     def evict(self, policy: int, bytes_max: int) -> None:
         """Keys and values of this worker may take so much, 0 = anything; policy: one of POLICIES."""
         lib.nd_engine_evict(self.handle, policy, bytes_max)
+
+    def evict_counts(self, vshards: Iterable[range]) -> None:
+        """From now on only the rows of these vShards count for that limit."""
+        lib.nd_engine_evict_counts(self.handle, 0, lib.ND_VSHARDS - 1, False)
+        for run in vshards:
+            lib.nd_engine_evict_counts(self.handle, run[0], run[-1], True)
+
+    def evict_counted_bytes(self) -> int:
+        return int(lib.nd_engine_evict_counted_bytes(self.handle))
+
+    def commands_by_vshard(self, vshards: Iterable[range]) -> dict[int, int]:
+        """How many commands this process has run on each of these vShards."""
+        counts = ffi.unpack(lib.nd_engine_vshard_commands(self.handle), lib.ND_VSHARDS)
+        return {vshard: counts[vshard] for run in vshards for vshard in run}
 
     def owes(self) -> bool:
         """Whether series here may owe something new to series of other vShards."""

@@ -116,6 +116,10 @@ class Store:
         lib.nd_store_stats_get(self.handle, self.stats)
         return self.stats
 
+    def vshard_bytes(self, vshard: int) -> int:
+        """The vShard's part of data_bytes."""
+        return int(lib.nd_store_vshard_bytes(self.handle, vshard))
+
     def data_bytes(self) -> int:
         """Keys and values, in memory and on disk."""
         return int(lib.nd_store_data_bytes(self.handle))

@@ -25,6 +25,63 @@ class Replica(Struct, frozen=True, kw_only=True, omit_defaults=True):
     can_lose: int | None = None
 
 
+class Learner(Struct, frozen=True, omit_defaults=True):
+    """A learner that has not caught up, as its leader sees it."""
+
+    node: int
+    behind: int = 0  # entries
+    log_share: float = 0.0  # of the group's entries, those that it has
+    sent_bytes: int = 0  # of the snapshot that is on its way
+    snapshot_bytes: int = 0  # 0 = none is
+
+
+class GroupState(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A group as one of its members sees it; members are node numbers. Only the leader fills the fields after
+    `changing`."""
+
+    group: int
+    term: int = 0
+    leads: bool = False
+    votes: bool = False
+    voters: tuple[int, ...] = ()
+    learners: tuple[int, ...] = ()
+    changing: bool = False  # a change of members is not complete
+    catching_up: tuple[Learner, ...] = ()
+    lost: tuple[int, ...] = ()  # nodes that have been silent for `replace_after_s`, members or not
+    refusal: str = ""  # why Raft refuses the next change of members
+    bytes: tuple[int, ...] = ()  # by vShard, from the group's first one
+    commands_per_second: tuple[int, ...] = ()  # likewise
+
+
+class WorkerState(Struct, frozen=True, omit_defaults=True):
+    """A worker's groups, and its load during the last few seconds."""
+
+    groups: tuple[GroupState, ...] = ()
+    cores: float = 0.0
+    write_share: float = 0.0  # of the commands that it ran
+    forwarded_per_second: float = 0.0
+    maxmemory: int = 0  # of the node; 0 = no limit
+
+
+class Holdings(Struct, frozen=True, kw_only=True):
+    """What the planner needs to know of a node. The disk's figures are those of `df`."""
+
+    serves: bool = False  # all its workers do
+    workers: tuple[WorkerState, ...] = ()
+    disk_bytes: int = 0  # used and available
+    disk_used_bytes: int = 0
+    disk_spare_bytes: int = 0  # available above the floor at which writes stop
+    data_bytes: int = 0  # keys and values
+
+    @property
+    def groups(self) -> list[GroupState]:
+        return [state for worker in self.workers for state in worker.groups]
+
+    @property
+    def maxmemory(self) -> int:
+        return max((worker.maxmemory for worker in self.workers), default=0)
+
+
 class Report(Struct, frozen=True, kw_only=True):
     """A node as it sees itself. reason: why it is not ready. led: groups that it leads; can_lose: how many more nodes
     may fail before one of these stops, None = it leads none."""
@@ -40,6 +97,7 @@ class Report(Struct, frozen=True, kw_only=True):
     replicas: tuple[Replica, ...] = ()
     level: int = levels.UNTOLD  # the highest that its version understands
     clock_ahead_ms: int = 0  # of the median of the nodes' clocks; negative: behind it
+    holdings: Holdings | None = None  # None from older versions, and in the status document
 
 
 _decoder = msgspec.msgpack.Decoder(Report)

@@ -17,6 +17,7 @@ from nodedb_node.host.datadir import open_data_dir, write_cluster
 from nodedb_node.membership.cluster import Cluster, Intent
 from nodedb_node.metadata.catalog import Catalog
 from nodedb_node.metadata.security import EMPTY
+from nodedb_node.placement import table
 from nodedb_node.supervisor.run import redistribute
 
 
@@ -29,7 +30,7 @@ def go_alone(config: Config, path: str, cluster: Cluster, places: Sequence[int] 
         own = cluster.node(cluster.number_of(data.node.node_id))
         numbers = max(cluster.numbers, *(node.number for node in cluster.nodes))
         alone = replace(cluster, nodes=(replace(own, intent=Intent.MEMBER),), numbers=numbers, gathering=())
-        alone = replace(alone, epoch=cluster.epoch + 1)
+        alone = table.fitted(replace(alone, epoch=cluster.epoch + 1, pinned=(), undone=(), paused=False), 0)
         redistribute(config, data, cluster.workers, forsakes_others=True, places=places)
         write_cluster(path, alone)
         data.remove_others()

@@ -31,8 +31,11 @@ def asking(facts: NodeFacts) -> Ask:
             raise Refused("there is no node 9")
         return Done()
 
+    async def placement() -> Done:
+        return Done()
+
     endpoints = Endpoints(
-        lambda: facts, lambda: facts, lambda: document(facts, None), LoopRegistry().all, order, nobody
+        lambda: facts, lambda: facts, lambda: document(facts, None), LoopRegistry().all, order, nobody, placement
     )
 
     def ask(path: str, **options: object) -> httpx.Response:

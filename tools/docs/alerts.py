@@ -42,6 +42,8 @@ ALERTS = (
         "NodedbNoSpareNode", "{groups_without_spare} > 0", 15, "warning",
         "losing one more node would stop writes to {{ $value }} groups",
     ),
+    Alert("NodedbMoveStuck", "{moves_blocked} > 0", 5, "warning", "{{ $value }} moves of groups are blocked"),
+    Alert("NodedbMovesUndone", "{moves_undone_recently} > 2", 0, "warning", "moves of groups keep being undone"),
     Alert(
         "NodedbProcessRestarts", "increase({process_restarts}[30m]) > 2", 0, "warning",
         "{{ $labels.process }} restarted more than twice in half an hour",

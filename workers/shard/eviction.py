@@ -3,6 +3,7 @@
 Invariant: together the workers never may take more than the node. csrc/groups/evict.h deletes what is above that.
 """
 
+from collections.abc import Iterable
 from typing import Any
 
 from nodedb_node.ids import Worker, process_of_worker
@@ -23,6 +24,18 @@ class Eviction:
         self._engine, self._store, self._metrics = engine, store, metrics
         self._workers = [shm.metrics(process_of_worker(Worker(worker))) for worker in range(workers)]
         self._most, self._policy = 0, 0
+        self._counted: list[range] | None = None
+
+    @property
+    def maxmemory(self) -> int:
+        return self._most
+
+    def count_only(self, vshards: Iterable[range]) -> None:
+        """Only these vShards count for the limit. A learner's rows do not, so a copy in progress evicts nothing."""
+        counted = list(vshards)
+        if counted != self._counted:
+            self._counted = counted
+            self._engine.evict_counts(counted)
 
     def limit(self, most: int, policy: int) -> None:
         """The node's rows may take so many bytes, 0 = any; native.engine.POLICIES has the policies."""
@@ -34,8 +47,8 @@ class Eviction:
 
     def look(self) -> None:
         """Every worker tells the others how much it has, in shared memory."""
-        own = self._store.data_bytes()
-        self._metrics.store_data_bytes = own
+        self._metrics.store_data_bytes = self._store.data_bytes()
         if self._most:
-            total = sum(metrics.store_data_bytes for metrics in self._workers)
+            self._metrics.maxmemory_counted_bytes = own = self._engine.evict_counted_bytes()
+            total = sum(metrics.maxmemory_counted_bytes for metrics in self._workers)
             self._engine.evict(self._policy, allowance(own, total, self._most, len(self._workers)))

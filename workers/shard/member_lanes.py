@@ -8,8 +8,9 @@ lane by its authenticated (node id, process). World file: the event loop.
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Protocol
 
 import msgspec
@@ -17,6 +18,7 @@ import msgspec
 from nodedb_node import log
 from nodedb_node._native import lib
 from nodedb_node.ids import GroupId, NodeId, NodeNumber, Process
+from nodedb_node.membership import levels, placement
 from nodedb_node.membership.cluster import Cluster, Node, node_of
 from nodedb_node.multiraft import wire
 from nodedb_node.multiraft.log import RaftLog
@@ -121,6 +123,7 @@ class MemberLanes:
         """These are the nodes from now on."""
         known = {node.number for node in cluster.nodes}
         left = tuple(node for node in self._nodes if node.number not in known)
+        self._cluster = cluster
         self._nodes, self._leaving = cluster.nodes, self._leaving + left
         self._reach()
         if left:
@@ -306,13 +309,25 @@ class MemberLanes:
         self._serve_soon()  # clients whose commands were lost are answered
 
     def _lacking(self) -> str:
-        """Why a group of this worker has no leader."""
-        silent = sorted(node_of(member) for member in self._lanes if member not in self._up)
-        voters = len(self._lanes) + 1
-        if voters - len(silent) > voters // 2:
+        """Why a group of this worker has no leader. The engine has one text for all of them, so it names the
+        unreachable voters of every group that lacks a majority."""
+        silent = {node_of(member) for member in self._lanes if member not in self._up}
+        stopped = [voters for voters in self._voters() if 2 * len(voters - silent) <= len(voters)] if silent else []
+        if not stopped:
             return "its group has no leader yet, an election is due; try again soon"
-        names = " and ".join(f"node {node}" for node in silent)
-        return f"its group needs {voters // 2 + 1} of {voters} nodes, and {names} cannot be reached"
+        count, names = max(map(len, stopped)), levels.names(sorted(silent & set[int]().union(*stopped)))
+        return f"its group needs {count // 2 + 1} of {count} nodes, and {names} cannot be reached"
+
+    def _voters(self) -> Iterator[set[int]]:
+        """The voters of each group of this worker; its planned holders if it has no replica here."""
+        bounds = self._cluster.bounds(self._cluster.node(self._own))
+        for group, (first, _) in enumerate(self._cluster.ranges()):
+            if bisect_right(bounds, first) - 1 != self._worker:
+                continue
+            if self._log.holds(GroupId(group)):
+                yield {node_of(member.node) for member in self._log.raft(GroupId(group)).configs[-1][1].voters}
+            else:
+                yield set(placement.holders(self._cluster, group))
 
     def _step(self, member: NodeNumber, arrival: Arrival) -> None:
         try:

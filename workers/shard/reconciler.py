@@ -19,6 +19,7 @@ from nodedb_node.multiraft.log import RaftLog
 from nodedb_node.raft.core import Raft
 from nodedb_node.raft.messages import LEADER, ConfigChange
 from nodedb_node.raft.progress import Progress
+from workers.shard.reporter import Reporter
 
 LOOK_S = 0.1  # while there is something to do
 CALM_S = 1.0
@@ -41,9 +42,10 @@ class Reconciler:
         lost: Callable[[], frozenset[int]],
         loop: asyncio.AbstractEventLoop,
         now_us: Callable[[], int],
+        reporter: Reporter,
     ) -> None:
         """idle: runs what it is given when no append is in flight; lost: nodes that were silent for very long."""
-        self.cluster = cluster
+        self.cluster, self.reporter = cluster, reporter
         self._worker, self._log, self._groups = worker, raft_log, [GroupId(group) for group in groups]
         self._idle, self._lost, self._loop, self._now_us = idle, lost, loop, now_us
         self._said: dict[GroupId, str] = {}
@@ -75,15 +77,17 @@ class Reconciler:
 
     def _step(self) -> None:
         """Does what every group led here needs next."""
-        done = 0
+        done = sum(move.group in self._groups for move in self.cluster.moves)  # a hand-over may bring it here
         lost, absent = self._lost(), self._absent()
         for group in self._groups:
             raft = self._log.raft(group)
             if raft.role is not LEADER:
                 self._led.pop(group, None)
+                self._said.pop(group, None)
             elif not self._log.busy:
                 self._led.setdefault(group, self._loop.time())
                 done += self._step_of(group, raft, lost, absent)
+        self.reporter.report(self.cluster, self._groups, lost, self._said)
         self._next.cancel()
         self._next = self._loop.call_later(LOOK_S if done else CALM_S, self._look)
 
@@ -102,6 +106,7 @@ class Reconciler:
             lost=lost,
             absent=absent,
             behind=frozenset(node_of(peer.node) for peer in raft.peers.values() if not self._is_near(raft, peer)),
+            declining=frozenset(node for node, member in numbers.items() if self._log.declines(member)),
         )
         wanted = placement.step(view, self.cluster)
         if wanted is None:
@@ -115,6 +120,7 @@ class Reconciler:
         numbers |= {node.number: node.member(self._worker) for node in self.cluster.nodes}
         refusal = self._log.change(group, self._change(wanted, numbers))
         if refusal is None:
+            self._said.pop(group, None)
             log.info("group changes its members", group=group, **_named(wanted))
         elif str(refusal) != self._said.get(group):
             self._said[group] = str(refusal)

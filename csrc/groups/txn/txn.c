@@ -62,7 +62,7 @@ static void mark_keys(nd_engine *e, const nd_arg *keys, uint32_t n, bytes *out)
         if (found < 0)
             e->fatal = found;
         uint8_t *p = bytes_room(out, WATCH_HEADER + keys[i].len);
-        put64(p, watch_mark(&e->txns->watched, &keys[i]));
+        put64(p, watch_mark(&e->txns->watched, vshard, &keys[i]));
         put16(p + 8, (uint16_t)vshard);
         put16(p + 10, found == 1);
         put32(p + 12, keys[i].len);
@@ -82,7 +82,7 @@ bool watches_hold(nd_engine *e, const txn_ask *ask, int64_t now_ms)
         int found = nd_store_get(e->store, vshard, &key, now_ms, false, &row);
         if (found < 0)
             e->fatal = found;
-        if (found != existed || !watch_holds(&e->txns->watched, &key, mark))
+        if (found != existed || !watch_holds(&e->txns->watched, vshard, &key, mark))
             return false;
     }
     return true;

@@ -8,7 +8,12 @@
 #define CAP_MIN 256
 #define CAP_MAX 131072
 
-void watch_init(watch_table *t, uint64_t first) { *t = (watch_table){.last = first}; }
+void watch_init(watch_table *t, uint64_t first)
+{
+    *t = (watch_table){.last = first};
+    for (uint32_t v = 0; v < ND_VSHARDS; v++)
+        t->voided[v] = first;
+}
 
 void watch_free(watch_table *t) { free(t->entries); }
 
@@ -30,41 +35,52 @@ static watch_entry *find(const watch_table *t, uint64_t hash)
 
 static void grow(watch_table *t)
 {
-    watch_table bigger = {.cap = t->cap ? t->cap * 2 : CAP_MIN, .n = t->n, .last = t->last};
+    watch_table bigger = {.cap = t->cap ? t->cap * 2 : CAP_MIN};
     bigger.entries = calloc(bigger.cap, sizeof *bigger.entries);
     ND_ASSERT(bigger.entries);
     for (uint32_t i = 0; i < t->cap; i++)
         if (t->entries[i].key)
             *find(&bigger, t->entries[i].key) = t->entries[i];
     free(t->entries);
-    *t = bigger;
+    t->entries = bigger.entries;
+    t->cap = bigger.cap;
 }
 
 /* Numbers are never given twice. */
-void watch_forget(watch_table *t)
+static void forget_all(watch_table *t)
 {
     if (t->n)
         memset(t->entries, 0, t->cap * sizeof *t->entries);
     t->n = 0;
 }
 
-uint64_t watch_mark(watch_table *t, const nd_arg *key)
+void watch_void(watch_table *t, uint32_t vshard) { t->voided[vshard] = t->last; }
+
+/* Numbers begin at random and may wrap around, so they are compared by their difference. */
+static bool is_void(const watch_table *t, uint32_t vshard, uint64_t mark)
+{
+    return vshard >= ND_VSHARDS || (int64_t)(mark - t->voided[vshard]) <= 0;
+}
+
+uint64_t watch_mark(watch_table *t, uint32_t vshard, const nd_arg *key)
 {
     if (2 * t->n >= CAP_MAX)
-        watch_forget(t);
+        forget_all(t);
     if (2 * t->n >= t->cap)
         grow(t);
     watch_entry *e = find(t, hash_of(key));
     if (e->key == 0) {
         *e = (watch_entry){hash_of(key), ++t->last};
         t->n++;
+    } else if (is_void(t, vshard, e->mark)) {
+        e->mark = ++t->last;
     }
     return e->mark;
 }
 
-bool watch_holds(const watch_table *t, const nd_arg *key, uint64_t mark)
+bool watch_holds(const watch_table *t, uint32_t vshard, const nd_arg *key, uint64_t mark)
 {
-    return t->n && find(t, hash_of(key))->mark == mark;
+    return t->n && find(t, hash_of(key))->mark == mark && !is_void(t, vshard, mark);
 }
 
 void watch_changed(watch_table *t, const nd_arg *key)

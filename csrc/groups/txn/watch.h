@@ -16,13 +16,14 @@ typedef struct watch_entry {
 typedef struct watch_table {
     watch_entry *entries;
     uint32_t n, cap;
-    uint64_t last; /* number given last */
+    uint64_t last;               /* number given last */
+    uint64_t voided[ND_VSHARDS]; /* the number given last when the vShard's marks were voided */
 } watch_table;
 
 void watch_init(watch_table *t, uint64_t first); /* first: at random, so that marks of other tables do not hold */
 void watch_free(watch_table *t);
-uint64_t watch_mark(watch_table *t, const nd_arg *key);
-bool watch_holds(const watch_table *t, const nd_arg *key, uint64_t mark);
+uint64_t watch_mark(watch_table *t, uint32_t vshard, const nd_arg *key);
+bool watch_holds(const watch_table *t, uint32_t vshard, const nd_arg *key, uint64_t mark);
 void watch_changed(watch_table *t, const nd_arg *key);
-void watch_forget(watch_table *t); /* no mark made before holds any more */
+void watch_void(watch_table *t, uint32_t vshard); /* no earlier mark of a key in this vShard holds any more */
 #endif

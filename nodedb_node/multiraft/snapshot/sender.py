@@ -136,6 +136,14 @@ class SnapshotSender:
                 return transfer.manifest
         return None
 
+    def progress(self, peer: int, group: int) -> tuple[int, int]:
+        """The bytes of the group's snapshot that the peer has acknowledged, and its size; zeros when none is sent."""
+        for transfer in (*self._active.values(), *self._waiting):
+            if transfer.peer == peer and transfer.manifest.group == group:
+                size = transfer.manifest.size_bytes
+                return min(size, transfer.reached * transfer.manifest.chunk_bytes), size
+        return 0, 0
+
     def stop(self, now_us: int, group: int, peer: int | None = None) -> None:
         """The group is led elsewhere, or its snapshot is gone: end its transfers (to one peer, or all)."""
         for transfer in (*self._active.values(), *self._waiting):

@@ -199,6 +199,10 @@ class Transfers:
                 self._sender.stop(now_us, raft.group, peer)
                 self.changed = True
 
+    def progress(self, group: GroupId, peer: NodeNumber) -> tuple[int, int]:
+        """As SnapshotSender.progress."""
+        return self._sender.progress(peer, group)
+
     def peer_down(self, now_us: Micros, peer: NodeNumber) -> None:
         self._up.discard(peer)
         self._sender.peer_down(now_us, peer)

@@ -1,0 +1,90 @@
+"""nodedb-node placement: what the planner is doing and why, and a switch to pause it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+import click
+import msgspec
+
+from nodedb_node.admin.orders import Done, Pause
+from nodedb_node.cli.ask import Asked, asks_a_node
+from nodedb_node.cli.progress import describe
+from nodedb_node.cli.status import printable, table
+from nodedb_node.errors import Exit
+from nodedb_node.placement.overview import Overview
+
+MOVE_COLUMNS = ("group", "from", "to", "progress", "reason", "blocked")
+STEP_COLUMNS = ("step", "group", "from", "to", "reason")
+UNDONE_SHOWN = 3
+
+
+@click.group("placement")
+def command() -> None:
+    """How the cluster spreads its groups over the nodes."""
+
+
+@command.command("status")
+@click.option("--json", "as_json", is_flag=True, help="print JSON")
+@asks_a_node
+def status(as_json: bool, **asked: str | None) -> int:
+    """Show the moves under way, and whether the cluster is settled."""
+    found = Asked(**asked).placement()
+    return _show([msgspec.json.encode(found.status).decode()] if as_json else status_lines(found))
+
+
+@command.command("plan")
+@click.option("--json", "as_json", is_flag=True, help="print JSON")
+@asks_a_node
+def plan(as_json: bool, **asked: str | None) -> int:
+    """Show the planner's next steps with their reasons. This changes nothing."""
+    found = Asked(**asked).placement()
+    parts = {"steps": found.steps, "waiting": found.waiting, "notes": found.notes}
+    return _show([msgspec.json.encode(parts).decode()] if as_json else plan_lines(found))
+
+
+@command.command("pause")
+@asks_a_node
+def pause(**asked: str | None) -> int:
+    """Begin no more steps for count and load. Repairs, drains and moves under way go on."""
+    Asked(**asked).order(Pause(True), Done)
+    return Exit.OK.value
+
+
+@command.command("resume")
+@asks_a_node
+def resume(**asked: str | None) -> int:
+    """Balance by count and load again."""
+    Asked(**asked).order(Pause(False), Done)
+    return Exit.OK.value
+
+
+def _show(lines: Iterable[str]) -> int:
+    for line in lines:
+        click.echo(printable(line))
+    return Exit.OK.value
+
+
+def status_lines(found: Overview) -> Iterator[str]:
+    status = found.status
+    yield ("settled" if status.settled else "not settled") + ("; balancing is paused" if status.paused else "")
+    if status.moves:
+        rows = ((str(m.group), str(m.source), str(m.target), describe(m), m.reason, m.blocked) for m in status.moves)
+        yield from table(MOVE_COLUMNS, rows)
+    if any(not step.paused for step in found.steps):
+        yield "more steps are about to begin: nodedb-node placement plan lists them"
+    yield from found.waiting
+    for undone in found.undone[-UNDONE_SHOWN:]:
+        yield f"an earlier move of group {undone.group} to node {undone.target} was undone because {undone.why}"
+
+
+def plan_lines(found: Overview) -> Iterator[str]:
+    if found.steps:
+        rows = ((step.kind, str(step.group), str(step.source), str(step.target), step.reason) for step in found.steps)
+        yield from table(STEP_COLUMNS, rows)
+    else:
+        yield "nothing to begin" + (" until the moves under way have finished" if found.status.moves else "")
+    if any(step.paused for step in found.steps):
+        yield "balancing is paused: these steps begin after nodedb-node placement resume"
+    yield from found.waiting
+    yield from found.notes

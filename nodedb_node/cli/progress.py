@@ -1,0 +1,108 @@
+"""Waits for moves, with a progress bar on a terminal. World file: HTTP requests, the clock, the terminal.
+
+Invariant: waiting changes nothing. If it ends early, the exit code is 75 and the move goes on.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+import click
+
+from nodedb_node.cli.ask import Asked
+from nodedb_node.cli.status import bytes_text, printable
+from nodedb_node.errors import Exit, StartError
+from nodedb_node.placement.overview import Overview
+from nodedb_node.placement.tracker import Progress
+
+LOOK_S = 0.2
+SILENT_S = 15.0  # for which the asked node may be away, as during a restart of its control process
+BLOCKED_S = 90.0  # longer than it takes to undo a move whose target is silent
+STEPS = 1000
+GOES_ON = "the cluster goes on with it: see nodedb-node placement status"
+
+
+@contextmanager
+def _bar(label: str) -> Iterator[Callable[[float, str], None]]:
+    """Yields a function that shows the share that is done, and a text."""
+    hidden = not sys.stderr.isatty()
+    options = {"show_eta": False, "width": 20, "update_min_steps": 0, "item_show_func": lambda text: text}
+    with click.progressbar(length=STEPS, label=label, file=sys.stderr, hidden=hidden, **options) as bar:  # type: ignore[call-overload]
+        try:
+            yield lambda share, text: bar.update(max(0, int(share * STEPS) - bar.pos), printable(text))
+        except KeyboardInterrupt:
+            raise StartError(Exit.TEMPORARY, f"the wait was interrupted; {GOES_ON}") from None
+
+
+def _overviews(of: Asked) -> Iterator[Overview]:
+    answered_s = time.monotonic()
+    while True:
+        try:
+            found = of.overview()
+        except StartError as error:
+            if time.monotonic() > answered_s + SILENT_S:
+                raise StartError(Exit.TEMPORARY, f"the node stopped answering; {GOES_ON}, at another node") from error
+        else:
+            answered_s = time.monotonic()
+            yield found
+        time.sleep(LOOK_S)
+
+
+class _BlockedTimer:
+    """Ends a wait that has been blocked for too long."""
+
+    def __init__(self) -> None:
+        self._free_s = time.monotonic()
+
+    def check(self, blocked: str) -> None:
+        if not blocked:
+            self._free_s = time.monotonic()
+        elif time.monotonic() > self._free_s + BLOCKED_S:
+            raise StartError(Exit.TEMPORARY, f"{blocked}; {GOES_ON}")
+
+
+def _share(move: Progress) -> float:
+    return move.bytes / move.bytes_total if move.bytes_total else 0.0
+
+
+def describe(move: Progress) -> str:
+    return f"{move.phase}, {bytes_text(move.bytes)} of {bytes_text(move.bytes_total)}"
+
+
+def wait_for_move(of: Asked, group: int, target: int, epoch: int) -> None:
+    """Returns when the move that began at this epoch has finished; StartError if it was undone."""
+    timer = _BlockedTimer()
+    with _bar(f"group {group} to node {target}") as show:
+        for found in _overviews(of):
+            if undone := next((one for one in found.undone if (one.group, one.epoch) == (group, epoch)), None):
+                raise StartError(Exit.UNAVAILABLE, f"the move was undone because {undone.why}: see nodedb-node status")
+            if any((move.group, move.epoch) == (group, epoch) for move in found.moves):
+                move = next(move for move in found.status.moves if move.group == group)
+                show(_share(move), move.blocked or describe(move))
+                timer.check(move.blocked)
+            elif found.epoch > epoch and target in found.groups[group].voters:
+                show(1.0, "done")
+                return
+            else:
+                timer.check(f"group {group} is not reported at node {target}")
+
+
+def wait_for_drain(of: Asked, node: int) -> None:
+    """Returns when the node holds no groups any more, or at once in a cluster that does not track moves."""
+    timer, total = _BlockedTimer(), 0
+    with _bar(f"draining node {node}") as show:
+        for found in _overviews(of):
+            left = found.copies.get(node, 0)
+            total = max(total, left)
+            if not left:
+                show(1.0, "decided" if found.refusal else "done")
+                return
+            if node not in found.draining:
+                raise StartError(Exit.UNAVAILABLE, f"the drain of node {node} was cancelled")
+            moves = [move for move in found.status.moves if move.source == node]
+            blocked = next(iter([move.blocked for move in moves] or found.waiting), "")
+            show((total - left + sum(map(_share, moves))) / total, blocked or f"{left} of {total} groups left")
+            timer.check(blocked)

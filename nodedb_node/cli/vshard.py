@@ -1,0 +1,40 @@
+"""nodedb-node vshard: the 1024 vShards that the keys are divided into."""
+
+from __future__ import annotations
+
+import click
+
+from nodedb_node.cli.ask import Asked, asks_a_node
+from nodedb_node.cli.status import bytes_text, table
+from nodedb_node.errors import Exit, StartError
+from nodedb_node.placement.overview import VShardRow, busiest
+from nodedb_node.routing.partition import VSHARDS
+from nodedb_node.routing.table import SLOTS_PER_VSHARD
+
+COLUMNS = ("vshard", "slots", "group", "leader", "size", "cmd/s", "cores")
+
+
+@click.group("vshard")
+def command() -> None:
+    """The vShards: 16 hash slots each, and the smallest unit that a group can have."""
+
+
+@command.command("list")
+@click.option("--top", type=click.IntRange(min=1), metavar="N", help="only the N busiest, the busiest first")
+@asks_a_node
+def list_(top: int | None, **asked: str | None) -> int:
+    """Show each vShard's group, size and load during the last few seconds. Size and cores are estimates."""
+    found = Asked(**asked).placement()
+    if not found.copies:
+        raise StartError(Exit.UNAVAILABLE, "this node is alone and measures no vShards: nodedb-node status --groups")
+    for line in table(COLUMNS, map(_row, busiest(found.vshards, top) if top else found.vshards)):
+        click.echo(line)
+    if missing := VSHARDS - len(found.vshards):
+        click.echo(f"{missing} vShards are not shown because no leader reports them: see nodedb-node group list")
+    return Exit.OK.value
+
+
+def _row(row: VShardRow) -> tuple[str, ...]:
+    slots = f"{row.vshard * SLOTS_PER_VSHARD}-{(row.vshard + 1) * SLOTS_PER_VSHARD - 1}"
+    load = str(row.commands_per_second), f"{row.cores:.3f}"
+    return (str(row.vshard), slots, str(row.group), str(row.leader), bytes_text(row.bytes), *load)

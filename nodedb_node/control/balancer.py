@@ -1,0 +1,193 @@
+"""Runs the planner and the tracker of nodedb_node/placement/. World file: clocks, and requests for reports.
+
+Invariant: every node observes loads and moves, so any of them can answer for the cluster or take over. Only the node
+that leads group 0 changes the list of members, and only if the list still has the epoch that it planned from. Two nodes
+that both believe they lead therefore do no harm.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+
+from nodedb_node import log
+from nodedb_node.admin.loops import LoopMetrics
+from nodedb_node.config import PlacementSection
+from nodedb_node.control.membership import Membership, wall_s
+from nodedb_node.control.reports import Reports
+from nodedb_node.membership import levels
+from nodedb_node.membership.cluster import Cluster
+from nodedb_node.membership.placement import EVERYWHERE
+from nodedb_node.membership.rules import Refused
+from nodedb_node.placement import overview, planner, table, tracker
+from nodedb_node.placement.load import Meter
+from nodedb_node.placement.overview import Overview, VShardRow
+from nodedb_node.placement.shares import lacks_room
+from nodedb_node.placement.survey import Survey, survey
+from nodedb_node.placement.tracker import Progress, Tracker
+from nodedb_node.rpc.reports import Holdings, Report
+
+CALM_S = 1.0
+EAGER_S = 0.2  # between two looks shortly after a change: small groups move in a fraction of a second
+EAGER_FOR_S = 10.0
+WAITING_S = 5.0  # between two plans while the planner has waited for longer than that
+BUSIEST = 10  # vShards in the status document
+
+
+class Balancer:
+    """The balancer of one control process in a cluster."""
+
+    def __init__(
+        self,
+        limits: PlacementSection,
+        membership: Membership,
+        reports: Reports,
+        holdings: Callable[[], Holdings],
+        own_report: Callable[[], Report],
+    ) -> None:
+        """holdings and own_report describe this node; the first is cheap."""
+        self._limits, self._membership, self._reports = limits, membership, reports
+        self._holdings, self._own_report = holdings, own_report
+        self._tracker, self._meter = Tracker(limits), Meter()
+        self._changed = asyncio.Event()
+        self._changed_s = self._window_s = time.monotonic()
+        self._plan_at_s = 0.0  # when the next plan is due
+
+    def follow(self) -> None:
+        """The list of members has changed."""
+        self._changed_s, self._plan_at_s = time.monotonic(), 0.0
+        self._changed.set()
+
+    async def run(self, loop: LoopMetrics) -> None:
+        """Until cancelled. A look that fails is counted, and the next one starts afresh."""
+        while True:
+            began, wait_s = time.perf_counter(), CALM_S
+            self._changed.clear()
+            try:
+                wait_s = await self._look()
+            except Refused as error:
+                log.debug("placement is planned again", why=error)
+            except Exception as error:  # noqa: BLE001 - counted and shown; clients do not depend on it
+                loop.failed(error)
+                log.error("placement failed; trying again soon", why=error)
+            loop.ran(time.perf_counter() - began)
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._changed.wait(), wait_s)
+
+    async def _look(self) -> float:
+        """Returns the seconds until the next look."""
+        cluster, now_s = self._cluster, time.monotonic()
+        if not cluster.places or self._membership.left:
+            return CALM_S
+        if now_s >= self._window_s + self._limits.window_ms / 1000:
+            self._window_s, self._plan_at_s = now_s, 0.0
+            self._meter.window(self._survey(), self._limits, wall_s())
+        eager = now_s < self._changed_s + EAGER_FOR_S
+        if not any(state.group == EVERYWHERE and state.leads for state in self._holdings().groups):
+            self._plan_at_s = 0.0
+            if cluster.moves:
+                self._survey()
+            return EAGER_S if eager else CALM_S
+        if now_s >= self._plan_at_s:
+            await self._reports.refresh()
+            await self._plan(EAGER_S if eager else WAITING_S)
+        elif cluster.moves:
+            involved = {node for move in cluster.moves for node in (move.target, *move.before.holders)}
+            await self._reports.refresh({node.node_id for node in cluster.nodes if node.number in involved})
+            await self._end_moves(self._survey())
+        return EAGER_S if eager else CALM_S
+
+    async def _plan(self, again_s: float) -> None:
+        """again_s: when to plan again if the planner has to wait for something."""
+        found = self._survey()
+        if await self._end_moves(found):
+            return
+        plan = planner.plan(found, self._limits, wall_s(), self._meter.costs, self._meter.hot)
+        if plan.steps:
+            await self._change(found, partial(table.begin, steps=plan.steps, now_s=wall_s()))
+            for step in plan.steps:
+                message = "a group begins to move" if step.copies else "a group gets another leader"
+                log.info(message, group=step.group, source=step.source, target=step.target, reason=step.reason)
+        else:
+            unplaced = any(not group.in_place and not found.cluster.move_of(group.number) for group in found.groups)
+            self._plan_at_s = time.monotonic() + (
+                again_s if plan.waiting or unplaced else self._limits.window_ms / 1000
+            )
+
+    async def _end_moves(self, found: Survey) -> bool:
+        """Returns whether any move has ended."""
+        verdicts = self._tracker.verdicts(found, time.monotonic())
+        if verdicts:
+            await self._change(found, partial(tracker.ended, verdicts=verdicts, now_s=wall_s()))
+        for move, why, _ in verdicts:
+            if why:
+                log.warning("a move is undone", group=move.group, source=move.source, target=move.target, why=why)
+            else:
+                log.info("a group has moved", group=move.group, source=move.source, target=move.target)
+        return bool(verdicts)
+
+    async def _change(self, found: Survey, decide: Callable[[Cluster], Cluster]) -> None:
+        def fenced(cluster: Cluster) -> Cluster:
+            table.check_epoch(cluster, found.cluster.epoch)
+            return decide(cluster)
+
+        await self._membership.change_cluster(fenced)
+
+    @property
+    def _cluster(self) -> Cluster:
+        assert self._membership.cluster is not None
+        return self._membership.cluster
+
+    def _by_number(self) -> dict[int, Report]:
+        fresh = self._reports.fresh()
+        return {node.number: fresh[node.node_id] for node in self._cluster.nodes if node.node_id in fresh}
+
+    def _survey(self) -> Survey:
+        """From the reports at hand. The tracker observes every survey."""
+        told = {number: report.holdings for number, report in self._by_number().items() if report.holdings}
+        found = survey(self._cluster, told | {self._membership.me.number: self._holdings()})
+        self._tracker.observe(found, time.monotonic())
+        return found
+
+    # ---- for operators ----
+
+    def summary(self) -> tuple[tuple[Progress, ...], tuple[VShardRow, ...]]:
+        """The moves and the busiest vShards, from reports that may be five seconds old."""
+        found = self._survey()
+        active = overview.vshard_rows(found, idle=False)
+        return tuple(self._tracker.progress(found, time.monotonic())), tuple(overview.busiest(active, BUSIEST))
+
+    async def overview(self) -> Overview:
+        """From new reports of all nodes."""
+        await self._reports.refresh()
+        found = self._survey()
+        reports: Mapping[int, Report] = self._by_number() | {self._membership.me.number: self._own_report()}
+        groups = overview.group_rows(found, reports)
+        if found.cluster.level < levels.PLACES:
+            return Overview(epoch=found.cluster.epoch, groups=groups, refusal=table.NOT_UPGRADED)
+        found = found._replace(cluster=table.fitted(found.cluster, wall_s()))
+        plan = planner.plan(found, self._limits, wall_s(), self._meter.costs, self._meter.hot)
+        return overview.overview(found, groups, self._tracker.progress(found, time.monotonic()), plan)
+
+    async def move(self, group: int, source: int, target: int) -> Cluster:
+        """Records an operator's move, if the target is able to take it."""
+        await self._reports.refresh()
+        found = self._survey()
+
+        def decide(cluster: Cluster) -> Cluster:
+            wanted = table.move_by_hand(cluster, group, source, target, wall_s())
+            if wanted == cluster:
+                return cluster
+            host = found.hosts.get(target)
+            if host is None or not host.serves:
+                raise Refused(f"node {target} does not answer or is still starting: start it, or choose another")
+            if why := lacks_room(host, found.groups[group].bytes, self._limits):
+                raise Refused(f"{why}: make room there, or choose another node")
+            return wanted
+
+        cluster = await self._membership.change_cluster(decide)
+        log.info("an operator moves a group", group=group, source=source, target=target)
+        return cluster

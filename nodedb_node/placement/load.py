@@ -1,0 +1,129 @@
+"""Balance by load: measures what groups cost, and relieves workers that stay busy. Pure.
+
+Loads are in cores. They are smoothed over many windows, a worker must be busy in several windows in a row, and a step
+must leave the receiver clearly below the giver. Together with the rest after each step, this keeps leaders from
+swinging back and forth.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterator
+from typing import NamedTuple
+
+from nodedb_node.config import PlacementSection
+from nodedb_node.membership.cluster import Cause
+from nodedb_node.placement.count import CHOICES, PAIR
+from nodedb_node.placement.shares import Cost, Shares, Worker
+from nodedb_node.placement.survey import Group, Survey
+from nodedb_node.placement.table import Step
+
+SMOOTH = 0.1  # the weight of the newest window
+WINDOWS = 6  # in a row, in which a worker must be busy
+GAIN = 0.25  # after a step, the receiver has this share less to do than the giver has now
+LEAST = 0.1  # a step takes at least this share of the giver's load
+FOLLOW = 0.5  # what a write costs a follower, and a forwarded command its first worker, as a share of the leader's cost
+
+
+def prices(survey: Survey) -> dict[int, Cost]:
+    """By group, the CPU seconds that one command costs. Workers do not time single commands, so each worker's CPU time
+    is divided among the commands that it leads, follows and forwards."""
+    workers = [(n, worker) for n, host in survey.hosts.items() if host.holdings for worker in host.holdings.workers]
+    groups = dict(enumerate(survey.groups))
+    led = [(worker, s.group) for n, worker in workers for s in worker.groups if _leader(groups, s.group) == n]
+    writes = {group: worker.write_share for worker, group in led}
+    found: dict[int, Cost] = {}
+    for node, worker in workers:
+        own = [groups[state.group] for state in worker.groups if state.group in writes]
+        work = sum(g.commands_per_second * (1 if g.leader == node else FOLLOW * writes[g.number]) for g in own)
+        work += FOLLOW * worker.forwarded_per_second
+        price = worker.cores / work if work else 0.0
+        found |= {g.number: Cost(price, price * FOLLOW * worker.write_share) for g in own if g.leader == node}
+    return found
+
+
+def _leader(groups: dict[int, Group], number: int) -> int:
+    return groups[number].leader if number in groups else 0
+
+
+class Meter:
+    """The smoothed cost of each group, and the workers that have been busy for long."""
+
+    def __init__(self) -> None:
+        self.costs: dict[int, Cost] = {}
+        self._busy_windows = Counter[Worker]()
+
+    @property
+    def hot(self) -> list[Worker]:
+        return [worker for worker, windows in self._busy_windows.items() if windows >= WINDOWS]
+
+    def window(self, survey: Survey, limits: PlacementSection, now_s: int) -> None:
+        """Takes in the reports at the end of a window. A group without a leader keeps its cost."""
+        for number, price in prices(survey).items():
+            rate, old = survey.groups[number].commands_per_second, self.costs.get(number, Cost())
+            self.costs[number] = Cost(*(was + SMOOTH * (rate * now - was) for was, now in zip(old, price, strict=True)))
+        self.count_busy(survey, limits, now_s)
+
+    def count_busy(self, survey: Survey, limits: PlacementSection, now_s: int) -> None:
+        """Counts one more window for each worker that is busy by the smoothed costs."""
+        shares = Shares(survey, self.costs, limits, now_s)
+        busy = [worker for worker, load in shares.load.items() if load > shares.busy]
+        self._busy_windows = Counter({worker: self._busy_windows[worker] + 1 for worker in busy})
+
+
+class _Way(NamedTuple):
+    """A possible step. The greatest is the best: a hand-over before a copy, then the one that helps most."""
+
+    hands_over: bool
+    relief: float
+    group: int
+    target: Worker
+
+
+def relieve(shares: Shares, hot: Collection[Worker]) -> Iterator[str]:
+    """Plans one step for each hot worker, the busiest first. Yields a line about each one that no step helps."""
+    for source in sorted(hot, key=lambda worker: -shares.load[worker]):
+        load = shares.load[source]
+        if load <= shares.busy or source[0] not in shares.usable:
+            continue
+        detail = f"{shares.name(source)} uses {load:.2f} cores"
+        way = max(_ways(shares, source), default=None)
+        if way is None:
+            yield f"{detail}, and no single group can be moved to relieve it"
+            continue
+        group, target = shares.survey.groups[way.group], way.target[0]
+        detail += f", {shares.name(way.target)} {shares.load[way.target]:.2f}"
+        if way.hands_over:
+            shares.lead(group, target)
+            shares.moving.add(group.number)
+            shares.steps.append(Step(group.number, source[0], target, target, False, Cause.LOAD, detail))
+        else:
+            shares.move(group, source[0], target, Cause.LOAD, detail)
+
+
+def _ways(shares: Shares, source: Worker) -> Iterator[_Way]:
+    load = shares.load[source]
+    for group in filter(shares.is_free, shares.groups_of[source]):
+        for hands_over, target, cost in _options(shares, source, group):
+            after = shares.load[target] + cost
+            if after < (1 - GAIN) * load and cost > LEAST * load:
+                yield _Way(hands_over, load - max(load - cost, after), group.number, target)
+
+
+def _options(shares: Shares, source: Worker, group: Group) -> Iterator[tuple[bool, Worker, float]]:
+    """Whether it is a hand-over, its receiver, and the load that it shifts."""
+    node, holders, cost = source[0], shares.holders[group.number], shares.costs[group.number]
+    if shares.is_asked_to_lead(group, node):
+        return
+    is_named = shares.survey.cluster.leaders.get(group.number) in holders
+    if shares.leaders[group.number] == node and not is_named and len(holders) != PAIR:
+        others = (other for other in holders if other != node and other in shares.usable)
+        yield from ((True, shares.worker(other, group), cost.lead - cost.follow) for other in others)
+    if source in shares.sending or shares.cost(group, node) <= LEAST * shares.load[source]:
+        return
+    barred = shares.barred_zones(group, node)
+    idle = [worker for column in shares.columns(group) for worker in column if worker not in shares.receiving]
+    able = [worker for worker in idle if shares.hosts[worker[0]].zone not in barred]
+    able = [worker for worker in able if shares.takes(worker[0], group)]
+    for target in sorted(able, key=shares.load.__getitem__)[:CHOICES]:
+        yield False, target, shares.cost(group, node)

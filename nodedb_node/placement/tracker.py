@@ -1,0 +1,149 @@
+"""The tracker follows each move through its phases, and says when it has finished or must be undone. Pure.
+
+    copy       the target is a learner and receives a snapshot
+    catch-up   it receives the rest of the log
+    cut-over   it is near the leader: a joint change makes it a voter and removes the source
+
+The tracker only remembers since when a move has stood still. A new process starts counting again, so a crash can delay
+an undo but never cause one. A move whose target already votes is never undone here.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from msgspec import Struct, field
+
+from nodedb_node.config import PlacementSection
+from nodedb_node.membership.cluster import Cluster, Move
+from nodedb_node.placement import table
+from nodedb_node.placement.survey import Group, Survey
+from nodedb_node.rpc.reports import Learner
+
+PHASES = COPY, CATCH_UP, CUT_OVER = "copy", "catch-up", "cut-over"
+STUCK_S = 60.0  # without progress, until a move is shown as blocked
+SLOWEST_BYTES_PER_S = 2 << 20  # writing and installing a snapshot show no progress, so large groups get more time
+
+
+class Progress(Struct, frozen=True):
+    """A move as `placement status` shows it. `blocked` says what it waits for, and is empty while it advances."""
+
+    group: int
+    source: int = field(name="from")
+    target: int = field(name="to")
+    phase: str
+    bytes: int
+    bytes_total: int
+    reason: str
+    blocked: str
+
+
+class Verdict(NamedTuple):
+    """The end of a move. `why` is empty if it has finished, and otherwise says why it is undone."""
+
+    move: Move
+    why: str = ""
+    stalled: bool = False
+
+
+class _Watch(NamedTuple):
+    mark: tuple[str, int]  # the phase, and the bytes of the snapshot that have arrived
+    least_behind: int  # in entries, since the mark changed
+    advanced_s: float
+    answered_s: float  # when the target was last known to serve
+
+
+class Tracker:
+    """The moves as one control process has observed them. Times are seconds of a monotonic clock."""
+
+    def __init__(self, limits: PlacementSection) -> None:
+        self._limits = limits
+        self._watches: dict[Move, _Watch] = {}
+
+    def observe(self, survey: Survey, now_s: float) -> None:
+        watches = {}
+        for move in survey.cluster.moves:
+            group = survey.groups[move.group]
+            learner = _learner(group, move)
+            mark, behind = (_phase(group, move), learner.sent_bytes), learner.behind
+            watch = self._watches.get(move) or _Watch(mark, behind, now_s, now_s)
+            if group.leader and (mark != watch.mark or behind < watch.least_behind):
+                watch = _Watch(mark, behind, now_s, watch.answered_s)
+            watches[move] = watch._replace(answered_s=now_s) if survey.hosts[move.target].serves else watch
+        self._watches = watches
+
+    def progress(self, survey: Survey, now_s: float) -> list[Progress]:
+        """Call `observe` with the same survey first."""
+        found = []
+        for move in survey.cluster.moves:
+            group = survey.groups[move.group]
+            phase, learner = _phase(group, move), _learner(group, move)
+            total = learner.snapshot_bytes or group.bytes
+            done = {COPY: learner.sent_bytes, CATCH_UP: int(total * learner.log_share), CUT_OVER: total}[phase]
+            blocked = self._blocked(survey, move, now_s)
+            found.append(Progress(move.group, move.source, move.target, phase, done, total, move.reason, blocked))
+        return found
+
+    def verdicts(self, survey: Survey, now_s: float) -> list[Verdict]:
+        """The moves that end now. Call `observe` with the same survey first."""
+        found = [self._verdict(survey, move, now_s) for move in survey.cluster.moves]
+        return [verdict for verdict in found if verdict is not None]
+
+    def _verdict(self, survey: Survey, move: Move, now_s: float) -> Verdict | None:
+        group, watch = survey.groups[move.group], self._watches[move]
+        if group.in_place:
+            return Verdict(move)
+        if not group.leader or group.state is None or move.target in group.state.voters:
+            return None
+        if full := _full(survey, move):
+            return Verdict(
+                move, full, stalled=_learner(group, move).snapshot_bytes > group.bytes
+            )  # it was underestimated
+        if (silent_s := now_s - watch.answered_s) > self._limits.target_silent_ms / 1000:
+            return Verdict(move, f"node {move.target} did not answer for {silent_s:.0f} s")
+        if (still_s := now_s - watch.advanced_s) > self._limits.stall_ms / 1000 + group.bytes / SLOWEST_BYTES_PER_S:
+            return Verdict(move, f"it made no progress for {still_s:.0f} s", stalled=True)
+        return None
+
+    def _blocked(self, survey: Survey, move: Move, now_s: float) -> str:
+        group = survey.groups[move.group]
+        if not survey.hosts[move.target].serves:
+            return f"node {move.target} does not answer"
+        if not group.leader or group.state is None:
+            return f"group {move.group} has no leader"
+        if full := _full(survey, move):
+            return full
+        still_s = now_s - self._watches[move].advanced_s
+        if still_s < STUCK_S + group.bytes / SLOWEST_BYTES_PER_S:
+            return ""
+        return f"no progress for {still_s:.0f} s" + (f": {group.state.refusal}" if group.state.refusal else "")
+
+
+def ended(cluster: Cluster, verdicts: list[Verdict], now_s: int) -> Cluster:
+    """The list of members without these moves."""
+    for move, why, stalled in verdicts:
+        cluster = table.undo(cluster, move, why, now_s, stalled) if why else table.finish(cluster, move)
+    return cluster
+
+
+def _learner(group: Group, move: Move) -> Learner:
+    """What the leader says of the target; it has nothing yet if the leader says nothing."""
+    told = group.state.catching_up if group.state else ()
+    return next((learner for learner in told if learner.node == move.target), Learner(move.target))
+
+
+def _phase(group: Group, move: Move) -> str:
+    state, learner = group.state, _learner(group, move)
+    if state is None or move.target not in (*state.voters, *state.learners):
+        return COPY
+    if move.target in state.voters or (state.leads and learner not in state.catching_up):
+        return CUT_OVER
+    return CATCH_UP if learner.log_share and not learner.snapshot_bytes else COPY
+
+
+def _full(survey: Survey, move: Move) -> str:
+    """Says so if the rest of the snapshot no longer fits on the target's disk."""
+    told, learner = survey.hosts[move.target].holdings, _learner(survey.groups[move.group], move)
+    if told is not None and told.disk_spare_bytes <= learner.snapshot_bytes - learner.sent_bytes:
+        return f"the disk of node {move.target} is full"
+    return ""

@@ -1,0 +1,114 @@
+"""A model of a cluster for the planner: reports follow the table at once, and every move takes one round."""
+
+import random
+from collections import Counter
+
+from msgspec.structs import replace
+
+from nodedb_node.config import PlacementSection
+from nodedb_node.membership import levels, rules
+from nodedb_node.membership.cluster import Cluster, Node, Place
+from nodedb_node.membership.documents import Members
+from nodedb_node.placement import planner, table
+from nodedb_node.placement.load import Meter
+from nodedb_node.placement.survey import survey
+from nodedb_node.rpc.reports import GroupState, Holdings, WorkerState
+
+LIMITS = PlacementSection()
+GIB = 1 << 30
+DISK = 100 * GIB
+
+
+def node(number, zone=""):
+    return Node(number, f"{number:040x}", "h", 1, 2, 3, 4, zone=zone)
+
+
+class World:
+    """`zones` has a letter for each node, or a space for none. `sizes` gives nodes unequal numbers of workers."""
+
+    def __init__(self, zones, groups=8, workers=1, sizes=None):
+        self.now_s, self.meter = 1_000_000, Meter()
+        self.sizes = sizes or {}
+        self.silent, self.lost = set(), set()
+        self.foreign_bytes, self.group_bytes = Counter(), Counter()
+        first = tuple(node(number, zone.strip()) for number, zone in enumerate(zones[:3], 1))
+        self.cluster = table.fitted(Cluster("c" * 32, groups, workers, first, level=levels.OWN), self.now_s)
+        self.join(zones[3:])
+
+    def change(self, cluster):
+        self.cluster = replace(table.fitted(cluster, self.now_s), epoch=self.cluster.epoch + 1)
+
+    def rule(self, rule, *arguments):
+        self.change(rule(Members(self.cluster), *arguments).cluster)
+
+    def join(self, zones):
+        first = max(one.number for one in self.cluster.nodes) + 1
+        new = (node(number, zone.strip()) for number, zone in enumerate(zones, first))
+        self.change(replace(self.cluster, nodes=(*self.cluster.nodes, *new)))
+
+    def remove(self, number):
+        self.rule(rules.without_node, number)
+
+    def scatter(self, rng: random.Random):
+        numbers = [one.number for one in self.cluster.nodes]
+        drawn = [rng.sample(numbers, 3) for _ in self.cluster.places]
+        self.change(replace(self.cluster, places=tuple(Place(tuple(sorted(row)), row[0]) for row in drawn)))
+
+    def survey(self, states=None):
+        """states: by group, what its leader reports instead of the planned members."""
+        held = {one.number: [] for one in self.cluster.nodes if one.number not in self.silent | self.lost}
+        used, lost = Counter(self.foreign_bytes), tuple(self.lost)
+        for group, place in enumerate(self.cluster.places):
+            up = [number for number in place.holders if number in held]
+            used.update(dict.fromkeys(up, self.group_bytes[group]))
+            if 2 * len(up) > len(place.holders):
+                size = (self.group_bytes[group],)
+                state = GroupState(group=group, term=1, leads=True, voters=place.holders, lost=lost, bytes=size)
+                held[place.leader if place.leader in up else up[0]].append((states or {}).get(group, state))
+        found = survey(self.cluster, {number: holdings(groups, used[number]) for number, groups in held.items()})
+        for number, size in self.sizes.items():
+            found.hosts[number] = found.hosts[number]._replace(bounds=tuple(range(0, 1024, 1024 // size)))
+        return found
+
+    def plan(self):
+        return planner.plan(self.survey(), LIMITS, self.now_s, self.meter.costs, self.meter.hot)
+
+    def round(self):
+        """Begins and finishes the steps of one plan, and returns them."""
+        steps, found = self.plan().steps, self.survey()
+        for step in steps:
+            assert step.target not in self.silent | self.lost
+        ends = [(step.target, worker_of(found, step.target, step.group)) for step in steps if step.copies]
+        assert len(set(ends)) == len(ends), "a worker receives one copy at a time"
+        self.change(table.begin(self.cluster, steps, self.now_s))
+        self.change(replace(self.cluster, moves=()))
+        assert all(len(set(p.holders)) == 3 and p.leader in p.holders for p in self.cluster.places)
+        return steps
+
+    def settle(self, rounds=400):
+        done = []
+        for _ in range(rounds):
+            if not (steps := self.round()):
+                return done
+            done += steps
+        raise AssertionError(f"the planner does not come to rest: {steps}")
+
+    def held(self):
+        return Counter(number for place in self.cluster.places for number in place.holders)
+
+    def led(self):
+        return Counter(place.leader for place in self.cluster.places)
+
+    def zones(self):
+        """The number of zones that each group is in."""
+        zone = {one.number: one.failure_zone for one in self.cluster.nodes}
+        return [len({zone[number] for number in place.holders}) for place in self.cluster.places]
+
+
+def holdings(groups, used):
+    disk = {"disk_bytes": DISK, "disk_used_bytes": used, "disk_spare_bytes": max(0, DISK - used)}
+    return Holdings(serves=True, workers=(WorkerState(tuple(groups)),), **disk)
+
+
+def worker_of(found, number, group):
+    return sum(bound <= found.groups[group].first for bound in found.hosts[number].bounds) - 1

@@ -1,0 +1,118 @@
+"""Tells control the state of this worker's groups: their members, learners' progress, sizes and loads.
+
+Invariant: control has the newest state that differs from the one before; a new control process is told again. Sizes
+and loads are sampled every few seconds, members each time the reconciler looks. World file: the thread's CPU clock.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, NamedTuple
+
+from nodedb_node.acl.messages import encode
+from nodedb_node.ids import GroupId
+from nodedb_node.membership import documents
+from nodedb_node.membership.cluster import Cluster, node_of
+from nodedb_node.multiraft.log import RaftLog
+from nodedb_node.native.engine import Engine
+from nodedb_node.native.store import Store
+from nodedb_node.raft.core import Raft
+from nodedb_node.raft.messages import LEADER
+from nodedb_node.raft.progress import Progress
+from nodedb_node.rpc.reports import GroupState, Learner, WorkerState
+from workers.shard.eviction import Eviction
+
+SAMPLE_S = 2.0
+
+
+class _Counters(NamedTuple):
+    at_s: float
+    cpu_s: float
+    reads: int
+    writes: int
+    forwarded: int
+
+
+class Reporter:
+    """The reporter of one worker in a cluster; `send` delivers a message to control."""
+
+    def __init__(
+        self,
+        raft_log: RaftLog,
+        store: Store,
+        engine: Engine,
+        eviction: Eviction,
+        metrics: Any,
+        send: Callable[[int, int, bytes], bool],
+    ) -> None:
+        self._log, self._store, self._engine, self._eviction = raft_log, store, engine, eviction
+        self._metrics, self._send = metrics, send
+        self._told: WorkerState | None = None
+        self._counters = self._count()
+        self._commands: dict[int, int] = {}  # by vShard, at the last sample
+        self._samples: dict[int, tuple[tuple[int, ...], tuple[int, ...]]] = {}  # by group: bytes and rates by vShard
+        self._cores = self._write_share = self._forwarded = 0.0
+
+    def begin(self) -> None:
+        """Control is a new process and knows nothing."""
+        self._told = None
+
+    def report(
+        self, cluster: Cluster, groups: Iterable[GroupId], lost: frozenset[int], refusals: Mapping[GroupId, str]
+    ) -> None:
+        """lost: nodes that have been silent for very long; refusals: why Raft refused a group's change of members."""
+        ranges = cluster.ranges()
+        vshards = {group: range(ranges[group][0], ranges[group][1] + 1) for group in groups}
+        if not self._samples or time.monotonic() >= self._counters.at_s + SAMPLE_S:
+            self._sample(vshards)
+        held = [group for group in vshards if self._log.holds(group)]
+        states = tuple(self._state(group, lost, refusals.get(group, "")) for group in held)
+        voting = {state.group for state in states if state.votes}
+        self._eviction.count_only(run for group, run in vshards.items() if group in voting)
+        state = WorkerState(states, self._cores, self._write_share, self._forwarded, self._eviction.maxmemory)
+        if state != self._told and self._send(documents.WORKER_STATE, 0, encode(state)):
+            self._told = state
+
+    def _state(self, group: GroupId, lost: frozenset[int], refusal: str) -> GroupState:
+        raft = self._log.raft(group)
+        index, configuration = raft.configs[-1]
+        leads = raft.role is LEADER
+        behind = [peer for peer in raft.peers.values() if peer.learner and not peer.caught_up] if leads else []
+        sizes, rates = self._samples.get(group, ((), ())) if leads else ((), ())
+        return GroupState(
+            group=group,
+            term=raft.term,
+            leads=leads,
+            votes=any(member.node == raft.node for member in (*configuration.voters, *configuration.outgoing)),
+            voters=tuple(sorted(node_of(member.node) for member in configuration.voters)),
+            learners=tuple(sorted(node_of(member.node) for member in configuration.learners)),
+            changing=index > raft.commit or bool(configuration.outgoing),
+            catching_up=tuple(self._learner(raft, peer) for peer in behind),
+            lost=tuple(sorted(lost)) if leads else (),
+            refusal=refusal,
+            bytes=sizes,
+            commands_per_second=rates,
+        )
+
+    def _learner(self, raft: Raft, peer: Progress) -> Learner:
+        last = max(1, raft.log.last_index)
+        sent, size = self._log.snapshot_progress(raft.group, peer.node)
+        return Learner(node_of(peer.node), last - peer.match, peer.match / last, sent, size)
+
+    def _count(self) -> _Counters:
+        m = self._metrics
+        return _Counters(time.monotonic(), time.thread_time(), m.commands_read, m.commands_write, m.commands_forwarded)
+
+    def _sample(self, vshards: Mapping[GroupId, range]) -> None:
+        before, self._counters = self._counters, self._count()
+        seconds, cpu_s, reads, writes, forwarded = (new - old for new, old in zip(self._counters, before, strict=True))
+        seconds = max(seconds, SAMPLE_S)
+        self._cores, self._forwarded = round(cpu_s / seconds, 2), round(forwarded / seconds)
+        self._write_share = round(writes / max(1, reads + writes), 2)
+        earlier, self._commands = self._commands, self._engine.commands_by_vshard(vshards.values())
+        rates = {v: round((count - earlier.get(v, count)) / seconds) for v, count in self._commands.items()}
+        self._samples = {
+            group: (tuple(map(self._store.vshard_bytes, run)), tuple(rates[v] for v in run))
+            for group, run in vshards.items()
+        }
