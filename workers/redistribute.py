@@ -34,10 +34,10 @@ def main() -> int:
     try:
         rows = redistribute(boot)
     except StartError as error:
-        log.error("not redistributed; the old layout stays", reason=error)
+        log.error("redistribution failed; keeping the old layout", reason=error)
         return error.code.value
     except OSError as error:
-        log.error("not redistributed; the old layout stays", error=error)
+        log.error("redistribution failed; keeping the old layout", error=error)
         return Exit.IO.value
     log.info("redistributed", rows=rows, ms=int((time.monotonic() - began) * 1000))
     return 0

@@ -667,7 +667,7 @@ class Worker:
             return
         self._clock_differs = clock.differs
         if clock.differs:
-            line = "this machine's clock differs from the other nodes': set it; who can leads in its place"
+            line = "this machine's clock differs from the other nodes': correct it; other nodes lead meanwhile"
             log.warning(line, ahead_ms=clock.ahead_ms)
         else:
             log.info("this machine's clock agrees with the other nodes' again", ahead_ms=clock.ahead_ms)

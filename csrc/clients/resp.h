@@ -10,7 +10,7 @@
 #include "base/nd.h"
 
 #define ND_RESP_BULK_BYTES_MAX 536870912 /* a longer bulk string is no mistake but nonsense */
-#define ND_RESP_LONG_VALUE "ERR a value may have 16777216 bytes, and one of this command is longer"
+#define ND_RESP_LONG_VALUE "ERR a value may have 16777216 bytes, and this command has a longer one"
 #define ND_RESP_LONG_COMMAND "ERR a command may have 17825792 bytes, and this one is longer: send it in parts"
 #define ND_RESP_INLINE_BYTES_MAX 65536
 #define ND_RESP_STRICT_ARGS_MAX 10

@@ -91,18 +91,17 @@ static void cmd_once(nd_cmd *c)
     row = nd_cmdtab_inner(c->tab, row, c->argv, c->argc, &at);
     ND_ASSERT(row && row->fn); /* was looked at before it was proposed, and at a replay */
     if (!take_token(&c->argv[1], token)) {
-        nd_reply_error(c->reply, "ERR a token is a UUID of version 7, as 018f2e5a-7b3c-7def-8123-456789abcdef");
+        nd_reply_error(c->reply, "ERR a token must be a version 7 UUID, such as 018f2e5a-7b3c-7def-8123-456789abcdef");
         return;
     }
     int64_t expire_ms = made_ms(token) + KEPT_MS;
     if (expire_ms <= c->now_ms) {
-        nd_reply_error(c->reply, "EXPIRED this token was made more than ten minutes ago: nothing was done now, "
-                                 "and an earlier try may have been");
+        nd_reply_error(c->reply, "EXPIRED this token is more than ten minutes old: nothing was applied now, but an "
+                                 "earlier attempt may have been");
         return;
     }
     if (expire_ms > c->now_ms + 2 * KEPT_MS) {
-        nd_reply_error(c->reply,
-                       "ERR the token's time is more than ten minutes ahead of the node's: look at the clocks");
+        nd_reply_error(c->reply, "ERR the token's time is more than ten minutes ahead of the node's: check the clocks");
         return;
     }
     nd_arg key = {name, sizeof name};

@@ -4,7 +4,9 @@
 #include "groups/txn/coordinator.h"
 #include "store/check.h"
 
-#define HALTED "CLUSTERDOWN group %u is halted here, others serve: it has a damaged key; run nodedb-node check --repair"
+#define HALTED \
+    "CLUSTERDOWN group %u is halted here, other groups still work: it has a damaged key; run nodedb-node check " \
+    "--repair"
 #define TOO_EARLY "ERR a key is damaged: finish the upgrade of the cluster, then run nodedb-node check --repair"
 #define HALF_DONE "UNKNOWN this write met a damaged key and may be done in part; run nodedb-node check --repair"
 

@@ -47,8 +47,8 @@ static void put_reply(remote *r, const dest *to, uint32_t outcome, const uint8_t
 /* To the worker whose client asked. */
 static void reply(nd_engine *e, const dest *to, uint32_t outcome, const uint8_t *p, size_t n)
 {
-    static const char too_large[] = "-ERR this answer is more than 17 MiB: ask for fewer elements at a time, or "
-                                    "the node that leads the key\r\n";
+    static const char too_large[] =
+        "-ERR this reply exceeds 17 MiB: ask for fewer elements at a time, or connect to the key's leader\r\n";
     remote *r = &e->remotes[to->src & ~SRC_REMOTE];
     if (!r->up || r->origin.gen != to->gen)
         return; /* its node has answered the client by itself */

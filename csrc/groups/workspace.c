@@ -14,7 +14,7 @@
 #define COMMAND_NUMBERS (1u << 24) /* higher bits of a command's number are reserved for other pages */
 
 static const char TOO_LARGE[] =
-    "ERR the values of these keys are more than 17 MiB together: give the keys a common {tag}, then any size will do";
+    "ERR the values of these keys total more than 17 MiB: give the keys a common {tag} to lift this limit";
 
 static nd_arg text(const char *s) { return (nd_arg){(const uint8_t *)s, (uint32_t)strlen(s)}; }
 

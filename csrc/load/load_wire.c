@@ -183,7 +183,7 @@ static bool take_reply(nd_load *l, wire *w, uint64_t now)
         return w->state == WIRE_OPEN || w->state == WIRE_GREETING;
     }
     if (w->head == w->sent) { /* nobody asked: a farewell */
-        load_wire_break(l, w, now, r->type == '-' ? text : "the server sends what nobody asked for");
+        load_wire_break(l, w, now, r->type == '-' ? text : "the server sent an unexpected reply");
         return false;
     }
     load_answered(l, w, now);

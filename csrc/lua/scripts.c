@@ -205,7 +205,7 @@ static const char *compile(nd_vm *vm, const nd_arg *text, uint32_t *flags)
     lua_gc(vm->L, LUA_GCSTOP, 0);
     vm->over = NULL;
     if (vm->body.len && vm->body.ptr[0] == LUA_SIGNATURE[0])
-        return "ERR Error compiling script (new function): bytecode is not taken, only text";
+        return "ERR Error compiling script (new function): bytecode is not accepted, only source text";
     if (!vm_limited(vm, load_body))
         return "ERR Error compiling script (new function): it takes too much time";
     if (vm->status == 0)

@@ -170,8 +170,7 @@ static void write_error(nd_vm *vm, const nd_script *s, nd_reply *out)
     char sha[ND_SHA_HEX];
     lua_State *L = vm->L;
     if (vm->over || !lua_istable(L, -1)) { /* the second: memory */
-        nd_reply_error(out, vm->over ? vm->over
-                                     : "ERR the script needs more than 64 MB of memory, and nothing of it is done");
+        nd_reply_error(out, vm->over ? vm->over : "ERR the script needs more than 64 MB of memory and was rolled back");
         return;
     }
     nd_sha_text(s->sha, sha);
@@ -214,9 +213,8 @@ nd_ran nd_vm_run_script(nd_vm *vm, nd_script *s, const nd_vm_run *run, nd_reply 
     lua_pushcfunction(vm->L, run_script);
     lua_insert(vm->L, 2);
     if (!vm_limited(vm, run_protected)) {
-        vm->over =
-            "ERR the script took too much time and was stopped, and nothing of it is done: do less in one script, or "
-            "raise clients.script_ms_max";
+        vm->over = "ERR the script took too much time and was rolled back: do less in one script, or raise "
+                   "clients.script_ms_max";
         vm->status = LUA_ERRRUN;
     }
     nd_ran ran = ND_RAN;

@@ -194,7 +194,7 @@ static int redis_set_repl(lua_State *L)
     if (flags & ~3)
         return fail(L, "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.", true);
     if (flags != 3)
-        return fail(L, "ERR every effect of a script is kept and replicated here: redis.set_repl takes REPL_ALL", true);
+        return fail(L, "ERR all effects of a script are replicated here: redis.set_repl accepts only REPL_ALL", true);
     return 0;
 }
 

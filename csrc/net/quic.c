@@ -60,7 +60,7 @@ static bool is_reset(nd_quic *q, const nd_udp_datagram *d, const nd_udp_addr *fr
         for (uint32_t t = 0; t < c->tokens_len && t < TOKENS; t++)
             if (gnutls_memcmp(c->tokens[t], d->data + d->len - TOKEN_BYTES, TOKEN_BYTES) == 0) {
                 q->stats.resets_in++;
-                conn_end(c, -1, "the peer has started anew", now);
+                conn_end(c, -1, "the peer has restarted", now);
                 return true;
             }
     }

@@ -87,12 +87,12 @@ def version_of(data: bytes) -> int:
     """Raises DumpError for what is no dump, or of a newer version."""
     magic = next((magic for magic in MAGICS if data.startswith(magic)), None)
     if magic is None or not data[len(magic) : HEAD_BYTES].isdigit():
-        raise DumpError("it is no dump of Redis or Valkey: it does not begin with that name and a version")
+        raise DumpError("it is not a Redis or Valkey dump: it does not start with that name and a version")
     version = int(data[len(magic) : HEAD_BYTES])
     if not knows(version):
         raise DumpError(
-            f"version {version} of the format is newer than this node: those of Redis up to 8.8 and Valkey up to 9 are "
-            "known; a tool that reads the keys from one server and writes them to the other helps"
+            f"format version {version} is newer than this node supports (up to Redis 8.8 and Valkey 9); use a "
+            "tool that copies keys from server to server"
         )
     return version
 
@@ -132,7 +132,7 @@ def entries(data: Bytes) -> Iterator[Entry | Unsupported | ModuleData | bytes]:
                     yield ModuleData(module)
                 case _:
                     if kind_of(kind) == 0 and kind != ARRAY:
-                        raise DumpError(f"at byte {begin}: a value of type {kind}, which is not known here")
+                        raise DumpError(f"at byte {begin}: value type {kind} is not known")
                     key, start = data.string(at)
                     at, why = _measure(data, kind, start)
                     if db >= DATABASES:
@@ -141,7 +141,7 @@ def entries(data: Bytes) -> Iterator[Entry | Unsupported | ModuleData | bytes]:
                     expire_ms = 0
         except Malformed:
             raise DumpError(
-                f"the file is damaged or cut short: no whole value at byte {begin} of {data.size}"
+                f"the file is damaged or cut short: incomplete value at byte {begin} of {data.size}"
             ) from None
 
 
@@ -220,4 +220,4 @@ def _check_sum(data: Bytes) -> None:
     for start in range(0, summed, SUM_STEP):
         crc = data.crc(crc, start, min(start + SUM_STEP, summed))
     if expected not in (0, crc):  # 0: it was written without one
-        raise DumpError("the file is damaged or cut short: its checksum is another one")
+        raise DumpError("the file is damaged or cut short: its checksum does not match")

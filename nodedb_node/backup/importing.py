@@ -132,9 +132,9 @@ class Import:
         try:
             self._connection.must(b"FUNCTION", b"LOAD", *[b"REPLACE"] * self._replace, library)
         except Refused as error:
-            hint = "; --replace lets the dump's take its place" if str(error).endswith("already exists") else ""
+            hint = "; --replace overwrites it" if str(error).endswith("already exists") else ""
             name = library.partition(b"\n")[0][:80].decode(errors="backslashreplace")
-            raise Refused(f"the library of functions '{name}': {error}{hint}") from None
+            raise Refused(f"function library '{name}': {error}{hint}") from None
 
     def _restore(self, entry: Entry, replace: bool) -> bytes:
         payload = (
@@ -175,7 +175,7 @@ class Import:
         if reply.startswith(b"-ERR"):
             self._cannot_take(key)
         elif reply.startswith(b"-BUSYKEY"):
-            raise Refused(str(key._replace(why="it is there already; --replace overwrites existing keys")))
+            raise Refused(str(key._replace(why="it already exists; --replace overwrites existing keys")))
         else:
             raise Refused(str(key))
 

@@ -90,7 +90,7 @@ def _settled(name: str, number: int, moment_ms: int) -> tuple[memoryview, int, i
         if why != copy.TORN:
             return view, stop, why
         time.sleep(0.001 * attempt)
-    line = f"{name}: offset {stop}: damaged, and the log goes on behind it; see nodedb-node wal verify"
+    line = f"{name}: offset {stop}: damaged, with valid data after it; see nodedb-node wal verify"
     raise StartError(Exit.DATA, line)
 
 

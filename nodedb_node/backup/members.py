@@ -108,7 +108,7 @@ def decode_head(raw: bytes) -> Head:
             raise StartError(Exit.DATA, f"{line}: use the version that made it, or a later one")
         head = msgspec.json.decode(raw, type=Head)
     except UNREADABLE as error:
-        raise BackupDamaged(f"{HEAD} is no head of a backup") from error
+        raise BackupDamaged(f"{HEAD} is not a backup header") from error
     if head.places and len(head.places) != VSHARDS:
         raise BackupDamaged(f"{HEAD} has places of {len(head.places)} vShards")
     return head

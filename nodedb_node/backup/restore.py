@@ -36,7 +36,7 @@ def check(members: Iterator[Member], write: Writer = lambda path, data: None) ->
     head, contents = None, None
     for name, data in members:
         if contents is not None:
-            raise BackupDamaged(f"{name} follows its end")
+            raise BackupDamaged(f"{name} follows the end of the backup")
         if head is None:
             if name != HEAD:
                 raise BackupDamaged(f"it begins with {name}")

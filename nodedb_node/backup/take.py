@@ -144,7 +144,7 @@ class _Backup:
                 catalog.end()
             self._small()
         if identity_of(self._dir) != node or layout_of(self._dir) != layout:
-            raise StartError(Exit.TEMPORARY, "the node was started again meanwhile: take the backup again")
+            raise StartError(Exit.TEMPORARY, "the node restarted meanwhile: take the backup again")
         contents = Contents(participant_of(HEAD, raw), tuple(self._files))
         self._target.write(CONTENTS, encode_contents(contents))
         return head, len(self._files), self._pace.done
@@ -176,7 +176,9 @@ class _Backup:
                 ]
                 stack.enter_context(attempt.pop_all())
                 return moment_ms, places, stores, logs
-        raise StartError(Exit.TEMPORARY, "the logs are dropped faster than they can be read; try again with less load")
+        raise StartError(
+            Exit.TEMPORARY, "the logs are compacted faster than they can be read; try again with less load"
+        )
 
     def _small(self) -> None:
         for name in SMALL:

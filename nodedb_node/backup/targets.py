@@ -77,7 +77,7 @@ class TarTarget:
 def members_of_directory(path: str) -> Iterator[Member]:
     """The head, every part as the contents name them, the contents."""
     if not os.path.isdir(path):
-        raise StartError(Exit.NO_INPUT, f"{path} is no directory with a backup")
+        raise StartError(Exit.NO_INPUT, f"{path} is not a backup directory")
     yield HEAD, _read(path, HEAD)
     raw = _read(path, CONTENTS)
     for file in decode_contents(raw).files:
@@ -94,10 +94,10 @@ def members_of_stream(stream: BinaryIO) -> Iterator[Member]:
             for entry in tar:
                 file = tar.extractfile(entry) if entry.isreg() else None
                 if file is None:
-                    raise BackupDamaged(f"it holds {entry.name!r}, which is no file")
+                    raise BackupDamaged(f"it holds {entry.name!r}, which is not a file")
                 yield entry.name, file.read()
     except (tarfile.TarError, EOFError) as error:
-        raise BackupDamaged(f"the stream is no backup, or was cut short ({error})") from error
+        raise BackupDamaged(f"the stream is not a backup, or was cut short ({error})") from error
 
 
 def _read(path: str, name: str) -> bytes:
@@ -105,7 +105,7 @@ def _read(path: str, name: str) -> bytes:
         with open(os.path.join(path, name), "rb") as file:
             return file.read()
     except FileNotFoundError as error:
-        raise BackupDamaged(f"{path} has no {name}: it is no backup, or not all of one") from error
+        raise BackupDamaged(f"{path} has no {name}: it is not a backup, or is incomplete") from error
 
 
 def refuse_taken(path: str) -> None:

@@ -22,11 +22,15 @@ T = TypeVar("T", bound=Struct)
 SECONDS = 30  # the cluster may need some to decide
 
 node_options = (
-    click.option("--config", "config_file", metavar="FILE", help="the node's TOML file; also $NODEDB_CONFIG"),
-    click.option("--data-dir", metavar="DIR", help="the node that runs on this directory"),
-    click.option("--http", "address", metavar="HOST:PORT", help="where a node of the cluster serves HTTP"),
-    click.option("--token-file", metavar="FILE", help="its admin token (default: that of the data directory)"),
-    click.option("--ca", metavar="FILE", help="ask by HTTPS and trust this authority, or this certificate itself"),
+    click.option(
+        "--config", "config_file", metavar="FILE", help="The node's TOML configuration file (or set $NODEDB_CONFIG)."
+    ),
+    click.option("--data-dir", metavar="DIR", help="Use the node that runs on this directory."),
+    click.option("--http", "address", metavar="HOST:PORT", help="HTTP address of any node of the cluster."),
+    click.option(
+        "--token-file", metavar="FILE", help="The node's admin token (default: the one in the data directory)."
+    ),
+    click.option("--ca", metavar="FILE", help="Use HTTPS and trust this CA or self-signed certificate."),
 )
 
 
@@ -77,7 +81,7 @@ class Asked(Struct, frozen=True):
         host, port = self._place(config)
         token = token_of(config, self.token_file)
         if not token:
-            line = "a change needs the node's admin token: name its directory with --data-dir, or give --token-file"
+            line = "this change needs the node's admin token: pass --data-dir or --token-file"
             raise StartError(Exit.USAGE, line)
         connection = connect(host, port, self._trusted(config), SECONDS)
         try:
@@ -87,7 +91,7 @@ class Asked(Struct, frozen=True):
             body = reply.read(ANSWER_BYTES_MAX)
         except (OSError, http.client.HTTPException) as error:
             why = getattr(error, "strerror", None) or str(error) or type(error).__name__
-            line = f"no node answers on {host}:{port} ({why}); name one that runs with --http or --data-dir"
+            line = f"no node answers on {host}:{port} ({why}); name a running node with --http or --data-dir"
             raise StartError(Exit.UNAVAILABLE, line) from error
         finally:
             connection.close()

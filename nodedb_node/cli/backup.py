@@ -45,18 +45,20 @@ class Progress:
 
 @click.command("backup")
 @click.argument("target", metavar="DIR|-")
-@click.option("--config", "config_file", metavar="FILE", help="the node's TOML file; also $NODEDB_CONFIG")
-@click.option("--data-dir", metavar="DIR", help="the node's data directory (default ./nodedb-data)")
+@click.option(
+    "--config", "config_file", metavar="FILE", help="The node's TOML configuration file (or set $NODEDB_CONFIG)."
+)
+@click.option("--data-dir", metavar="DIR", help="The node's data directory (default ./nodedb-data).")
 @click.option("--rate", metavar="MIB", type=click.IntRange(0), default=200, show_default=True, help="MiB/s; 0 = any")
 def command(target: str, config_file: str | None, data_dir: str | None, rate: int) -> int:
-    """Copy a node's data to the new directory DIR, or as a tar stream to standard output.
+    """Back up a node to the new directory DIR, or as a tar stream to standard output.
 
-    The node may run: do this on its machine, as its user. The backup holds everything that was acknowledged when it was
-    begun, each transaction whole or not at all, and also the node's keys and users' password hashes. A cluster's node
-    that has only some of the keys fetches the others first, and has to run for that."""
+    Run this on the node's machine, as its user; the node may be running. The backup contains every write acknowledged
+    before it began, whole transactions only, and also the node's private keys and password hashes. A cluster node that
+    holds only some of the keys first fetches the rest, and must be running for that."""
     path = os.path.abspath(load_config(config_file, flags({"data_dir": data_dir})).node.data_dir)
     if target == "-" and sys.stdout.isatty():
-        raise StartError(Exit.USAGE, "a backup is no text: send it to a file or a program, as in `backup - >FILE`")
+        raise StartError(Exit.USAGE, "a backup is binary: redirect it to a file or program, as in `backup - >FILE`")
     os.nice(NICENESS)
     progress = Progress()
     try:

@@ -41,7 +41,7 @@ from nodedb_node.transport.credentials.trust import Trust, TrustError, authority
 from nodedb_node.transport.credentials.verify import Expected, verify_peer
 
 FILE_BYTES_MAX = 1 << 20
-NONE_YET = "there are no certificates yet: nodedb-node cert init, or a start of the node, makes them"
+NONE_YET = "there are no certificates yet: start the node, or run nodedb-node cert init"
 AUTHORITY_COLUMNS = ("authority", "role", "ends", "list", "next list", "key held by")
 NODE_COLUMNS = ("node", "state", "serial", "ends", "renewal", "authority", "pins")
 PIN_COLUMNS = ("node", "pin", "serial", "ends")
@@ -49,9 +49,9 @@ PIN_COLUMNS = ("node", "pin", "serial", "ends")
 
 @click.group("cert")
 def command() -> None:
-    """The certificates by which nodes of a cluster know each other.
+    """Manage the certificates that nodes use to authenticate each other.
 
-    Works on the data directory of a stopped node, and beside a running one, which takes changes over within seconds."""
+    The node may be stopped or running. A running node applies changes within seconds."""
 
 
 class Place(Struct, frozen=True):
@@ -82,8 +82,10 @@ class Place(Struct, frozen=True):
 
 def placed(verb: Callable[..., int]) -> Callable[..., int]:
     """Options that say which data directory."""
-    verb = click.option("--data-dir", metavar="DIR", help="the node's data directory (default ./nodedb-data)")(verb)
-    return click.option("--config", "config_file", metavar="FILE", help="TOML file; also $NODEDB_CONFIG")(verb)
+    verb = click.option("--data-dir", metavar="DIR", help="The node's data directory (default ./nodedb-data).")(verb)
+    return click.option(
+        "--config", "config_file", metavar="FILE", help="TOML configuration file (or set $NODEDB_CONFIG)."
+    )(verb)
 
 
 @contextmanager
@@ -92,7 +94,7 @@ def opened(config_file: str | None, data_dir: str | None, *, change: bool = Fals
     config = load_config(config_file, flags({"data_dir": data_dir}))
     path = os.path.abspath(config.node.data_dir)
     if not os.path.isdir(os.path.join(path, "catalog")):
-        raise StartError(Exit.NO_INPUT, f"{path} has no catalog: start the node once, it makes its own certificates")
+        raise StartError(Exit.NO_INPUT, f"{path} has no catalog: start the node once, and it creates its certificates")
     _check_owner(path)
     with Catalog.open(Path(path) / "catalog") as catalog:
         identity = catalog.identity()
@@ -107,7 +109,7 @@ def opened(config_file: str | None, data_dir: str | None, *, change: bool = Fals
             raise StartError(Exit.DATA, str(error)) from error
     running = holder(path)
     if change and running is not None:
-        click.echo(f"the running node (process {running.pid}) takes it over within seconds", err=True)
+        click.echo(f"the running node (process {running.pid}) applies this within seconds", err=True)
 
 
 def _check_owner(path: str) -> None:
@@ -126,9 +128,9 @@ def now_s() -> int:
 
 @command.command("show")
 @placed
-@click.option("--pem", is_flag=True, help="the authorities and their revocation lists, for other programs")
+@click.option("--pem", is_flag=True, help="Print the CA certificates and revocation lists, for other programs.")
 def show(config_file: str | None, data_dir: str | None, pem: bool) -> int:
-    """The cluster's authorities, and each node with its certificate, its next renewal and its pins."""
+    """Show the cluster's CAs, and each node's certificate, next renewal and pinned keys."""
     with opened(config_file, data_dir) as place:
         state = place.store.read()
         if not state.authorities:
@@ -143,7 +145,7 @@ def lines(place: Place, state: SecurityState, now: int) -> Iterator[str]:
     yield f"cluster {place.cluster_id}  generation {state.generation}  peers {place.config.peers.security}"
     held = CredentialFiles(place.path).certificate()
     if held is None:
-        yield f"this node {place.node_id[:16]}: no certificate yet; a start makes it"
+        yield f"this node {place.node_id[:16]}: no certificate yet; it is created at the next start"
     else:
         found = verify_peer([held.der], place.trust(), now, Expected(place.node_id))
         verdict = f"its peers would refuse it, {found}" if isinstance(found, Refusal) else "its peers accept it"
@@ -202,11 +204,10 @@ def _day(seconds: int) -> str:
 @command.command("verify")
 @click.argument("file")
 @placed
-@click.option("--node", metavar="ID", help="the node that is expected; without it, any member")
-@click.option("--unknown", is_flag=True, help="also a node that is not a member yet, as for metadata catch-up")
+@click.option("--node", metavar="ID", help="The expected node (default: any member).")
+@click.option("--unknown", is_flag=True, help="Also accept a node that is not a member yet, as for metadata catch-up.")
 def verify(config_file: str | None, data_dir: str | None, file: str, node: str | None, unknown: bool) -> int:
-    """Whether this node would let in a peer that shows the certificates in FILE (PEM), and why not. Exit code 1 when
-    it would not."""
+    """Check whether this node would accept a peer with the certificates in FILE (PEM). Exits with 1 if not."""
     chain = certificates(file)
     with opened(config_file, data_dir) as place:
         now = now_s()
@@ -224,7 +225,7 @@ def verify(config_file: str | None, data_dir: str | None, file: str, node: str |
 @command.command("init")
 @placed
 def init(config_file: str | None, data_dir: str | None) -> int:
-    """Make the cluster's authority and this node's certificate, as the first start in mtls mode does by itself."""
+    """Create the cluster's CA and this node's certificate. The first start does this automatically."""
     with opened(config_file, data_dir, change=True) as place:
         made = place.renewal().open(now_s())
         (mark, *_) = place.store.read().authorities
@@ -234,11 +235,12 @@ def init(config_file: str | None, data_dir: str | None) -> int:
 
 @command.command("issue")
 @placed
-@click.option("--csr", "request", required=True, metavar="FILE", help="signing request (PKCS 10, PEM) of a P-256 key")
-@click.option("--node", required=True, metavar="ID", help="the node that gets it, 40 hex digits")
+@click.option("--csr", "request", required=True, metavar="FILE", help="Signing request for a P-256 key (PKCS 10, PEM).")
+@click.option("--node", required=True, metavar="ID", help="The id of the node to issue it for (40 hex digits).")
 def issue(config_file: str | None, data_dir: str | None, request: str, node: str) -> int:
-    """Issue a certificate for a node and pin its key; the certificate goes to standard output. Of the request only the
-    key is taken. The same key gets the same certificate."""
+    """Issue a node certificate to standard output and pin its key.
+
+    Only the key is taken from the request. The same key gets the same certificate."""
     try:
         der = x509.load_pem_x509_csr(read(request)).public_bytes(Encoding.DER)
     except ValueError as error:
@@ -258,8 +260,9 @@ def _node_id(text: str) -> NodeId:
 @command.command("renew")
 @placed
 def renew(config_file: str | None, data_dir: str | None) -> int:
-    """Give this node another key and certificate now; it does so by itself in time. A node that was founded with others
-    keeps its key, and the certificate until it is due."""
+    """Renew this node's key and certificate now, instead of waiting for automatic renewal.
+
+    A node that was founded together with others keeps its key, and keeps its certificate until it is due."""
     with opened(config_file, data_dir, change=True) as place:
         renewal = place.renewal()
         row = renewal.renew(now_s())
@@ -270,17 +273,18 @@ def renew(config_file: str | None, data_dir: str | None) -> int:
 
 @command.group("rotate-ca")
 def rotate() -> None:
-    """Replace the cluster's authority while every node goes on: begin, wait until all nodes renewed, finish."""
+    """Replace the cluster's CA without downtime: begin, wait until all nodes have renewed, then finish."""
 
 
 @rotate.command("begin")
 @placed
 def begin(config_file: str | None, data_dir: str | None) -> int:
-    """Trust a new authority. It issues once every node trusts it; then nodes renew by themselves: see `cert show`."""
+    """Create and trust a new CA. Once every node trusts it, nodes renew automatically; see `cert show`."""
     with opened(config_file, data_dir, change=True) as place:
         row = place.renewal().authority.begin_rotation(now_s())
     click.echo(
-        f"authority {_mark(row.fingerprint)} was made; next: nodedb-node cert rotate-ca finish, when all renewed"
+        f"authority {_mark(row.fingerprint)} was created; once all nodes have renewed, run nodedb-node cert "
+        "rotate-ca finish"
     )
     return Exit.OK.value
 
@@ -288,7 +292,7 @@ def begin(config_file: str | None, data_dir: str | None) -> int:
 @rotate.command("finish")
 @placed
 def finish(config_file: str | None, data_dir: str | None) -> int:
-    """Trust the old authority no longer; refused while a node still shows a certificate of it."""
+    """Stop trusting the old CA. Refused while a node still uses one of its certificates."""
     with opened(config_file, data_dir, change=True) as place:
         place.renewal().authority.finish_rotation(now_s())
     click.echo("the old authority is retired")
@@ -299,7 +303,7 @@ def finish(config_file: str | None, data_dir: str | None) -> int:
 @click.argument("nodes", nargs=-1, required=True, metavar="NODE...")
 @placed
 def keepers(config_file: str | None, data_dir: str | None, nodes: tuple[str, ...]) -> int:
-    """Seal the authority's private key for these nodes and no others: they alone can issue and revoke."""
+    """Give the CA's private key to these nodes only, so that only they can issue and revoke."""
     with opened(config_file, data_dir, change=True) as place:
         place.renewal().authority.rewrap([_node_id(node) for node in nodes])
     click.echo(f"the authority's key is sealed for {len(nodes)} nodes")
@@ -310,7 +314,7 @@ def keepers(config_file: str | None, data_dir: str | None, nodes: tuple[str, ...
 @click.argument("serial")
 @placed
 def revoke(config_file: str | None, data_dir: str | None, serial: str) -> int:
-    """Refuse the certificate with this SERIAL (hex) from now on, and its key; connections made with it are closed."""
+    """Revoke the certificate with this SERIAL (hex) and its key, and close its connections."""
     with opened(config_file, data_dir, change=True) as place:
         place.renewal().authority.revoke(serial.lower(), now_s())
     click.echo(f"{serial} is revoked")
@@ -320,11 +324,11 @@ def revoke(config_file: str | None, data_dir: str | None, serial: str) -> int:
 @command.command("remove")
 @click.argument("node")
 @placed
-@click.option("--yes", is_flag=True, help="really do it: this node id is never let in again")
+@click.option("--yes", is_flag=True, help="Confirm that this node id will never be admitted again.")
 def remove(config_file: str | None, data_dir: str | None, node: str, yes: bool) -> int:
-    """Refuse NODE for good, whatever certificate it shows."""
+    """Ban NODE permanently, whatever certificate it presents."""
     if not yes:
-        raise StartError(Exit.USAGE, f"would refuse node {node} for good; add --yes")
+        raise StartError(Exit.USAGE, f"this would ban node {node} permanently; add --yes")
     with opened(config_file, data_dir, change=True) as place:
         place.renewal().authority.remove(NodeId(node), now_s())
     click.echo(f"{node} is removed")
@@ -333,10 +337,10 @@ def remove(config_file: str | None, data_dir: str | None, node: str, yes: bool) 
 
 @command.command("pins")
 @placed
-@click.option("--drop", metavar="PIN", help="refuse this key from now on (needs --node)")
-@click.option("--node", metavar="ID", help="of this node alone")
+@click.option("--drop", metavar="PIN", help="Unpin this key, so that it is refused (needs --node).")
+@click.option("--node", metavar="ID", help="Only this node.")
 def pins(config_file: str | None, data_dir: str | None, drop: str | None, node: str | None) -> int:
-    """The keys that each node may show, as SHA-256 of their SubjectPublicKeyInfo."""
+    """List each node's pinned keys, as the SHA-256 of their SubjectPublicKeyInfo."""
     with opened(config_file, data_dir, change=drop is not None) as place:
         if drop is not None:
             _drop(place, drop, node)
@@ -347,7 +351,7 @@ def pins(config_file: str | None, data_dir: str | None, drop: str | None, node: 
 
 def _drop(place: Place, drop: str, node: str | None) -> None:
     if node is None:
-        raise StartError(Exit.USAGE, "--drop needs --node: whose pin it is")
+        raise StartError(Exit.USAGE, "--drop needs --node to say whose pin it is")
     try:
         pin = bytes.fromhex(drop)
     except ValueError as error:

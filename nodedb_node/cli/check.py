@@ -22,7 +22,7 @@ EACH_NODE = "this was the copy of one node: run the check on each node of the cl
 
 @click.command("check")
 @asks_a_node
-@click.option("--repair", is_flag=True, help="rewrite what can be derived, and let halted groups serve again")
+@click.option("--repair", is_flag=True, help="Rebuild what can be derived, and resume halted groups.")
 def command(repair: bool, **options: str | None) -> int:
     """Walk every collection of a running node or a stopped data directory, and name each damaged key.
 

@@ -21,8 +21,8 @@ MIB = 1 << 20
 
 
 @click.command("compact")
-@click.option("--config", "config_file", metavar="FILE", help="TOML file; also $NODEDB_CONFIG")
-@click.option("--data-dir", metavar="DIR", help="the data directory; its node must be stopped")
+@click.option("--config", "config_file", metavar="FILE", help="TOML configuration file (or set $NODEDB_CONFIG).")
+@click.option("--data-dir", metavar="DIR", help="Data directory of a stopped node.")
 def command(config_file: str | None, data_dir: str | None) -> int:
     """Shrink the files of a stopped node to the size of its data.
 

@@ -41,17 +41,19 @@ MARKS = {Verdict.OK: "ok  ", Verdict.WARN: "warn", Verdict.FAIL: "FAIL"}
 
 
 @click.command("doctor")
-@click.option("--config", "config_file", metavar="FILE", help="the node's TOML file; also $NODEDB_CONFIG")
-@click.option("--data-dir", metavar="DIR", help="where the node would keep everything (default ./nodedb-data)")
-@click.option("--bind", metavar="ADDRESS", help="address it would listen on (default 127.0.0.1)")
-@click.option("--port", metavar="N", help="Redis protocol port it would use (default 6379)")
-@click.option("--worker-port", metavar="N", help="first port of the workers (default 7000)")
-@click.option("--http-port", metavar="N", help="port for health and metrics (default 6480)")
-@click.option("--peer-port", metavar="N", help="UDP port of the control process (default 6490)")
-@click.option("--peer-worker-port", metavar="N", help="first UDP port of the workers (default 6500)")
-@click.option("--workers", metavar="N", help='worker processes, or "auto" (default: allowed cores - 1)')
+@click.option(
+    "--config", "config_file", metavar="FILE", help="The node's TOML configuration file (or set $NODEDB_CONFIG)."
+)
+@click.option("--data-dir", metavar="DIR", help="Data directory to check (default ./nodedb-data).")
+@click.option("--bind", metavar="ADDRESS", help="Address to check (default 127.0.0.1).")
+@click.option("--port", metavar="N", help="Shared Redis port (default 6379).")
+@click.option("--worker-port", metavar="N", help="First Redis port of the workers (default 7000).")
+@click.option("--http-port", metavar="N", help="HTTP port (default 6480).")
+@click.option("--peer-port", metavar="N", help="UDP port of the control process (default 6490).")
+@click.option("--peer-worker-port", metavar="N", help="First UDP port of the workers (default 6500).")
+@click.option("--workers", metavar="N", help='Number of workers, or "auto" (default: usable cores minus one).')
 def command(config_file: str | None, **options: str | None) -> int:
-    """Check this machine and data directory for what a node needs. Exit code 1 when something fails."""
+    """Check that this machine and data directory can run a node. Exits with 1 if a check fails."""
     worst = Verdict.OK
     for finding in findings(load_config(config_file, flags(options))):
         click.echo(f"{MARKS[finding.verdict]}  {finding.name:<10} {finding.text}")
@@ -108,7 +110,7 @@ def _workers(config: Config) -> int:
 
 def _ports(config: Config) -> Finding:
     if os.path.isdir(config.node.data_dir) and holder(config.node.data_dir):
-        return examine.passed("ports", "not checked: the node that runs on this directory has them")
+        return examine.passed("ports", "not checked: the node that runs on this directory has them open")
     try:
         plan = pinplan.plan(pinplan.machine(read_text, os.sched_getaffinity(0)), config.cpu)
         reservation = Reservation(config, plan.workers)
@@ -127,10 +129,14 @@ def _directory(wanted: str, place: str) -> Finding:
     """Whether the data directory can be used; one that does not exist is judged by where it would be made."""
     path = os.path.abspath(wanted)
     if not os.access(place, os.W_OK | os.X_OK):
-        return examine.failed("directory", f"{place} cannot be written", "choose another with --data-dir, or its owner")
+        return examine.failed(
+            "directory", f"{place} cannot be written", "choose another with --data-dir, or run as its owner"
+        )
     kind = mounts.file_system(read_text("/proc/self/mountinfo") or "", os.path.realpath(place))
     if place == path and holder(path):
-        return examine.warned("directory", f"{path} is in use by a running node", "ask that node: nodedb-node status")
+        return examine.warned(
+            "directory", f"{path} is in use by a running node", "inspect that node with nodedb-node status"
+        )
     return examine.directory(path, place == path, kind)
 
 

@@ -77,7 +77,7 @@ def python(version: tuple[int, ...], assertions: bool) -> Finding:
     if version[:2] < PYTHON_MIN:
         return failed("python", text, f"install {PYTHON_MIN[0]}.{PYTHON_MIN[1]} or later")
     if not assertions:
-        return failed("python", f"{text} without assertions", "do not use python -O: they guard the data")
+        return failed("python", f"{text} without assertions", "do not use python -O: assertions protect the data")
     return passed("python", text)
 
 
@@ -87,7 +87,9 @@ def kernel(release: str) -> Finding:
     if version < KERNEL_MIN:
         return failed("kernel", release, f"pidfd and others are missing; use {KERNEL_MIN[0]}.{KERNEL_MIN[1]} or later")
     if version < KERNEL_URING:
-        return warned("kernel", f"{release}, too old for io_uring", "the log is written by a thread; newer is faster")
+        return warned(
+            "kernel", f"{release}, too old for io_uring", "the log is written by a thread; a newer kernel is faster"
+        )
     return passed("kernel", release)
 
 
@@ -98,7 +100,9 @@ def cores(machine: Machine, plan: Plan) -> Finding:
     where = f"on cores {pins}" if plan.pinned else "not pinned"
     text = f"allowed {allowed} ({quota}); {plan.workers} worker(s) {where}"
     if machine.quota is not None and plan.workers > machine.quota:
-        return warned("cores", text, "fewer workers than the cgroup's quota: throttled workers stall all their clients")
+        return warned(
+            "cores", text, "use fewer workers than the cgroup's quota: a throttled worker stalls all its clients"
+        )
     return passed("cores", text)
 
 
@@ -115,7 +119,7 @@ def huge_pages(setting: str | None) -> Finding:
     found = re.search(r"\[(\w+)\]", setting or "")
     name = found[1] if found else "unknown"
     if name == "always":
-        advice = "echo madvise > /sys/kernel/mm/transparent_hugepage/enabled: memory and pauses grow with always"
+        advice = "echo madvise > /sys/kernel/mm/transparent_hugepage/enabled: 'always' increases memory use and pauses"
         return warned("hugepages", name, advice)
     return passed("hugepages", name)
 
@@ -151,44 +155,46 @@ def memory(meminfo: str, allowed: int | None, process: int | None, workers: int,
     least = least_bytes(workers)
     if available < least:
         text = f"{available >> 20} MiB available, {least >> 20} needed for {workers} worker(s)"
-        return warned("memory", text, "allow the node more, or start fewer workers: the system may kill it")
+        return warned("memory", text, "give the node more memory, or start fewer workers: the system may kill it")
     share = budget(allowed, process, workers, store)
     text = f"{available >> 20} MiB available"
     text += f"; each worker has {share.rows >> 20} for rows, {share.clients >> 20} for clients"
     taken = least + workers * (share.rows - ROWS_BYTES_MIN)
     if taken > available:
-        advice = "lower [store] memory_bytes_max, or allow the node more: the system may kill it"
+        advice = "lower [store] memory_bytes_max, or give the node more memory: the system may kill it"
         return warned("memory", f"{text}: too much", advice)
     return passed("memory", text)
 
 
 def directory(path: str, exists: bool, kind: str) -> Finding:
-    text = f"{path} on {kind or 'an unknown file system'}" + ("" if exists else " (will be made)")
+    text = f"{path} on {kind or 'an unknown file system'}" + ("" if exists else " (will be created)")
     if kind in VOLATILE:
-        return warned("directory", text, "its contents are lost with power: put the data on a disk")
+        return warned("directory", text, "its contents are lost on power-off: put the data on a disk")
     if kind in LAYERED:
-        return warned("directory", text, "a container's own layer is slow and goes with it: mount a volume")
+        return warned("directory", text, "a container's own layer is slow and is deleted with it: mount a volume")
     if mounts.is_network(kind):
-        advice = "the store needs a local disk: maps and locks of such files do not hold"
+        advice = "the store needs a local disk: memory maps and locks are unreliable here"
         return warned("directory", text, advice) if exists else failed("directory", text, advice)
     if kind.partition(".")[0] in USER_SPACE:
-        return warned("directory", text, "a sync is as durable as the program behind it: put the data on a local disk")
+        return warned(
+            "directory", text, "syncs are only as durable as the program behind this file system: use a local disk"
+        )
     return passed("directory", text)
 
 
 def space(free_bytes: int, limits: WalSection) -> Finding:
     text = f"{free_bytes >> 20} MiB free, writes stop below {limits.floor_bytes >> 20} MiB"
     if free_bytes < limits.floor_bytes:
-        return failed("space", text, "free some, or lower [wal] floor_bytes")
+        return failed("space", text, "free disk space, or lower [wal] floor_bytes")
     if free_bytes < limits.floor_bytes + 4 * limits.segment_bytes:
-        return warned("space", text, "the log alone may need that much: free some")
+        return warned("space", text, "the log alone may need that much: free disk space")
     return passed("space", text)
 
 
 def sectors(found: Sectors) -> Finding:
     """The sizes of the disk's sectors; appends to the log fill the physical ones, which the disk rewrites at once."""
     if not found.physical:
-        return passed("sectors", f"not told by the device: appends to the log fill {found.append_bytes} bytes")
+        return passed("sectors", f"not reported by the device: log appends are padded to {found.append_bytes} bytes")
     return passed("sectors", f"{found.physical} bytes physical, {found.logical or 'unknown'} logical")
 
 
@@ -197,7 +203,7 @@ def io_uring(found: Syncs, wanted: str) -> Finding:
         return passed("io_uring", "allowed")
     if wanted == "uring":
         return failed("io_uring", found.error, "allow it (kernel.io_uring_disabled, seccomp), or [wal] backend = auto")
-    return warned("io_uring", found.error, "the log is written by a thread: as durable, a little slower")
+    return warned("io_uring", found.error, "the log is written by a thread, which is as durable but a little slower")
 
 
 def sync_times(found: Mapping[str, Syncs]) -> Finding:
@@ -208,7 +214,9 @@ def sync_times(found: Mapping[str, Syncs]) -> Finding:
         return failed("syncs", f"no durable write succeeded: {errors}", "the disk or its file system refuses to sync")
     text = ", ".join(f"{name} {_quantile(took, 50)} us ({_quantile(took, 99)} p99)" for name, took in measured.items())
     if min(_quantile(took, 50) for took in measured.values()) > SYNC_US_SLOW:
-        return warned("syncs", text, "each turn waits that long: a disk with power-loss protection answers below 1 ms")
+        return warned(
+            "syncs", text, "every write waits that long: a disk with power-loss protection takes less than 1 ms"
+        )
     return passed("syncs", text)
 
 

@@ -21,24 +21,26 @@ from nodedb_node.transport.survey import Survey
 
 @click.group("hash")
 def command() -> None:
-    """Whether all replicas hold the same rows."""
+    """Check that all replicas hold the same rows."""
 
 
 @command.command("compare")
-@click.option("--config", "config_file", metavar="FILE", help="TOML file; also $NODEDB_CONFIG")
-@click.option("--data-dir", metavar="DIR", help="of one of the cluster's nodes (default ./nodedb-data)")
-@click.option("--peers", metavar="HOW", help='mtls (default), or "insecure": nobody is checked')
-@click.option("--timeout", default=10.0, show_default=True, help="seconds for the replicas to meet at a log index")
+@click.option("--config", "config_file", metavar="FILE", help="TOML configuration file (or set $NODEDB_CONFIG).")
+@click.option("--data-dir", metavar="DIR", help="Data directory of one of the cluster's nodes (default ./nodedb-data).")
+@click.option("--peers", metavar="HOW", help='mtls (default), or "insecure" for no authentication.')
+@click.option(
+    "--timeout", default=10.0, show_default=True, help="Seconds to wait for the replicas to reach the same log index."
+)
 def compare(config_file: str | None, data_dir: str | None, peers: str | None, timeout: float) -> int:
-    """Compare the rows of all replicas of each group, at the same log index, while the cluster serves.
+    """Compare all replicas of each group at the same log index, while the cluster keeps serving.
 
-    Exit code 65 when some differ, 69 when some could not be compared."""
+    Exits with 65 if some differ, and with 69 if some could not be compared."""
     config = load_config(config_file, flags({"data_dir": data_dir, "peers": peers}))
     path = os.path.abspath(config.node.data_dir)
     ids = identity_of(path)
     cluster = cluster_of(path, ids, layout_of(path))
     if cluster is None:
-        raise StartError(Exit.UNAVAILABLE, f"{path} is of a node that is alone: it has no other replicas")
+        raise StartError(Exit.UNAVAILABLE, f"{path} belongs to a single node: it has no other replicas")
     us = NodeId(ids.node_id)
     credentials = credentials_of(path, config.peers.security == "insecure", ClusterId(ids.cluster_id), us)
 

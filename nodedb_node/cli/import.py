@@ -22,13 +22,15 @@ LOOK_S = 0.5
 
 @click.command("import")
 @click.argument("dump", metavar="dump.rdb")
-@click.option("--to", "address", metavar="HOST:PORT", help="where the node serves clients (default: as configured)")
-@click.option("--config", "config_file", metavar="FILE", help="the node's TOML file; also $NODEDB_CONFIG")
-@click.option("--user", default="default", show_default=True, help="who may write all keys")
-@click.option("--password-file", metavar="FILE", help="that user's password, on the first line")
-@click.option("--replace", is_flag=True, help="keys of the dump take the place of those that the node has")
-@click.option("--without-streams", is_flag=True, help="leave out streams")
-@click.option("--skip-unsupported", is_flag=True, help="name each key that the node cannot take, and import the rest")
+@click.option("--to", "address", metavar="HOST:PORT", help="The node's Redis address (default: as configured).")
+@click.option(
+    "--config", "config_file", metavar="FILE", help="The node's TOML configuration file (or set $NODEDB_CONFIG)."
+)
+@click.option("--user", default="default", show_default=True, help="A user who may write all keys.")
+@click.option("--password-file", metavar="FILE", help="File whose first line is that user's password.")
+@click.option("--replace", is_flag=True, help="Overwrite keys that already exist.")
+@click.option("--without-streams", is_flag=True, help="Skip streams.")
+@click.option("--skip-unsupported", is_flag=True, help="List the keys that cannot be imported, and import the rest.")
 def command(
     dump: str,
     address: str | None,
@@ -39,9 +41,9 @@ def command(
     without_streams: bool,
     skip_unsupported: bool,
 ) -> int:
-    """Take in the file that Redis up to 8.8 or Valkey up to 9 writes (SAVE, or BGSAVE): all databases, with expiry.
+    """Import an RDB file from Redis (up to 8.8) or Valkey (up to 9): all databases, expiry times and functions.
 
-    Functions are taken in, too. The whole file is checked first. Clients go on meanwhile; each key appears whole."""
+    The whole file is checked first. The node keeps serving meanwhile, and each key appears atomically."""
     data = opened(dump)
     skipped = 0
 
@@ -54,8 +56,8 @@ def command(
         contents = check(data)
         if contents.unsupported and not skip_unsupported:
             raise DumpError(
-                f"{contents.unsupported} keys cannot be taken, first {contents.first_unsupported}; "
-                "--skip-unsupported names them all and imports the rest"
+                f"{contents.unsupported} keys cannot be imported, first {contents.first_unsupported}; "
+                "--skip-unsupported lists them all and imports the rest"
             )
         began = time.monotonic()
         connection = _connect(address, config_file, user, password_file)
@@ -64,7 +66,7 @@ def command(
     except DumpError as error:
         raise StartError(Exit.DATA, f"nothing was imported from {dump}: {error}") from error
     except Refused as error:
-        raise StartError(Exit.UNAVAILABLE, f"the import stopped: {error}; keys before it are in the node") from error
+        raise StartError(Exit.UNAVAILABLE, f"the import stopped: {error}; earlier keys were imported") from error
     except OSError as error:
         line = f"the connection ended: {error.strerror or error}; run it again with --replace"
         raise StartError(Exit.UNAVAILABLE, line) from error
@@ -77,7 +79,7 @@ def command(
     if contents.modules:
         modules = ", ".join(contents.modules)
         left_out.append(f"data outside of keys was left out ({modules}): create any search indexes again")
-    libraries = f" and {contents.libraries} libraries of functions" if contents.libraries else ""
+    libraries = f" and {contents.libraries} function libraries" if contents.libraries else ""
     click.echo("; ".join([f"{done.keys} keys{libraries} in {time.monotonic() - began:.1f} s", *left_out]), err=True)
     return Exit.OK.value
 

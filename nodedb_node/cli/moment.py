@@ -59,8 +59,8 @@ class Moment:
             yield
             return
         if not holder(self._path):
-            line = f"{self._path} is of one of {len(cluster.nodes)} nodes, and has copies of some of the keys only"
-            raise StartError(Exit.USAGE, f"{line}: start the node, and it fetches the others")
+            line = f"{self._path} belongs to one of {len(cluster.nodes)} nodes, and holds only some of the keys"
+            raise StartError(Exit.USAGE, f"{line}: start the node, so that it can fetch the rest")
         if cluster.level < levels.GATHERING:
             line = "a backup of this cluster needs all nodes to have this version: upgrade them, then run"
             raise StartError(Exit.UNAVAILABLE, f"{line} nodedb-node upgrade finish")
@@ -72,7 +72,10 @@ class Moment:
             self._gather(cluster)
             yield
             if time.monotonic() > self._granted + KEPT_SECONDS:
-                line = f"the node may have dropped copies while they were read{self._reason}: take the backup again"
+                line = (
+                    f"the node may have dropped replicas while they were being read{self._reason}: take the "
+                    "backup again"
+                )
                 raise StartError(Exit.TEMPORARY, line)
         finally:
             ended.set()
@@ -103,7 +106,7 @@ class Moment:
                 here, since = cluster.groups - len(missing), time.monotonic()
             if missing and time.monotonic() > min(since + STALLED_SECONDS, self._granted + KEPT_SECONDS):
                 line = (
-                    f"no copy of group {missing[0]} comes here{self._reason}: see nodedb-node group show {missing[0]}"
+                    f"no copy of group {missing[0]} is arriving{self._reason}: see nodedb-node group show {missing[0]}"
                 )
                 raise StartError(Exit.TEMPORARY, f"{line}, and whether this node has disk space")
             self._told(f"copies of {here} of {cluster.groups} groups are here")
@@ -137,8 +140,8 @@ class Moment:
         if isinstance(why, Behind):
             raise StartError(Exit.TEMPORARY, f"{why}: back up another node, or this one later")
         if len(cluster.nodes) > cluster.replicas:
-            raise StartError(Exit.TEMPORARY, f"there is no moment at which all transactions are whole: {why}")
-        click.echo(f"a transaction that is under way may be in the backup in part: {why}", err=True)
+            raise StartError(Exit.TEMPORARY, f"no consistent point in time was found: {why}")
+        click.echo(f"a transaction in progress may be included only in part: {why}", err=True)
         return ()
 
     def _indexes(self) -> list[int]:

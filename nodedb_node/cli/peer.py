@@ -35,12 +35,12 @@ from nodedb_node.transport.quic import Credentials
 
 @click.group("peer")
 def command() -> None:
-    """Other nodes, as this one can talk to them."""
+    """Test and describe connections to other nodes."""
 
 
 @command.command("protocol")
 def protocol() -> int:
-    """Versions, classes with their limits, and types of messages of this program."""
+    """Print this build's protocol versions, traffic classes and message types."""
     for line in lines():
         click.echo(line)
     return Exit.OK.value
@@ -65,16 +65,19 @@ def address_of(text: str) -> Address:
 
 @command.command("ping")
 @click.argument("address", metavar="HOST:PORT")
-@click.option("--config", "config_file", metavar="FILE", help="TOML file; also $NODEDB_CONFIG")
-@click.option("--data-dir", metavar="DIR", help="whose credentials to use (default ./nodedb-data)")
-@click.option("--peers", metavar="HOW", help='mtls (default), or "insecure": nobody is checked')
-@click.option("--count", default=200, show_default=True, type=click.IntRange(1, 100_000), help="round trips")
-@click.option("--mib", default=64, show_default=True, type=click.IntRange(0, 1024), help="bulk transfer; 0 = none")
-@click.option("--timeout", default=5.0, show_default=True, help="seconds for the session to begin")
+@click.option("--config", "config_file", metavar="FILE", help="TOML configuration file (or set $NODEDB_CONFIG).")
+@click.option("--data-dir", metavar="DIR", help="Data directory whose credentials to use (default ./nodedb-data).")
+@click.option("--peers", metavar="HOW", help='mtls (default), or "insecure" for no authentication.')
+@click.option("--count", default=200, show_default=True, type=click.IntRange(1, 100_000), help="Round trips.")
+@click.option(
+    "--mib", default=64, show_default=True, type=click.IntRange(0, 1024), help="Size of the bulk transfer; 0 skips it."
+)
+@click.option("--timeout", default=5.0, show_default=True, help="Seconds to wait for the connection.")
 def ping(
     address: str, config_file: str | None, data_dir: str | None, peers: str | None, count: int, mib: int, timeout: float
 ) -> int:
-    """Dial a lane with this node's credentials: who answers, which version, how fast. Exit code 69 when refused."""
+    """Connect to a peer with this node's credentials and report its identity, version and speed. Exits with 69 if
+    refused."""
     config = load_config(config_file, flags({"data_dir": data_dir, "peers": peers}))
     path = os.path.abspath(config.node.data_dir)
     ids = identity_of(path)
@@ -101,7 +104,7 @@ def explained(failure: str) -> str:
     if word in Why.__members__:
         return f"it refused this node, {failure}; compare nodedb-node cert show on both"
     if word.replace("-", "_") in Reason.__members__:
-        return f"this node does not accept it, {failure}; is it of this cluster? compare nodedb-node cert show on both"
+        return f"this node does not accept it, {failure}; is it in this cluster? compare nodedb-node cert show on both"
     return failure
 
 
@@ -116,7 +119,7 @@ def credentials_of(path: str, insecure: bool, cluster_id: ClusterId, node_id: No
         return InsecureCredentials(cluster_id, node_id, wall_s())
     live = LiveCredentials(CredentialFiles(path), wall_s)
     if not live.reload():
-        line = f"{path} has no certificate yet: nodedb-node cert init, or a start of the node, makes it"
+        line = f"{path} has no certificate yet: start the node, or run nodedb-node cert init"
         raise StartError(Exit.NO_INPUT, line)
     return live
 
@@ -136,7 +139,7 @@ def report_lines(report: Report) -> Iterator[str]:
         yield "certificate NOT checked: insecure mode"
     else:
         ends = duration(max(0, report.identity.until_s - wall_s()))
-        yield f"certificate {report.identity.name}, ends in {ends}"
+        yield f"certificate {report.identity.name}, expires in {ends}"
     yield f"protocol version {report.version}, software {report.software or '-'}"
     yield f"connected in {report.connect_us / 1000:.1f} ms, datagrams up to {report.datagram_bytes} B"
     p50, p99 = report.quantile(0.5), report.quantile(0.99)

@@ -15,28 +15,30 @@ from nodedb_node.supervisor.alone import go_alone
 
 
 @click.command("recover")
-@click.option("--config", "config_file", metavar="FILE", help="TOML file; also $NODEDB_CONFIG")
-@click.option("--data-dir", metavar="DIR", help="of the node that is left; it must not run")
-@click.option("--yes", is_flag=True, help="really do it: the other nodes are out of the cluster for good")
+@click.option("--config", "config_file", metavar="FILE", help="TOML configuration file (or set $NODEDB_CONFIG).")
+@click.option("--data-dir", metavar="DIR", help="Data directory of the surviving node, which must be stopped.")
+@click.option("--yes", is_flag=True, help="Confirm that the other nodes are removed permanently.")
 def command(config_file: str | None, data_dir: str | None, yes: bool) -> int:
-    """Go on with this node alone after most of the others are LOST FOR GOOD.
+    """Continue with this node alone after a majority of the cluster is PERMANENTLY LOST.
 
-    It keeps what is on its disks: the newest writes that only others had are gone, and some that nobody was answered
-    may be there. Where several nodes are left, take the one whose `nodedb-node wal verify` names the later entries.
-    Then start it, and let new nodes join it; the others' directories must never be started again."""
+    The node keeps what is on its disks. Recent writes that only other nodes had are lost, and some unacknowledged
+    writes may appear. If several nodes survive, choose the one for which `nodedb-node wal verify` shows the latest
+    entries. Then start it and let new nodes join. Never start the other nodes' directories again."""
     config = load_config(config_file, flags({"data_dir": data_dir}))
     path = os.path.abspath(config.node.data_dir)
     ids = identity_of(path)
     cluster = cluster_of(path, ids, layout_of(path))
     if cluster is None:
-        raise StartError(Exit.UNAVAILABLE, f"{path} is of a node that is alone: just start it")
+        raise StartError(Exit.UNAVAILABLE, f"{path} belongs to a single node: just start it")
     own = cluster.number_of(ids.node_id)
     others = [f"{node.number} ({node.host}:{node.clients})" for node in cluster.nodes if node.number != own]
-    click.echo(f"node {own} will be the only one; out of the cluster for good: {', '.join(others) or 'none'}")
+    click.echo(f"node {own} will be the only one; removed permanently: {', '.join(others) or 'none'}")
     if gone := sum(own not in placement.holders(cluster, group) for group in range(cluster.groups)):
         click.echo(f"it has no copy of {gone} of {cluster.groups} groups of keys: THESE KEYS ARE LOST with the others")
     if not yes:
-        click.echo("nothing was changed: start one of these instead if it still can; else run this again with --yes")
+        click.echo(
+            "nothing was changed: start one of those nodes if you still can; otherwise run this again with --yes"
+        )
         return Exit.OK.value
     go_alone(config, path, cluster)
     click.echo(f"next: nodedb-node start --data-dir {path}, then nodedb-node token create, and let new nodes join")

@@ -21,13 +21,15 @@ from nodedb_node.supervisor.alone import go_alone
 
 @click.command("restore")
 @click.argument("source", metavar="DIR|-")
-@click.option("--config", "config_file", metavar="FILE", help="the node's TOML file; also $NODEDB_CONFIG")
-@click.option("--data-dir", metavar="DIR", help="the new data directory (default ./nodedb-data)")
+@click.option(
+    "--config", "config_file", metavar="FILE", help="The node's TOML configuration file (or set $NODEDB_CONFIG)."
+)
+@click.option("--data-dir", metavar="DIR", help="The new data directory (default ./nodedb-data).")
 def command(source: str, config_file: str | None, data_dir: str | None) -> int:
-    """Make a new data directory from the backup in DIR, or from a tar stream on standard input.
+    """Create a data directory from the backup in DIR, or from a tar stream on standard input.
 
-    It appears when every byte was checked, or not at all. The next start may use another number of workers. Of a
-    cluster's node it is a cluster of its own, which new nodes can join."""
+    The directory appears only after every byte has been verified. It can be started with a different number of workers.
+    A cluster node's backup becomes a one-node cluster, which new nodes can join."""
     config = load_config(config_file, flags({"data_dir": data_dir}))
     path = config.node.data_dir
 
@@ -36,7 +38,7 @@ def command(source: str, config_file: str | None, data_dir: str | None) -> int:
     except OSError as error:
         line = f"nothing was restored: {error.strerror or error} ({error.filename or path})"
         raise StartError(Exit.CANT_CREATE, line) from error
-    click.echo(f"{path} is node {head.node_id[:16]} again; next: nodedb-node start --data-dir {path}", err=True)
+    click.echo(f"restored node {head.node_id[:16]} to {path}; next: nodedb-node start --data-dir {path}", err=True)
     return Exit.OK.value
 
 

@@ -39,14 +39,16 @@ ANY_ADDRESS = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
 @click.command("status")
-@click.option("--config", "config_file", metavar="FILE", help="the node's TOML file; also $NODEDB_CONFIG")
-@click.option("--data-dir", metavar="DIR", help="the node that runs on this directory")
-@click.option("--http", "address", metavar="HOST:PORT", help="where the node serves HTTP (default 127.0.0.1:6480)")
-@click.option("--token-file", metavar="FILE", help="the admin token, for a node elsewhere (default: the node's own)")
-@click.option("--ca", metavar="FILE", help="ask by HTTPS and trust this authority, or this certificate itself")
-@click.option("--groups", is_flag=True, help="each Raft group")
-@click.option("--json", "as_json", is_flag=True, help="the whole status document")
-@click.option("--watch", is_flag=True, help="again every two seconds, until Ctrl-C; with --json a document per line")
+@click.option(
+    "--config", "config_file", metavar="FILE", help="The node's TOML configuration file (or set $NODEDB_CONFIG)."
+)
+@click.option("--data-dir", metavar="DIR", help="Use the node that runs on this directory.")
+@click.option("--http", "address", metavar="HOST:PORT", help="The node's HTTP address (default 127.0.0.1:6480).")
+@click.option("--token-file", metavar="FILE", help="Admin token, for a remote node (default: the local node's).")
+@click.option("--ca", metavar="FILE", help="Use HTTPS and trust this CA or self-signed certificate.")
+@click.option("--groups", is_flag=True, help="List each Raft group.")
+@click.option("--json", "as_json", is_flag=True, help="Print the whole status document.")
+@click.option("--watch", is_flag=True, help="Repeat every two seconds; with --json, one document per line.")
 def command(
     config_file: str | None,
     data_dir: str | None,
@@ -57,7 +59,7 @@ def command(
     as_json: bool,
     watch: bool,
 ) -> int:
-    """What a running node is doing. Exit code 69 when none answers."""
+    """Show what a running node is doing. Exits with 69 if no node answers."""
     config = load_config(config_file, flags({"data_dir": data_dir}))
 
     def look() -> list[str]:
@@ -138,7 +140,9 @@ def running(config: Config, asked: bool) -> tuple[str, int] | None:
 def configured(config: Config) -> tuple[str, int]:
     """Where the configuration says that the node serves HTTP."""
     if config.http.port == 0:
-        raise StartError(Exit.USAGE, "[http] port = 0 means any free one: give the port of the node's log with --http")
+        raise StartError(
+            Exit.USAGE, "[http] port = 0 picks a free port: find it in the node's log and pass it with --http"
+        )
     return ANY_ADDRESS.get(config.http_bind, config.http_bind), config.http.port
 
 
@@ -169,7 +173,7 @@ def ask(host: str, port: int, token: bytes = b"", ca: str = "", path: str = "/st
         answer = connection.getresponse()
         raw = answer.read(ANSWER_BYTES_MAX)
         if answer.status == 401:
-            raise StartError(Exit.UNAVAILABLE, f"{host}:{port} asks for its admin token: give it with --token-file")
+            raise StartError(Exit.UNAVAILABLE, f"{host}:{port} requires its admin token: pass it with --token-file")
         if answer.status != 200:
             raise StartError(Exit.UNAVAILABLE, f"{host}:{port} answers {answer.status} {answer.reason}: not a node?")
         return raw
@@ -183,12 +187,12 @@ def ask(host: str, port: int, token: bytes = b"", ca: str = "", path: str = "/st
 
 def _hint(error: Exception, ca: str) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
-        return "name it as its certificate does (--http), and the authority of that certificate (--ca)"
+        return "use the name in its certificate (--http), and that certificate's CA (--ca)"
     if isinstance(error, ssl.SSLError):
-        return "does it speak HTTPS? without --ca it is asked by plain HTTP"
+        return "does it use HTTPS? without --ca, plain HTTP is used"
     if isinstance(error, http.client.RemoteDisconnected) and not ca:
-        return "where [http] tls_cert is set it speaks HTTPS alone: give --ca FILE"
-    return "is it started, and is this its HTTP port (--http)?"
+        return "with [http] tls_cert set, it accepts only HTTPS: pass --ca FILE"
+    return "is it running, and is this its HTTP port (--http)?"
 
 
 def lines(document: Document) -> Iterator[str]:
@@ -240,11 +244,11 @@ def lines(document: Document) -> Iterator[str]:
 def security(facts: PeerFacts) -> str:
     """How nodes know each other."""
     if facts.insecure:
-        return "peers INSECURE: nobody is checked, anybody can be a peer and read what it is told"
+        return "peers INSECURE: not authenticated, so anyone can act as a node"
     if not facts.certificate_not_after_s:
         return "peers mtls, no certificate yet"
     ends = datetime.datetime.fromtimestamp(facts.certificate_not_after_s, datetime.UTC)
-    return f"peers mtls, certificate ends {ends:%Y-%m-%d}, trust generation {facts.trust_generation}"
+    return f"peers mtls, certificate expires {ends:%Y-%m-%d}, trust generation {facts.trust_generation}"
 
 
 def group_lines(document: Document) -> Iterator[str]:
@@ -297,9 +301,9 @@ def cluster_lines(document: Document) -> Iterator[str]:
     yield from table((*NODE_COLUMNS, "zone" if any(node.zone for node in document.nodes) else ""), rows)
     match document.nodes_to_lose:
         case None:
-            yield "some groups have no leader that answers now"
+            yield "some groups have no leader that is reachable"
         case 0:
-            yield "NO node may fail now without keys that cannot be written"
+            yield "NO node may fail now, or some keys cannot be written"
         case number:
             yield f"any {number} of {len(document.nodes)} nodes may fail"
     if document.upgrade:

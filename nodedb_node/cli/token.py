@@ -18,15 +18,17 @@ UNITS = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86_400}
 
 @click.group("token")
 def command() -> None:
-    """Permissions to join the cluster of a running node."""
+    """Manage the tokens that let nodes join a running cluster."""
 
 
 @command.command("create")
-@click.option("--uses", type=int, default=1, show_default=True, help="how many nodes may join with it")
-@click.option("--valid", default="1h", show_default=True, metavar="TIME", help="for how long: 30min, 2h, 1d")
+@click.option("--uses", type=int, default=1, show_default=True, help="How many nodes may join with it.")
+@click.option(
+    "--valid", default="1h", show_default=True, metavar="TIME", help="How long it is valid, such as 30min, 2h or 1d."
+)
 @asks_a_node
 def create(uses: int, valid: str, **asked: str | None) -> int:
-    """Make a token, and print what to type on the hosts that are to join."""
+    """Create a token and print the command to run on each joining host."""
     made = Asked(**asked).order(CreateToken(uses, seconds(valid)), Token)
     host = made.host or "THIS-HOST"
     click.echo(f"nodedb-node start --join {f'[{host}]' if ':' in host else host}:{made.port} --token {made.token}")
@@ -39,7 +41,7 @@ def create(uses: int, valid: str, **asked: str | None) -> int:
 @command.command("list")
 @asks_a_node
 def list_(**asked: str | None) -> int:
-    """The tokens that are valid; their secrets were told once."""
+    """List the valid tokens, without their secrets."""
     rows = [
         (token.id, str(token.uses), f"{datetime.datetime.fromtimestamp(token.expires_s).astimezone():%Y-%m-%d %H:%M}")
         for token in Asked(**asked).order(ListTokens(), Tokens).tokens
@@ -53,7 +55,7 @@ def list_(**asked: str | None) -> int:
 @click.argument("token")
 @asks_a_node
 def revoke(token: str, **asked: str | None) -> int:
-    """Let nobody join by this token any more; its id, or all of it."""
+    """Revoke a token, given its id or the whole token."""
     Asked(**asked).order(RevokeToken(token.partition(".")[0]), Done)
     return Exit.OK.value
 
@@ -61,7 +63,7 @@ def revoke(token: str, **asked: str | None) -> int:
 def seconds(text: str) -> int:
     match = re.fullmatch(r"(\d{1,9})\s*([a-z]+)", text.strip().lower())
     if match is None or match[2] not in UNITS:
-        raise StartError(Exit.USAGE, f"--valid {text}: takes a number and s, min, h or d")
+        raise StartError(Exit.USAGE, f"--valid {text}: expected a number followed by s, min, h or d")
     return int(match[1]) * UNITS[match[2]]
 
 

@@ -11,12 +11,12 @@ from nodedb_node.errors import Exit
 
 @click.group("upgrade")
 def command() -> None:
-    """The upgrade of a cluster to a newer version, node by node; nodedb-node status tells how far it is."""
+    """Manage a rolling upgrade. nodedb-node status shows its progress."""
 
 
 @command.command("finish")
 @asks_a_node
 def finish(**asked: str | None) -> int:
-    """Use what the newer version brings, now that every node has it. No node can go back to an older one after that."""
+    """Enable the new version's features once every node runs it. After this, no node can be rolled back."""
     Asked(**asked).order(FinishUpgrade(), Done)
     return Exit.OK.value

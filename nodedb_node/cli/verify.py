@@ -21,8 +21,8 @@ from nodedb_node.errors import Exit, StartError
 
 @click.command("verify")
 @click.argument("source", metavar="DIR|-")
-@click.option("--scratch", metavar="DIR", help="where the backup is restored for the walk (default: $TMPDIR or /tmp)")
-@click.option("--checksums-only", is_flag=True, help="do not restore it and walk its keys; needs no disk space")
+@click.option("--scratch", metavar="DIR", help="Where to restore it for the key check (default: $TMPDIR or /tmp).")
+@click.option("--checksums-only", is_flag=True, help="Skip the key check, which needs disk space.")
 def command(source: str, scratch: str | None, checksums_only: bool) -> int:
     """Read the whole backup in DIR, or the tar stream on standard input, and compare every checksum. Then restore it to
     a temporary directory and walk its keys as `nodedb-node check` does.

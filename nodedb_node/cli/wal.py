@@ -20,13 +20,13 @@ SHOWN_BYTES = 48
 
 @click.group("wal")
 def command() -> None:
-    """Look into a stopped node's write-ahead logs. PATH: a log directory, or a data directory with some below it."""
+    """Inspect a stopped node's write-ahead logs. PATH is a log directory or a data directory."""
 
 
 @command.command("verify")
 @click.argument("path")
 def verify(path: str) -> int:
-    """Read and check every byte, as a start would. Exit code 65 when a node would not start with it."""
+    """Verify every byte, as a start would. Exits with 65 if a node would refuse the log."""
     worst = Exit.OK
     for directory in _directories(path):
         found = inspect.summary(directory)
@@ -41,9 +41,9 @@ def verify(path: str) -> int:
 
 @command.command("dump")
 @click.argument("path")
-@click.option("--payload", is_flag=True, help=f"show the first {SHOWN_BYTES} bytes of each record")
+@click.option("--payload", is_flag=True, help=f"Show the first {SHOWN_BYTES} bytes of each record.")
 def dump(path: str, payload: bool) -> int:
-    """One line per append and record."""
+    """Print one line per append and record."""
     for directory in _directories(path):
         for file, _, append, records in inspect.dump(directory):
             again = " again" if append.flags & wal.FLAG_AGAIN else ""
@@ -55,9 +55,9 @@ def dump(path: str, payload: bool) -> int:
 
 @command.command("cut")
 @click.argument("path")
-@click.option("--yes", is_flag=True, help="really do it: acknowledged writes behind the damage are given up")
+@click.option("--yes", is_flag=True, help="Confirm that acknowledged writes after the damage will be lost.")
 def cut(path: str, yes: bool) -> int:
-    """Give up everything from the first damage of each log on; what is taken away stays beside it as cut-*."""
+    """Truncate each log at its first damage. The removed bytes are kept in cut-* files."""
     for directory in _directories(path):
         damage = inspect.summary(directory).damage
         if damage is None:

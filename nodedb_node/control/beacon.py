@@ -75,7 +75,7 @@ class Beacon:
         try:
             self._socket.sendto(msgspec.msgpack.encode(said), self._group)
         except OSError as error:
-            log.debug("the node's place was not announced", why=error)
+            log.debug("could not announce the node's address", why=error)
 
     def close(self) -> None:
         asyncio.get_running_loop().remove_reader(self._socket)

@@ -133,4 +133,4 @@ class Discovery:
             own = self._boot.ports.peers_host
             self._beacon = Beacon(group, own, self._boot.cluster_id, credentials, lambda place: self._hear([place], ""))
         except OSError as error:
-            log.info("nodes that move are not heard of by multicast", why=error)
+            log.info("multicast discovery is unavailable", why=error)

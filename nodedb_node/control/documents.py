@@ -21,7 +21,7 @@ from nodedb_node.membership.documents import Document, Places, Replace, Replaced
 
 T = TypeVar("T", bound=Struct)
 Ended = Callable[[Replaced], None]
-NOT_RUNNING = "worker 0 of this node does not run: try again in a moment"
+NOT_RUNNING = "worker 0 of this node is not running: try again in a moment"
 NOT_NOW = Replaced(False, NOT_RUNNING)
 
 

@@ -66,7 +66,7 @@ class JoinServer:
                     writer.write(await self._answered(body, writer.get_extra_info("socket")))
                     await writer.drain()
         except (OSError, TimeoutError, asyncio.IncompleteReadError) as error:
-            log.debug("a connection to join ended", why=error or type(error).__name__)
+            log.debug("a join connection ended", why=error or type(error).__name__)
         finally:
             writer.close()
 
@@ -75,14 +75,14 @@ class JoinServer:
             sealed = joinwire.read(body)
             token = next((one for one in self._membership.tokens if one.id == sealed.token), None)
             if token is None:
-                raise Refused("this token is not known, or was revoked: make another with nodedb-node token create")
+                raise Refused("this token is not known, or was revoked: create another with nodedb-node token create")
             request = joinwire.unseal(sealed, token.key, Request)
         except (ValueError, Refused) as error:
-            log.warning("a node that wants to join was refused", address=sock.getpeername()[0], why=error)
+            log.warning("a join request was refused", address=sock.getpeername()[0], why=error)
             return joinwire.frame(Sealed(joinwire.VERSION, "", why=str(error)))
         answer = await self._joined(sealed.token, request, sock)
         if answer.why:
-            log.warning("a node that wants to join was refused", address=sock.getpeername()[0], why=answer.why)
+            log.warning("a join request was refused", address=sock.getpeername()[0], why=answer.why)
         return joinwire.seal(sealed.token, token.key, answer, secrets.token_bytes(joinwire.NONCE_BYTES), sealed.nonce)
 
     async def _joined(self, token: str, request: Request, sock: socket.socket) -> Answer:
@@ -99,11 +99,11 @@ class JoinServer:
 
     def _check(self, request: Request, level: int) -> None:
         if request.level < level:
-            line = f"version {request.version} is too old for this cluster: install {__version__}, as its nodes have"
+            line = f"version {request.version} is too old for this cluster: install {__version__}, which its nodes run"
             raise Refused(line)
         workers, insecure = self._boot.workers, self._boot.config.peers.security == "insecure"
         if request.workers not in (0, workers):
             raise Refused(f"every node of this cluster has {workers} workers: start with --workers {workers}")
         if insecure != (not request.certificate_request):
             how = "insecure" if insecure else "mtls"
-            raise Refused(f"nodes of this cluster know each other by --peers {how}: start with that")
+            raise Refused(f"this cluster uses --peers {how}: start with that option")

@@ -107,14 +107,17 @@ class Membership:
             return  # old news, from a log that is being caught up with
         if not found.cluster.number_of(self._boot.node_id):
             self.left = True
-            log.warning("this node is no member of the cluster any more: stop it, and use its directory no more")
+            log.warning("this node is no longer a member of the cluster: stop it, and do not reuse its directory")
             return
         before = {node.number for node in self.cluster.nodes} if self.cluster else {1}
         if self._listed is not None:
             self._places.follow(self._listed, found.cluster)
         self._listed = found.cluster
         if found.cluster.level > levels.OWN:
-            log.error("this node ends: the cluster's upgrade to a newer version was finished; start it with that one")
+            log.error(
+                "this node is stopping: the cluster's upgrade to a newer version was finished; start it with "
+                "that version"
+            )
             os.kill(self._boot.supervisor_pid, signal.SIGTERM)
         self._adopt(self._places.applied(found.cluster))
         now = {node.number for node in found.cluster.nodes}
@@ -135,7 +138,7 @@ class Membership:
         if now != before:
             self._adopt(now)
             moved = {node.number: node.host for node, old in zip(now.nodes, before.nodes, strict=True) if node != old}
-            log.info("nodes are at other addresses", hosts=" ".join(f"{node}={host}" for node, host in moved.items()))
+            log.info("node addresses changed", hosts=" ".join(f"{node}={host}" for node, host in moved.items()))
 
     async def change(self, decide: Callable[[Members], Members]) -> Members:
         """Replaces the document by what `decide` makes of its newest version; Refused tells why not. A change that may
@@ -184,17 +187,17 @@ class Membership:
             await self.change(lambda members: rules.moved(members, now))
         except Refused as error:
             log.warning(
-                "the list of members has not this node's new address yet; tried again", host=now.host, why=error
+                "the member list does not have this node's new address yet; will retry", host=now.host, why=error
             )
             return
-        log.info("the others are told where this node is now", host=now.host, port=now.clients)
+        log.info("announced this node's new address", host=now.host, port=now.clients)
 
     # ---- what operators ask for ----
 
     async def create_token(self, uses: int, ttl_s: int) -> tuple[str, Token]:
         written, token = rules.new_token(secrets.token_bytes(rules.TOKEN_BYTES), wall_s(), ttl_s, uses)
         await self.change(lambda members: rules.with_token(members, token, wall_s()))
-        log.info("a token to join was made", token=token.id, uses=uses, seconds=ttl_s)
+        log.info("a join token was created", token=token.id, uses=uses, seconds=ttl_s)
         return written, token
 
     async def revoke_token(self, token_id: str) -> None:
@@ -203,11 +206,11 @@ class Membership:
 
     async def drain(self, number: int) -> None:
         await self.change(lambda members: rules.draining(members, number))
-        log.info("a node is to hand over its groups and end", node=number)
+        log.info("draining a node", node=number)
 
     async def stay(self, number: int) -> None:
         await self.change(lambda members: rules.staying(members, number))
-        log.info("a node is to stay", node=number)
+        log.info("a drain was cancelled", node=number)
 
     async def remove(self, number: int) -> None:
         await self.change(lambda members: rules.without_node(members, number))
@@ -218,7 +221,7 @@ class Membership:
         await self.change(
             lambda members: rules.led_by(members, group, number) if number else rules.led_in_turn(members, group)
         )
-        log.info("a group is to be led by another node", group=group, node=number or "in turn")
+        log.info("a group was assigned another leader", group=group, node=number or "in turn")
 
     async def gather(self, backup: str, gathers: bool) -> None:
         """This node follows every group from now on, for GATHER_S unless the backup says this again; or no more, if no
@@ -242,7 +245,9 @@ class Membership:
         if gathers != (number in self.members.cluster.gathering):
             await self.change(lambda members: rules.gathering(members, number, gathers))
             log.info(
-                "this node follows all groups, for a backup" if gathers else "this node follows its own groups only"
+                "this node follows all groups, for a backup"
+                if gathers
+                else "this node follows only its own groups again"
             )
 
     async def find_places(self) -> list[int]:
@@ -270,7 +275,7 @@ class Membership:
         if not held:
             raise Refused("this node has no replica of these keys")
         await self.change(lambda members: reduce(lambda now, group: rules.led_by(now, group, number), held, members))
-        log.info("this node is to lead groups of another one", groups=held)
+        log.info("this node is taking over another node's groups", groups=held)
 
     async def finish_upgrade(self, told: Mapping[int, int]) -> None:
         """told: the level of each node that answers."""

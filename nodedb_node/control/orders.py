@@ -113,7 +113,7 @@ class Orders:
 
     async def _create(self, order: CreateToken) -> Token:
         if not (1 <= order.uses <= USES_MAX and 1 <= order.seconds <= SECONDS_MAX):
-            raise Refused(f"a token is for 1 to {USES_MAX} nodes, and for at most {SECONDS_MAX // 86_400} days")
+            raise Refused(f"a token admits 1 to {USES_MAX} nodes, and lasts at most {SECONDS_MAX // 86_400} days")
         written, token = await self._membership.create_token(order.uses, order.seconds)
         await self._joining.look()  # whoever is told of the token can use it at once
         me = self._membership.me
@@ -128,11 +128,16 @@ class Orders:
 
     async def _remove(self, number: int) -> None:
         if number == self._membership.me.number:
-            raise Refused("a node does not remove itself: nodedb-node node drain hands its groups over first")
+            raise Refused(
+                "a node does not remove itself: use nodedb-node node drain, which hands its groups over first"
+            )
         noticed = time.monotonic() + NOTICED_S
         while self._reached(number) and time.monotonic() < noticed:
             await asyncio.sleep(LOOK_S)
         if self._reached(number):
-            line = f"node {number} runs: nodedb-node node drain {number} hands its groups over first; or stop it"
+            line = (
+                f"node {number} is running: stop it, or use nodedb-node node drain {number}, which hands its "
+                "groups over first"
+            )
             raise Refused(line)
         await self._membership.remove(number)

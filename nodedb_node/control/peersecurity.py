@@ -26,7 +26,7 @@ from nodedb_node.transport.credentials.trust import TrustError
 
 WARNED_S = 60
 RETRY_S = 10
-INSECURE = "peers are NOT checked, so anybody can be one and read what it is told: [peers] security is insecure"
+INSECURE = "peers are NOT checked, so anyone can act as a node: [peers] security is insecure"
 
 
 def wall_s() -> int:
@@ -61,13 +61,13 @@ class PeerSecurity:
             together = boot.cluster is not None
             renewal = Renewal(self._store, self._files, *ids, days * DAY_S, keeps_key=together)
             if renewal.begin(now_s):
-                log.info("the cluster's certificate authority was made", cluster=boot.cluster_id)
+                log.info("the cluster's certificate authority was created", cluster=boot.cluster_id)
             self._renewal = renewal
             self._keep_up(now_s)  # publishes first of all; where the disk is full, what an earlier life wrote is good
             refusal = renewal.refusal(now_s)
             self._reload()
         except (ChangeRefused, TrustError, OSError) as error:
-            raise StartError(Exit.DATA, f"the node cannot have a certificate: {error}") from error
+            raise StartError(Exit.DATA, f"the node cannot get a certificate: {error}") from error
         if refusal:
             raise StartError(Exit.DATA, f"peers would refuse this node, {refusal}; the log says why it is not renewed")
         return self._facts
@@ -88,7 +88,7 @@ class PeerSecurity:
         try:
             self._renewal.authority.remove(NodeId(node_id), now_s)
         except (ChangeRefused, StartError) as error:
-            log.error("a node that is gone could not be refused for good", node=node_id, why=error)
+            log.error("could not ban a removed node's certificate", node=node_id, why=error)
 
     def in_cluster(self) -> None:
         """There are other nodes now."""
@@ -115,7 +115,7 @@ class PeerSecurity:
         except (ChangeRefused, TrustError, StartError, OSError) as error:
             self._failed_s = now_s
             self._loop.failed(error)
-            log.error("the node's certificate is not kept up", why=error)
+            log.error("could not renew the node's certificate", why=error)
         self._loop.ran(time.perf_counter() - began)
 
     def _reload(self) -> None:

@@ -226,7 +226,7 @@ class Control:
                 await self._look_at_cluster()
             except Exception as error:  # noqa: BLE001 - counted and shown; the next look may find it mended
                 self._following.failed(error)
-                log.error("the cluster's documents are not followed; tried again soon", why=error)
+                log.error("could not update the cluster's shared documents; will retry", why=error)
             self._following.ran(time.perf_counter() - began)
             await asyncio.sleep(TICK_SECONDS)
 
@@ -242,7 +242,7 @@ class Control:
         if drained and not self._membership.left:
             await self._membership.remove(self._membership.me.number)
         if drained and not self._stop.is_set():
-            log.info("this node is drained: it ends")
+            log.info("this node is drained and is stopping")
             os.kill(self._boot.supervisor_pid, signal.SIGTERM)
 
     def _holds_nothing(self) -> bool:

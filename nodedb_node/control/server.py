@@ -92,7 +92,7 @@ class AdminServer:
         try:
             self._try()
         except StartError as error:
-            log.error("certificate cannot be used; the one before is shown still", reason=error)
+            log.error("certificate cannot be used; keeping the previous one", reason=error)
             return
         context.load_cert_chain(self._cert, self._key)
         log.info("certificate read again", file=self._cert)

@@ -64,7 +64,7 @@ class SharedSecurity:
         try:
             return self._store.adopt(expected, after)
         except StartError as error:
-            log.error("certificates that changed elsewhere are not stored; tried again soon", why=error)
+            log.error("could not store certificate changes from other nodes; will retry", why=error)
             return False
 
     def read(self) -> SecurityState:

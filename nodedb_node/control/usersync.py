@@ -131,7 +131,7 @@ class UserSync:
         try:
             self._catalog.put_documents(versions)
         except CannotStore as error:
-            log.error("a start could take older documents of the cluster for new ones", reason=error)
+            log.error("could not store document versions; a restart may adopt outdated ones", reason=error)
 
     def _change_shared(self, worker: int, request: int, change: messages.Change) -> None:
         """The document first: its change comes back as everybody's does."""
@@ -156,7 +156,7 @@ class UserSync:
         try:
             self._send(self._book.adopt(wanted))
         except CannotStore as error:
-            log.error("users changed elsewhere are not stored here; tried again at the next change", reason=error)
+            log.error("could not store user changes from other nodes; will retry at the next change", reason=error)
         if shared is not None and shared.users == wanted:
             self._own = {}
         elif wanted and not self._sharing:
@@ -209,9 +209,9 @@ class UserSync:
         try:
             if self._rings.push(worker, kind, request, data):
                 return True
-            log.error("a worker does not read its ring; it is told nothing more", worker=worker - 1)
+            log.error("a worker is not reading its ring; sending it nothing more", worker=worker - 1)
         except PeerDown:
-            log.debug("a worker died before it was told", worker=worker - 1)
+            log.debug("a worker died before it received the users", worker=worker - 1)
         return False
 
 

@@ -245,7 +245,7 @@ def cluster_of(path: str, node: NodeFile, layout: LayoutFile) -> Cluster | None:
         line = f"{path}: the cluster's upgrade to a newer version was finished; start this node with that version"
         raise StartError(Exit.DATA, line)
     if cluster.cluster_id != node.cluster_id:
-        why = f"is of cluster {cluster.cluster_id}, node.json of {node.cluster_id}"
+        why = f"belongs to cluster {cluster.cluster_id}, but node.json to {node.cluster_id}"
     elif not cluster.number_of(node.node_id):
         why = f"does not name this node, {node.node_id}"
     elif (cluster.workers, cluster.groups) != (layout.workers, layout.groups):

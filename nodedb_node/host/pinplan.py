@@ -113,7 +113,7 @@ def _allowed(here: Machine, cpu: CpuSection) -> list[Cpu]:
     if closed:
         may = _numbers(here.cpus)
         raise PlanError(
-            f"[cpu] cores names {core_list(closed)}, but this process may use {may}: its cpuset or affinity"
+            f"[cpu] cores names {core_list(closed)}, but this process may use {may} (limited by its cpuset or affinity)"
         )
     allowed = [c for c in here.cpus if c.number not in cpu.reserved and (not cpu.cores or c.number in cpu.cores)]
     if not allowed:

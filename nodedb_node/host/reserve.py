@@ -29,7 +29,7 @@ def give_up(data_dir: str) -> bool:
         os.unlink(os.path.join(data_dir, NAME))
     except FileNotFoundError:
         return False
-    log.warning("the disk is full: the node's reserve is given up", path=data_dir)
+    log.warning("the disk is full: releasing the node's reserved space", path=data_dir)
     return True
 
 

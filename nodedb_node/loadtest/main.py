@@ -41,7 +41,7 @@ class Verbs(click.Group):
 def cli() -> None:
     """Load tests for servers that speak the Redis protocol.
 
-    nodedb-bench HOST:PORT is enough; `nodedb-bench run --help` tells the rest."""
+    Start with `nodedb-bench HOST:PORT`. `nodedb-bench run --help` lists the options."""
 
 
 def options(*made: Callable[[Command], Command]) -> Callable[[Command], Command]:
@@ -57,51 +57,70 @@ def options(*made: Callable[[Command], Command]) -> Callable[[Command], Command]
 
 what = options(
     click.option(
-        "-m", "--mix", default="cache", show_default=True, help=f"{', '.join(mixes.MIXES)}; or shares: get=90,set=10"
+        "-m",
+        "--mix",
+        default="cache",
+        show_default=True,
+        help=f"{', '.join(mixes.MIXES)}; or weights, such as get=90,set=10.",
     ),
     click.option(
         "--command",
         "commands",
         multiple=True,
         metavar="TEXT",
-        help='instead of a mix: "ZADD __key__ 1 __data__", __int__ is a number; repeat',
+        help='A command to send instead of a mix, such as "ZADD __key__ __int__ __data__". Repeatable.',
     ),
-    click.option("-r", "--keys", type=click.IntRange(1, 1 << 31), help="how many there are"),
-    click.option("-k", "--distribution", "order", type=click.Choice(ORDER_NAMES), help="which keys are used how often"),
+    click.option("-r", "--keys", type=click.IntRange(1, 1 << 31), help="Number of keys."),
+    click.option("-k", "--distribution", "order", type=click.Choice(ORDER_NAMES), help="Distribution of key accesses."),
     click.option(
-        "--theta", type=click.FloatRange(0.01, 0.9999), default=0.99, show_default=True, help="of zipf and latest"
+        "--theta", type=click.FloatRange(0.01, 0.9999), default=0.99, show_default=True, help="Skew of zipf and latest."
     ),
-    click.option("-d", "--data", metavar="BYTES", help="length of values: 100, 64-1024, or 64:90,4096:10 with shares"),
-    click.option("--seed", type=click.IntRange(1), help="the same keys and data again"),
+    click.option("-d", "--data", metavar="BYTES", help="Value size: 100, a range 64-1024, or weights 64:90,4096:10."),
+    click.option("--seed", type=click.IntRange(1), help="Random seed, to repeat the same keys and data."),
 )
 how = options(
     click.option("-c", "--clients", type=click.IntRange(1, 100_000), default=50, show_default=True),
     click.option(
-        "-P", "--pipeline", type=click.IntRange(1, 10_000), default=1, show_default=True, help="of each client"
+        "-P",
+        "--pipeline",
+        type=click.IntRange(1, 10_000),
+        default=1,
+        show_default=True,
+        help="Requests in flight per client.",
     ),
-    click.option("-n", "--requests", type=click.IntRange(1), help="end after so many instead of --seconds"),
+    click.option(
+        "-n", "--requests", type=click.IntRange(1), help="Stop after this many requests instead of --seconds."
+    ),
     click.option("-s", "--seconds", type=click.FloatRange(0.1, 86_400), default=10.0, show_default=True),
-    click.option("--rate", "rates", metavar="N,...", help="so many requests a second, whatever the server does"),
-    click.option("--knee", is_flag=True, help="find the highest rate that the server keeps up with"),
-    click.option("--poisson", is_flag=True, help="requests of a rate come at random, not evenly"),
-    click.option("--warm-up", type=click.FloatRange(0), default=1.0, show_default=True, help="seconds not counted"),
-    click.option("--processes", type=click.IntRange(1, 256), help="that make the load (default: one for two cores)"),
-    click.option("--verify", is_flag=True, help="check at the end that every acknowledged write is there"),
-    click.option("--keep", is_flag=True, help="leave the keys there"),
+    click.option("--rate", "rates", metavar="N,...", help="Send this many requests per second, regardless of replies."),
+    click.option("--knee", is_flag=True, help="Find the highest rate that the server sustains."),
+    click.option("--poisson", is_flag=True, help="Send at random intervals instead of evenly."),
+    click.option(
+        "--warm-up",
+        type=click.FloatRange(0),
+        default=1.0,
+        show_default=True,
+        help="Warm-up seconds, which are not measured.",
+    ),
+    click.option(
+        "--processes", type=click.IntRange(1, 256), help="Load generator processes (default: one per two cores)."
+    ),
+    click.option("--verify", is_flag=True, help="Check at the end that no acknowledged write was lost."),
+    click.option("--keep", is_flag=True, help="Do not delete the keys afterwards."),
 )
 where = options(
-    click.option("--cluster", is_flag=True, help="send each command to the owner of its key"),
-    click.option("-u", "--user", default="", help="the password is read from $REDISCLI_AUTH"),
+    click.option("--cluster", is_flag=True, help="Send each command to the owner of its key."),
+    click.option("-u", "--user", default="", help="User name. The password is read from $REDISCLI_AUTH."),
     click.option("--tls", is_flag=True),
-    click.option("--cacert", "ca", metavar="FILE", default="", help="trust this authority (default: the system's)"),
-    click.option("--cert", metavar="FILE", default="", help="certificate to show"),
-    click.option("--key", metavar="FILE", default="", help="its private key"),
-    click.option("--insecure", is_flag=True, help="take any certificate"),
+    click.option("--cacert", "ca", metavar="FILE", default="", help="CA to trust (default: the system's)."),
+    click.option("--cert", metavar="FILE", default="", help="Client certificate."),
+    click.option("--key", metavar="FILE", default="", help="Private key of the client certificate."),
+    click.option("--insecure", is_flag=True, help="Do not verify the server's certificate."),
 )
 output = options(
-    click.option("--json", "json_path", type=OUTPUT, help="save everything that was found"),
-    click.option("--report", "report_path", type=OUTPUT, help="write it as one page of HTML"),
-    click.option("--hgrm", "hgrm_path", type=OUTPUT, help="write the percentiles as HdrHistogram's tools do"),
+    click.option("--json", "json_path", type=OUTPUT, help="Save the full result as JSON."),
+    click.option("--report", "report_path", type=OUTPUT, help="Write an HTML report."),
+    click.option("--hgrm", "hgrm_path", type=OUTPUT, help="Write the percentiles in HdrHistogram's format."),
 )
 
 
@@ -120,9 +139,9 @@ class Files(Struct, frozen=True):
 @where
 @output
 def load(address: str, json_path: Path | None, report_path: Path | None, hgrm_path: Path | None, **given: Any) -> int:
-    """Load the server at PORT and tell how it did.
+    """Put load on the server at PORT and report the results.
 
-    Its keys begin with a prefix of their own and are removed. Exit code 1 when acknowledged writes are missing."""
+    Its keys have their own prefix and are deleted afterwards. Exits with 1 if acknowledged writes are missing."""
     host, port = parse(address)
     entry = {name: given.pop(name) for name in ("user", "tls", "ca", "cert", "key")}
     verify, password = not given.pop("insecure"), os.environ.get("REDISCLI_AUTH", "")
@@ -141,7 +160,7 @@ def load(address: str, json_path: Path | None, report_path: Path | None, hgrm_pa
 @click.argument("saved", type=click.Path(path_type=Path))
 @click.argument("page_path", metavar="HTML", type=OUTPUT)
 def report(saved: Path, page_path: Path) -> int:
-    """The page of a result that was saved with --json."""
+    """Render the HTML report of a result saved with --json."""
     save(load_result(saved), Files(None, page_path, None))
     return Exit.OK.value
 
@@ -150,7 +169,7 @@ def report(saved: Path, page_path: Path) -> int:
 @click.argument("a", type=click.Path(path_type=Path))
 @click.argument("b", type=click.Path(path_type=Path))
 def compared(a: Path, b: Path) -> int:
-    """Two results that were saved with --json: B against A."""
+    """Compare two results saved with --json: B against A."""
     for line in compare.lines(load_result(a), load_result(b)):
         click.echo(line)
     return Exit.OK.value
@@ -196,7 +215,7 @@ def parse(address: str) -> tuple[str, int]:
 def rates_of(given: str | None) -> tuple[float, ...]:
     words = given.split(",") if given else []
     if not all(word.strip().isdecimal() and int(word) > 0 for word in words):
-        raise StartError(Exit.USAGE, f"--rate {given}: whole numbers above 0, with commas between them")
+        raise StartError(Exit.USAGE, f"--rate {given}: expected positive integers, separated by commas")
     return tuple(float(word) for word in words)
 
 

@@ -39,8 +39,8 @@ def join(config: Config, address: str, token: str) -> str:
     with datadir.locked(path):
         if os.path.exists(os.path.join(path, "node.json")):
             if os.path.exists(os.path.join(path, "cluster.json")):
-                return "this directory's node is a member already"
-            line = f"{path} holds a node of its own: join with an empty --data-dir"
+                return "this directory's node is already a member"
+            line = f"{path} already holds a node: join with an empty --data-dir"
             raise StartError(Exit.DATA, line)
         files = CredentialFiles(path)
         files.make()
@@ -76,7 +76,7 @@ def _node(config: Config, node_id: str) -> Node:
     }
     for name, port in ports.items():
         if not port:
-            raise StartError(Exit.CONFIG, f"{name} = 0: a member of a cluster needs ports that stay")
+            raise StartError(Exit.CONFIG, f"{name} = 0: a cluster member needs fixed ports")
     bound = config.peers_bind if config.peers_bind not in ("0.0.0.0", "::") else ""
     tls = clients.tls_worker_port if clients.tls == "both" else 0
     return Node(
@@ -117,9 +117,9 @@ def ask(address: str, token: str, request: Request) -> Answer:
     try:
         answer = joinwire.unseal(sealed, key, Answer, nonce)
     except ValueError as error:
-        raise StartError(Exit.UNAVAILABLE, f"{address} cannot be believed: {error}") from error
+        raise StartError(Exit.UNAVAILABLE, f"{address} could not be verified: {error}") from error
     if answer.why or answer.cluster is None:
-        raise StartError(Exit.UNAVAILABLE, f"the cluster does not take this node: {answer.why}")
+        raise StartError(Exit.UNAVAILABLE, f"the cluster refused this node: {answer.why}")
     return answer
 
 
@@ -139,7 +139,7 @@ def _address(text: str) -> tuple[str, int]:
     try:
         return host_and_port(text)
     except ValueError as error:
-        line = f"--join {text}: takes HOST:PORT, as nodedb-node token create prints it"
+        line = f"--join {text}: expected HOST:PORT, as printed by nodedb-node token create"
         raise StartError(Exit.USAGE, line) from error
 
 
@@ -150,7 +150,7 @@ def _received(link: socket.socket) -> bytes:
         part = link.recv(1 << 16) if time.monotonic() < end else b""
         got += part
         if not part or len(got) > joinwire.ANSWER_BYTES_MAX:
-            raise ValueError("it does not speak as a node of this version does")
+            raise ValueError("it does not use this version's protocol")
     return got[4:]
 
 

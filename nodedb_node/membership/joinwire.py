@@ -74,9 +74,11 @@ def read(body: bytes) -> Sealed:
     try:
         found = msgspec.msgpack.decode(body, type=Sealed)
     except UNREADABLE as error:
-        raise ValueError(f"not a message of a node that joins: {error}") from error
+        raise ValueError(f"not a join message: {error}") from error
     if found.version != VERSION:
-        raise ValueError(f"version {found.version} of joining, this is {VERSION}: use the same program on both sides")
+        raise ValueError(
+            f"join protocol version {found.version}, but this node has {VERSION}: use the same version on both sides"
+        )
     return found
 
 
@@ -88,4 +90,4 @@ def unseal(sealed: Sealed, key: bytes, kind: type[T], bound_to: bytes = b"") -> 
     except (InvalidTag, ValueError) as error:
         raise ValueError("the other side has another token") from error
     except UNREADABLE as error:
-        raise ValueError("the other side runs a program of another version") from error
+        raise ValueError("the other side runs another version") from error

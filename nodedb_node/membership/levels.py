@@ -43,5 +43,5 @@ def upgrade(used: int, told: Mapping[int, int]) -> str:
     if highest <= used:
         return ""
     if older:
-        return f"an upgrade is under way: {names(older)} must get the newer version, or the others go back"
-    return "every node is upgraded, and may go back until you say: nodedb-node upgrade finish"
+        return f"an upgrade is under way: {names(older)} must get the newer version, or the others must be rolled back"
+    return "every node is upgraded, and can be rolled back until you run nodedb-node upgrade finish"

@@ -53,7 +53,7 @@ def id_of(written: str) -> str:
 def with_token(members: Members, token: Token, now_s: int) -> Members:
     kept = tuple(known for known in members.tokens if known.expires_s > now_s and known.uses > 0)
     if len(kept) >= TOKENS_MAX:
-        raise Refused(f"{TOKENS_MAX} tokens are valid already: nodedb-node token revoke takes one back")
+        raise Refused(f"{TOKENS_MAX} tokens are already valid: revoke one with nodedb-node token revoke")
     return replace(members, tokens=(*kept, token))
 
 
@@ -68,11 +68,11 @@ def token_for(members: Members, token_id: str, node_id: str, now_s: int) -> Toke
     """The token that a joining node shows, if it may use it."""
     token = next((token for token in members.tokens if token.id == token_id), None)
     if token is None:
-        raise Refused("this token is not known, or was revoked: make another with nodedb-node token create")
+        raise Refused("this token is not known, or was revoked: create another with nodedb-node token create")
     if token.expires_s <= now_s:
-        raise Refused("this token has expired: make another with nodedb-node token create")
+        raise Refused("this token has expired: create another with nodedb-node token create")
     if token.uses <= 0 and node_id not in token.joined:
-        raise Refused("this token was used up: make another with nodedb-node token create --uses N")
+        raise Refused("this token was used up: create another with nodedb-node token create --uses N")
     return token
 
 
@@ -143,7 +143,7 @@ def led_by(members: Members, group: int, number: int) -> Members:
     """The node is to lead the group from now on, whenever it can."""
     cluster = members.cluster
     if cluster.level < levels.NAMED_LEADERS:
-        raise Refused("nodes of an older version would not keep to it: upgrade all, then nodedb-node upgrade finish")
+        raise Refused("nodes of an older version would ignore it: upgrade all, then run nodedb-node upgrade finish")
     check_group(cluster, group)
     node_numbered(cluster, number)
     able = sorted(holders(cluster, group))
@@ -174,11 +174,11 @@ def upgraded(members: Members, told: Mapping[int, int]) -> Members:
     """The cluster uses from now on what every node can do. told: the level of each node that answers."""
     cluster = members.cluster
     if silent := [node.number for node in cluster.nodes if node.number not in told]:
-        raise Refused(f"an upgrade is finished while every node answers: start {levels.names(silent)}, or remove it")
+        raise Refused(f"finishing an upgrade needs every node to answer: start {levels.names(silent)}, or remove it")
     common = min(told[node.number] for node in cluster.nodes)
     if common <= cluster.level:
         left = levels.upgrade(cluster.level, told)
-        raise Refused(left or "no upgrade is under way: the cluster uses all that its version brings")
+        raise Refused(left or "no upgrade is under way: the cluster uses all features of its version")
     return replace(members, cluster=replace(cluster, level=common))
 
 

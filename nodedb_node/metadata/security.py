@@ -266,7 +266,7 @@ def _add_authority(state: SecurityState, change: AddAuthority) -> SecurityState:
 def _retire_authority(state: SecurityState, change: RetireAuthority) -> SecurityState:
     _authority(state, change.fingerprint)
     if len(state.authorities) == 1:
-        raise ChangeRefused("the only authority is not retired: begin a rotation first")
+        raise ChangeRefused("the only authority cannot be retired: begin a rotation first")
     issuing = state.issuing()
     if issuing is not None and issuing.fingerprint == change.fingerprint:
         raise ChangeRefused("this authority still issues: not every node trusts the next one yet")
@@ -288,7 +288,7 @@ def _record_leaf(state: SecurityState, change: RecordLeaf) -> SecurityState:
     _authority(state, row.issuer)
     node = state.nodes.get(row.node_id) or _new_node(state, row.node_id)
     if node.removed_s:
-        raise ChangeRefused(f"node {row.node_id} was removed: a node that returns gets another identity")
+        raise ChangeRefused(f"node {row.node_id} was removed: it needs a new identity to return")
     if row.serial in state.leaves:
         raise ChangeRefused(f"serial {row.serial} was issued already")
     if row.node_id not in state.nodes and len(state.nodes) >= NODES_MAX:

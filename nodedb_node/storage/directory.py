@@ -150,7 +150,7 @@ class LogDirectory:
             io = Walio(config, sync_us, self._fault)
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
-                raise StartError(Exit.TEMPORARY, f"{self.path}: no disk space for the log; free some") from None
+                raise StartError(Exit.TEMPORARY, f"{self.path}: no disk space for the log; free some space") from None
             raise
         stats = io.stats()
         if stats.uring_errno:

@@ -80,7 +80,7 @@ class Recovered:
         view = self.source.read(end.segment)
         append = wal.append_check(view, end.off, header.segment_id)
         if append is None:
-            raise OSError(errno.EIO, "reads differently than a moment ago", self.source.name(end.segment))
+            raise OSError(errno.EIO, "its contents changed between two reads", self.source.name(end.segment))
         return wal.append_records(view, append)
 
     def drop_unused(self) -> None:
@@ -144,7 +144,7 @@ def read_all(recovered: Recovered) -> None:
     numbers = source.numbers()
     for at, number in enumerate(numbers):
         if number != numbers[0] + at:
-            raise LogDamaged(source.name(numbers[0] + at), 0, "the file is missing, later segments are there")
+            raise LogDamaged(source.name(numbers[0] + at), 0, "the file is missing, but later segments exist")
         _take_segment(recovered, number)
 
 
@@ -187,7 +187,7 @@ def _check_beginning(recovered: Recovered, header: Segment, view: memoryview) ->
 
 
 def _refuse_gap(source: Segments, known: KnownSegment, sequence: int, number: int) -> NoReturn:
-    what = f"append {sequence} is damaged or missing, and the log goes on in {source.name(number)}"
+    what = f"append {sequence} is damaged or missing, and the log continues in {source.name(number)}"
     raise LogDamaged(source.name(known.header.number), known.stop_off, what)
 
 

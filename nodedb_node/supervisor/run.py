@@ -101,7 +101,7 @@ def redistribute(
         places=list(places),
     )
     if code != 0:
-        line = f"the rows could not be brought from {data.layout.workers} to {workers} workers; the log says why"
+        line = f"the rows could not be redistributed from {data.layout.workers} to {workers} workers; see the log"
         raise StartError(Exit.IO if code > 0 else Exit.SOFTWARE, f"{line}; --workers {data.layout.workers} still works")
     data.switch(layout)
 
@@ -149,7 +149,10 @@ def spawn(module: str, boot: Boot, name: str) -> int:
             env = {**HEAP, **os.environ, "PYTHONPATH": ROOT}
             return os.posix_spawn(sys.executable, argv, env, setpgroup=0, setsigdef=(signal.SIGPIPE,))
     except OSError as error:
-        line = f"{sys.executable} cannot be started: {error.strerror}; is it there, and are more processes allowed?"
+        line = (
+            f"{sys.executable} cannot be started: {error.strerror}; check that it exists and that the process "
+            "limit allows it"
+        )
         raise StartError(Exit.OS, line) from error
 
 
@@ -159,7 +162,9 @@ def at_most(cpu: CpuSection, workers: int, data: DataDir) -> CpuSection:
     if cpu.workers != "auto":
         line = f"data directory {data.path} has {groups} groups, for at most {groups} workers, not {workers}"
         raise StartError(Exit.CONFIG, f"{line}; start with --workers {groups}, or on a new one with --data-dir")
-    log.warning("the directory's groups are fewer than the workers there are cores for", groups=groups, cores=workers)
+    log.warning(
+        "using fewer workers than cores, because the data directory has too few groups", groups=groups, cores=workers
+    )
     return msgspec.structs.replace(cpu, workers=groups)
 
 
@@ -336,7 +341,7 @@ class Supervisor:
             if number in STOP_SIGNALS:
                 self._on_stop_signal(number)
             elif number == signal.SIGHUP:
-                log.info("certificates are read again by themselves when their files change; nothing to do")
+                log.info("nothing to do: certificates are reloaded automatically when their files change")
 
     def _on_stop_signal(self, number: int) -> None:
         if self.watch.stopping:

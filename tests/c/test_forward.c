@@ -364,7 +364,7 @@ static void an_answer_larger_than_a_message_is_whole(void)
     one.in_len = 0;
     say_raw(&one, "MGET n n n n n n n n n n\r\n");
     go_on(&c, &one, 1);
-    ND_ASSERT(memcmp(one.in, "-ERR this answer is more than 17 MiB", 36) == 0);
+    ND_ASSERT(memcmp(one.in, "-ERR this reply exceeds 17 MiB", 30) == 0);
     client_end(&one);
     cluster_end(&c);
 }

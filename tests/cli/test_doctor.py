@@ -62,7 +62,7 @@ READINGS = [
     (examine.memory(FREE_8G, 1 << 30, None, 1, StoreSection(memory_bytes_max=1 << 30)), Verdict.WARN, "too much"),
     (examine.memory("", None, None, 1, StoreSection()), Verdict.WARN, "unknown"),
     (examine.directory("/d", True, "ext4"), Verdict.OK, "/d on ext4"),
-    (examine.directory("/d", False, "xfs"), Verdict.OK, "will be made"),
+    (examine.directory("/d", False, "xfs"), Verdict.OK, "will be created"),
     (examine.directory("/d", True, "tmpfs"), Verdict.WARN, "tmpfs"),
     (examine.directory("/d", True, "overlay"), Verdict.WARN, "overlay"),
     (examine.directory("/d", True, "fuse.sshfs"), Verdict.WARN, "fuse.sshfs"),
@@ -72,7 +72,7 @@ READINGS = [
     (examine.space(300 * MIB, WalSection()), Verdict.WARN, "300 MiB free"),
     (examine.space(100 * MIB, WalSection()), Verdict.FAIL, "100 MiB free, writes stop below 128 MiB"),
     (examine.sectors(Sectors(4096, 512)), Verdict.OK, "4096 bytes physical, 512 logical"),
-    (examine.sectors(Sectors(0, 0)), Verdict.OK, "fill 4096 bytes"),
+    (examine.sectors(Sectors(0, 0)), Verdict.OK, "padded to 4096 bytes"),
     (examine.io_uring(Syncs((1,), ""), "auto"), Verdict.OK, "allowed"),
     (examine.io_uring(Syncs((), "Operation not permitted"), "auto"), Verdict.WARN, "not permitted"),
     (examine.io_uring(Syncs((), "Operation not permitted"), "uring"), Verdict.FAIL, "not permitted"),
@@ -114,7 +114,7 @@ def test_a_run_on_this_machine_leaves_nothing(tmp_path: Path) -> None:
     wanted = "python kernel cores clock hugepages files memlock memory directory space sectors"
     wanted += " io_uring syncs lanes ports"
     assert list(lines) == wanted.split()
-    assert "thread" in lines["syncs"] and "(will be made)" in lines["directory"]
+    assert "thread" in lines["syncs"] and "(will be created)" in lines["directory"]
     assert list(tmp_path.iterdir()) == []
 
 

@@ -62,7 +62,7 @@ def test_the_nodes_of_a_cluster_with_who_leads_and_who_is_behind() -> None:
         [*own, "n" * 12],
         ["2", "NOT", "READY", "10.0.0.2:6379", "NONE", "0", "12", "7", "-", "1.2.4", "o" * 12],
         ["3", "NO", "ANSWER", "10.0.0.3:6379", "NONE", "0", "-", "-", "-", "-", "p" * 12],
-        ["some", "groups", "have", "no", "leader", "that", "answers", "now"],
+        ["some", "groups", "have", "no", "leader", "that", "is", "reachable"],
         ["node", "2", "is", "not", "ready:", "disk:", "full"],
     ]
 
@@ -93,9 +93,12 @@ def test_what_is_wrong_is_said_before_the_tables() -> None:
 @pytest.mark.parametrize(
     ("facts", "line"),
     [
-        (PeerFacts(insecure=True, insecure_warnings=3), "peers INSECURE: nobody is checked"),
+        (PeerFacts(insecure=True, insecure_warnings=3), "peers INSECURE: not authenticated"),
         (PeerFacts(), "peers mtls, no certificate yet"),
-        (PeerFacts(certificate_not_after_s=1_800_000_000, trust_generation=7), "ends 2027-01-15, trust generation 7"),
+        (
+            PeerFacts(certificate_not_after_s=1_800_000_000, trust_generation=7),
+            "expires 2027-01-15, trust generation 7",
+        ),
     ],
 )
 def test_how_peers_know_each_other(facts: PeerFacts, line: str) -> None:

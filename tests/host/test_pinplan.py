@@ -159,7 +159,7 @@ def test_no_files_at_all() -> None:
 
 
 def test_cores_that_a_cpuset_keeps_from_the_node() -> None:
-    with pytest.raises(PlanError, match="cores names 3, but this process may use 0-2: its cpuset or affinity"):
+    with pytest.raises(PlanError, match=r"cores names 3, but this process may use 0-2 .* cpuset or affinity"):
         plan(seen(composed(1, 4, 1), {0, 1, 2}), CpuSection(cores=[2, 3]))
 
 

@@ -68,8 +68,8 @@ def test_https_and_a_new_certificate(tmp_path: Path) -> None:
             get(url.replace("https", "http"))
         assert status(one, "--http", f"127.0.0.1:{one.http_port}", "--ca", str(own.ca)).returncode == 0
         wrong = {
-            ("--http", f"127.0.0.1:{one.http_port}"): "it speaks HTTPS alone: give --ca FILE",
-            ("--http", f"127.0.0.1:{one.http_port}", "--ca", str(other.ca)): "name it as its certificate does",
+            ("--http", f"127.0.0.1:{one.http_port}"): "it accepts only HTTPS: pass --ca FILE",
+            ("--http", f"127.0.0.1:{one.http_port}", "--ca", str(other.ca)): "use the name in its certificate",
         }
         for words, hint in wrong.items():
             said = status(one, *words)
@@ -79,7 +79,7 @@ def test_https_and_a_new_certificate(tmp_path: Path) -> None:
         wait_for(lambda: ssl.get_server_certificate(("127.0.0.1", one.http_port)) != before, "the new certificate")
         assert get(url, context=context)[0] == 200
         cert.write_text("nonsense\n")
-        one.wait_log("certificate cannot be used; the one before is shown still")
+        one.wait_log("certificate cannot be used; keeping the previous one")
         assert get(url, context=context)[0] == 200
 
 

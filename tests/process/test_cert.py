@@ -50,14 +50,14 @@ def verdict(one: Node) -> str:
 
 def test_a_node_makes_its_certificates_and_keeps_them_over_a_restart(tmp_path: Path) -> None:
     with node(tmp_path) as one:
-        assert one.find_log("certificate authority was made")
+        assert one.find_log("certificate authority was created")
         assert "its peers accept it" in verdict(one)
         assert metric(one, "peers_insecure") == 0
         assert metric(one, "peer_authorities") == 1
         before = shown(one)
         assert one.stop() == 0
         one.start()
-        assert not one.find_log("certificate authority was made")
+        assert not one.find_log("certificate authority was created")
         assert shown(one) == before
         log = one.log_file.read_text()
         assert "PRIVATE" not in log
@@ -82,7 +82,7 @@ def test_a_revoked_certificate_is_replaced_by_the_running_node(tmp_path: Path) -
         before = shown(one)
         serial = cert(one, "pins").splitlines()[1].split()[2]
         said = cert(one, "revoke", serial)
-        assert f"the running node (process {one.pid}) takes it over" in said
+        assert f"the running node (process {one.pid}) applies this" in said
         wait_for(lambda: shown(one) != before, "another certificate")
         wait_for(lambda: "accept" in verdict(one), "it to be accepted")
         assert one.find_log("has a new certificate.*revoked")

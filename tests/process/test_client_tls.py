@@ -283,7 +283,7 @@ def test_a_client_whose_certificate_was_revoked_is_refused_and_cut_off(tmp_path:
         one.wait_log('what="certificate revoked"')
         assert not refused(one, good) and not refused(one, context(own)), "who shows none is not asked"
         (own.directory / "crl.pem").write_text("nonsense\n")
-        one.wait_log("certificate cannot be used; the one before is shown still")
+        one.wait_log("certificate cannot be used; keeping the previous one")
         assert refused(one, stolen) and not refused(one, good)
         own.revoke(days=-1)  # a list that has ended: what was revoked since may be missing on it
         wait_for(lambda: refused(one, good), "an old list to count as none")
@@ -320,7 +320,7 @@ def test_a_new_certificate_is_shown_without_cutting_anybody_off(tmp_path: Path) 
         assert old.call("PING") == b"PONG"
         now = serial(one.worker_ports[0], own)
         (tmp_path / "pem" / "server.pem").write_text("no certificate\n")
-        one.wait_log("certificate cannot be used; the one before is shown still")
+        one.wait_log("certificate cannot be used; keeping the previous one")
         assert serial(one.worker_ports[0], own) == now
         assert old.call("SET", "a", "1") == b"OK"
 

@@ -94,7 +94,7 @@ def test_a_file_that_is_not_whole_changes_nothing(node: Node, dump: Path, tmp_pa
         ours.run(b"FLUSHALL")
         wrong = {
             b"": "empty",
-            b"text": "no dump",
+            b"text": "not a Redis or Valkey dump",
             newer: "version 15",
             bytes(flipped): "damaged",
             whole[:-3]: "damaged",
@@ -126,7 +126,7 @@ def test_keys_that_cannot_be_taken_are_named_and_can_be_skipped(node: Node) -> N
     with node.client(decode_responses=True) as link:
         link.flushall()
         done = run(node, dump)
-        assert done.returncode == 65 and "3 keys cannot be taken, first key 'arr2'" in done.stderr
+        assert done.returncode == 65 and "3 keys cannot be imported, first key 'arr2'" in done.stderr
         assert "--skip-unsupported" in done.stderr and link.dbsize() == 0
         done = run(node, dump, "--skip-unsupported")
         assert done.returncode == 0 and "4 keys" in done.stderr and "3 keys were skipped" in done.stderr
@@ -156,7 +156,7 @@ def test_streams_are_left_out_when_asked(node: Node, redis_port: int, dump: Path
         theirs.run(b"FUNCTION", b"LOAD", b"#!lua name=l\nredis.register_function('f', function() return 1 end)")
         theirs.run(b"SAVE")
         done = run(node, dump, "--without-streams")
-        assert done.returncode == 0 and "1 libraries of functions" in done.stderr
+        assert done.returncode == 0 and "1 function libraries" in done.stderr
         assert "1 streams were left out" in done.stderr and ours.run(b"FCALL", b"f", b"0") == b":1\r\n"
         assert ours.run(b"DBSIZE") == b":2\r\n"
         for one in (ours, theirs):

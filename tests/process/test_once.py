@@ -117,9 +117,9 @@ def test_what_is_refused_has_done_nothing(node: Node) -> None:
         client.execute_command("ONCE", used, "SET", "n", 1)
         refused = [
             ("EXPIRED", new_token(600_001), "INCR", "n"),
-            ("look at the clocks", new_token(-700_000), "INCR", "n"),
-            ("a token is a UUID", str(uuid.uuid4()), "INCR", "n"),
-            ("a token is a UUID", "1", "INCR", "n"),
+            ("check the clocks", new_token(-700_000), "INCR", "n"),
+            ("must be a version 7 UUID", str(uuid.uuid4()), "INCR", "n"),
+            ("must be a version 7 UUID", "1", "INCR", "n"),
             ("for another command", used, "INCR", "n"),
             ("for another command", used, "SET", "n", 2),
             ("takes a command that writes keys", new_token(), "GET", "n"),

@@ -253,7 +253,7 @@ def test_info_counts_from_zero_again_when_asked(node: Node, clients: list[redis.
     assert node.client().info("stats")["total_commands_processed"] >= 100
     assert node.client().config_resetstat()
     assert node.client().info("stats")["total_commands_processed"] < 20
-    with pytest.raises(redis.ResponseError, match="put there what CONFIG SET changed"):
+    with pytest.raises(redis.ResponseError, match="edit the file yourself"):
         clients[0].config_rewrite()
 
 

@@ -287,7 +287,7 @@ def test_what_takes_too_long_is_stopped_and_leaves_nothing(node: Node) -> None:
     client = redis.Redis(port=node.port)
     client.delete("a")
     for end in ("while true do end", "local t = {} for i = 1, 1e9 do t[i] = {i} end"):
-        with pytest.raises(ResponseError, match="nothing of it is done"):
+        with pytest.raises(ResponseError, match="was rolled back"):
             client.eval(f"redis.call('incr', KEYS[1]) {end}", 1, "a")
     assert client.get("a") is None
 

@@ -342,10 +342,10 @@ def test_a_result_that_is_too_large_to_travel_is_refused(any_node: Node) -> None
         client.sadd("small", 1)
         with pytest.raises(redis.ResponseError, match="17 MiB"):
             client.sunionstore("new", "a", "b")
-        with pytest.raises(redis.ResponseError, match=r"17 MiB|nothing of it is done"):
+        with pytest.raises(redis.ResponseError, match=r"17 MiB|was rolled back"):
             client.eval(script, 3, "new", "a", "b")
         client.sadd("a", *(os.urandom(65536) for _ in range(150)))
-        with pytest.raises(redis.ResponseError, match=r"17 MiB|nothing of it is done"):
+        with pytest.raises(redis.ResponseError, match=r"17 MiB|was rolled back"):
             client.eval(script, 3, "new", "small", "a")
         assert sorted(client.scan_iter()) == [b"a", b"b", b"small"]
         client.flushall()

@@ -42,7 +42,7 @@ def test_a_flipped_bit_in_an_acknowledged_append_alone_in_the_oldest_segment_is_
     assert disk.numbers() == [2, 3]
     rows = held([0, 1], {0: 3, 1: 1})
     for at in (*HEAD, 20_000):
-        with pytest.raises(LogDamaged, match="goes on in sim/wal-0000000000000003") as caught:
+        with pytest.raises(LogDamaged, match="continues in sim/wal-0000000000000003") as caught:
             open_log(flipped(disk, 2, at), CONFIG, rows, collect({}), lambda: 1)
         assert (caught.value.file, caught.value.offset) == ("sim/wal-0000000000000002", wal.HEADER_BYTES)
     got: Entries = {}

@@ -89,7 +89,7 @@ def test_damage_in_the_last_append_of_a_segment_that_has_a_successor() -> None:
     error = refusal(disk)
     assert isinstance(error, LogDamaged)
     assert (error.file, error.offset) == ("sim/wal-0000000000000002", last)
-    assert "goes on in sim/wal-0000000000000003" in str(error)
+    assert "continues in sim/wal-0000000000000003" in str(error)
 
 
 def test_a_damaged_segment_header_is_refused() -> None:

@@ -29,7 +29,7 @@ FAILED = (b"on purpose", b"Unknown Redis command")
 # The last concatenation asks for 100 MB at once, which fails without taking any time.
 EXCEEDS = b"local s = string.rep('x', 100) for _ = 1, 3 do s = %s end" % b"..".join([b"s"] * 100)
 RETRYABLE = (b"-TRYAGAIN", b"-DEADLINE", b"-OVERLOAD", b"-CLUSTERDOWN")
-LIMITS = (b"nothing of it is done", b"than 17 MiB")
+LIMITS = (b"was rolled back", b"than 17 MiB")
 RULE_APART = b"-CROSSSLOT a series with rules"
 MALFORMED = (b"wrong number of arguments", b"unknown command", b"unknown subcommand")
 OK, NIL = b"+OK\r\n", b"*-1\r\n"

@@ -157,13 +157,13 @@ class Access:
                 if not self._welcome:
                     self._give_up(error)
                     return
-                log.error("users of the configuration cannot be read; they stay as they are", reason=error)
+                log.error("the configured users cannot be read; keeping the current ones", reason=error)
                 changed = []
             puts = [(user.name, encode(user)) for user in changed]
             answer = await self._ask(messages.CHANGE, messages.Change(version, puts, [], settles=True))
             if answer is None or msgspec.msgpack.decode(answer, type=messages.Result).done:
                 return  # without an answer control has died, and its next life asks again
-        log.error("users of the configuration were not brought in: others kept changing them")
+        log.error("the configured users were not applied, because of concurrent changes")
 
     # ---- asking control ----
 
@@ -185,7 +185,7 @@ class Access:
         self._next_request += 1
         future: asyncio.Future[bytes | None] = self._loop.create_future()
         if not self._engine.send(kind, request, messages.encode(message)):
-            raise NodeError(Kind.TRYAGAIN, what="the control process restarts")
+            raise NodeError(Kind.TRYAGAIN, what="the control process is restarting")
         self._loop.call_soon(self._flush)  # or it would leave with the next turn, which may be a tick away
         self._asked[request] = future
         timer = self._loop.call_later(self._clients.deadline_ms / 1000, self._answer, request, None)
@@ -207,7 +207,9 @@ class Access:
             try:
                 puts, drops = await self._passwords.slow(make) if slow else make()
             except Busy:
-                raise NodeError(Kind.OVERLOAD, retry_ms=100, what="too many passwords wait to be hashed") from None
+                raise NodeError(
+                    Kind.OVERLOAD, retry_ms=100, what="too many passwords are waiting to be hashed"
+                ) from None
             if not puts and not drops:
                 return
             change = messages.Change(version, [(user.name, encode(user)) for user in puts], drops)
@@ -295,7 +297,7 @@ class Access:
         """ACL LOG; raises NodeError."""
         answer = await self._ask(messages.READ_LOG, messages.ReadLog(count, reset))
         if answer is None:
-            raise NodeError(Kind.TRYAGAIN, what="the control process restarts")
+            raise NodeError(Kind.TRYAGAIN, what="the control process is restarting")
         return msgspec.msgpack.decode(answer, type=list[messages.Denial])
 
 

@@ -60,7 +60,7 @@ class Libraries(Struct, frozen=True, array_like=True):
                     raise LibraryError(f"ERR Function {function.name} already exists")
             found[library.name] = library
         if sum(len(library.code) for library in found.values()) > BYTES_MAX:
-            raise LibraryError(f"ERR libraries have at most {BYTES_MAX >> 20} MiB together here")
+            raise LibraryError(f"ERR function libraries may total at most {BYTES_MAX >> 20} MiB")
         return Libraries(tuple(found.values()))
 
 

@@ -73,4 +73,4 @@ class Listeners:
             shown = self._show()
             log.info("certificate read again", **shown._asdict())
         except tls.TlsError as error:
-            log.error("certificate cannot be used; the one before is shown still", reason=error)
+            log.error("certificate cannot be used; keeping the previous one", reason=error)

@@ -68,7 +68,10 @@ CONFIGURED = {
     "protected-mode": "[clients] protected_mode",
     "dir": "[node] data_dir",
 }
-USERS = {"requirepass": "ACL SETUSER default resetpass >PASSWORD", "masterauth": "tls/, as nodes know each other by it"}
+USERS = {
+    "requirepass": "ACL SETUSER default resetpass >PASSWORD",
+    "masterauth": "tls/, which identifies it to other nodes",
+}
 
 
 class Refused(Exception):
@@ -89,10 +92,10 @@ def parse(name: str, text: str, present: Mapping[str, str]) -> int | None:
     if present.get(name, "").lower() == text.lower() and name in present:
         return None
     if name in CONFIGURED:
-        raise Refused(f"set {CONFIGURED[name]} in the node's configuration and start it again")
+        raise Refused(f"set {CONFIGURED[name]} in the node's configuration and restart it")
     if name in USERS:
         raise Refused(f"use {USERS[name]}")
-    raise Refused(f"this node knows no other value than '{present[name]}'")
+    raise Refused(f"this node supports no other value than '{present[name]}'")
 
 
 def parse_events(text: str) -> int:

@@ -78,7 +78,7 @@ class Relay:
         task.add_done_callback(self._tasks.discard)
 
     async def _answer(self, said: Coroutine[Any, Any, Any], reply: Callable[[str, bytes], None]) -> None:
-        error, answer = Kind.INTERNAL.value.format(what="the index could not be asked"), b""
+        error, answer = Kind.INTERNAL.value.format(what="an engine request failed"), b""
         try:
             answer = msgspec.msgpack.encode(await said)
             error = ""

@@ -313,7 +313,7 @@ class CommandContext:
         return ["master", 0, []] if self.shared_port else view.role(self.members(), self.myself)
 
     def stop_node(self) -> None:
-        log.info("a client ends the node", client=self.client_line())
+        log.info("a client requested shutdown", client=self.client_line())
         os.kill(self._sessions.host.boot.supervisor_pid, signal.SIGTERM)
 
 

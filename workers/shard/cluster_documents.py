@@ -53,7 +53,7 @@ class Documents:
         why = reply[1:].decode(errors="replace").strip() if reply.startswith(b"-") else ""
         self.look()  # a change that came too late hears of the first one, before it is refused
         if done and not await self._applied(wanted):
-            why = "it is done, and this node has not heard of it yet"
+            why = "it was applied, but this node has not received it yet"
         self._send(documents.REPLACED, request, encode(Replaced(done and not why, why)))
 
     async def find_places(self, request: int) -> None:

@@ -206,7 +206,7 @@ class MemberLanes:
 
     def mail_left(self, mail: Left) -> None:
         if mail.came:
-            log.warning("a member's commands are not readable", member=mail.member)
+            log.warning("could not decode a peer's commands", member=mail.member)
         else:
             self._unsent.append((mail.member, mail.type, mail.body))
             self._send_rest()
@@ -217,7 +217,7 @@ class MemberLanes:
             return
         found = self._engine.take_remote(member, kind, arrival.body, self._now_us(), self._turns.read_stamp())
         if found < 0:
-            log.warning("a member's commands are not readable", member=member)
+            log.warning("could not decode a peer's commands", member=member)
         self._wrote = self._wrote or found > 0
         self._serve_soon()
 
@@ -346,7 +346,7 @@ class MemberLanes:
             else:
                 self._log.step_bulk(member, _decode(arrival.body))
         except (BadBytes, msgspec.DecodeError) as error:
-            log.warning("a member's message is not readable", member=member, why=error)
+            log.warning("could not decode a peer's message", member=member, why=error)
 
     def _go_on(self) -> None:
         """Whatever follows from what the log has taken in, snapshots' work included."""

@@ -88,7 +88,7 @@ const char *call_decode(nd_engine *e, const nd_arg *argv, uint32_t argc, script_
         return vm ? error : ND_NO_VM_TEXT;
     nd_acl_user *user = argv[2].len ? nd_acl_user_new(argv[2].ptr, argv[2].len) : NULL;
     if (argv[2].len && !user)
-        return "ERR the rules of the script's user are of another version: send it again when all nodes have the same";
+        return "ERR the script's user has rules from another version: retry when all nodes run the same version";
     *call = (script_call){.script = nd_script_ref(script),
                           .user = user,
                           .db = argv[1].ptr[4],

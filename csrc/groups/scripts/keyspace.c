@@ -14,10 +14,9 @@
 #define LISTS_MAX 64 /* of one call */
 #define LISTS_BYTES_MAX (16u << 20)
 
-static const char TOO_MANY[] = "-ERR these keys are more than a script can be given: ask for fewer\r\n";
-static const char NOT_LISTED[] =
-    "ERR where several workers have the keys, a script has to call KEYS, SCAN and DBSIZE by name, with patterns "
-    "that do not depend on what it reads";
+static const char TOO_MANY[] = "-ERR these keys exceed what a script can receive: ask for fewer\r\n";
+static const char NOT_LISTED[] = "ERR with several workers, a script must call KEYS, SCAN and DBSIZE by name, with "
+                                 "patterns that do not depend on what it reads";
 
 /* ---- lists: u32 length, what it is of, u32 length, its reply; the last one may be without, and is waited for ---- */
 

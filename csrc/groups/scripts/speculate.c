@@ -17,9 +17,8 @@
 
 #define KEPT_BYTES_MAX (256u << 20) /* of rows as they were before a script changed them */
 
-static const char TOO_MUCH[] =
-    "ERR the script changes more than one may, and nothing of it is done: do less in one script";
-static const char LEFT_OUT[] = "ERR done, but the answer is left out: it is more than a client may be owed";
+static const char TOO_MUCH[] = "ERR the script writes too much and was rolled back: do less in one script";
+static const char LEFT_OUT[] = "ERR applied, but the reply is left out: it exceeds output_bytes_max";
 
 /* ---- redis.call ---- */
 
@@ -530,7 +529,7 @@ static bool run_queued(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, cons
     }
     const nd_cmdrow *inner = nd_cmdtab_inner(e->tab, row, argv, argc, &at);
     if (t->key_cache && inner != row) {
-        nd_reply_error(&t->answer, "ERR ONCE cannot be in a transaction with scripts whose keys lie apart");
+        nd_reply_error(&t->answer, "ERR ONCE cannot be in a transaction with scripts whose keys span vShards");
         return true;
     }
     if (t->key_cache)

@@ -7,7 +7,7 @@
 #include "groups/txn/locks.h"
 
 static const char WITH_ONCE[] =
-    "ERR ONCE and FLUSHALL cannot be in a transaction with a command whose keys lie apart: send them by themselves";
+    "ERR ONCE and FLUSHALL cannot be in a transaction with a command whose keys span vShards: send them separately";
 
 /* ---- life ---- */
 

@@ -75,7 +75,7 @@ typedef struct txn_state {  /* of the engine */
     const nd_cmdrow *read_row, *exec_row, *watch_row; /* how another worker is asked */
 } txn_state;
 
-#define TXN_LEFT_OUT "ERR done, but its reply is left out: the replies are more than a client may be owed"
+#define TXN_LEFT_OUT "ERR applied, but its reply is left out: the replies exceed output_bytes_max"
 
 typedef struct command { /* of a transaction */
     const nd_cmdrow *row;

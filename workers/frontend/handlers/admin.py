@@ -180,13 +180,14 @@ async def cluster_failover(ctx: Context, argv: list[bytes]) -> bytes:
         return resp.error(Kind.SYNTAX.value)
     if how == [b"takeover"]:
         return resp.error(
-            "ERR no node leads without a majority: use FORCE; where the others are lost for good, nodedb-node recover"
+            "ERR a node cannot lead without a majority: use FORCE, or nodedb-node recover if the others are lost "
+            "for good"
         )
     members = {member.id: member for member in ctx.members()}
     if ctx.myself not in members or not (own := members[ctx.myself]).master:
         return resp.error(
-            "ERR You should send CLUSTER FAILOVER to a replica; this worker leads keys itself, and "
-            "nodedb-node group transfer hands it others"
+            "ERR You should send CLUSTER FAILOVER to a replica; this worker already leads keys, so use "
+            "nodedb-node group transfer"
         )
     master = members[own.master]
     if not master.up and not how:

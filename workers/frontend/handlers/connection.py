@@ -45,7 +45,7 @@ def readonly(ctx: Context, argv: list[bytes]) -> bytes:
     if len(argv) > 2:
         return resp.error(Kind.SYNTAX.value)
     if stale_ms is None or not 0 <= stale_ms <= STALE_MS_MAX:
-        return resp.error(f"ERR READONLY takes the greatest age of values in milliseconds, up to {STALE_MS_MAX}")
+        return resp.error(f"ERR READONLY takes a maximum staleness in milliseconds, up to {STALE_MS_MAX}")
     ctx.set_readonly(True, stale_ms)
     return resp.OK
 

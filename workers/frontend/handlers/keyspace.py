@@ -22,7 +22,7 @@ from workers.frontend.handlers.auth import AsyncHandler
 KEYS_STEP = b"1024"
 DATABASES = 16
 DROPPED_ROWS = 10_000  # deleted in one go: some milliseconds
-TOO_MANY = "ERR these keys are more than output_bytes_max: ask for fewer at a time, as with SCAN"
+TOO_MANY = "ERR these keys exceed output_bytes_max: ask for fewer at a time, as with SCAN"
 CURSOR_VSHARD_MASK = VSHARDS - 1
 CURSORS = 1 << 53  # see csrc/commands/cmd_node.c
 

@@ -12,7 +12,7 @@ from nodedb_node.routing.table import vshard_of_slot
 from workers import resp
 from workers.frontend.context import Context
 
-TOO_LARGE = "ERR these values are more than output_bytes_max: ask for fewer at a time"
+TOO_LARGE = "ERR these values exceed output_bytes_max: ask for fewer at a time"
 
 
 async def _parts(ctx: Context, argv: list[bytes], shared: list[bytes]) -> list[tuple[list[int], bytes]]:

@@ -16,7 +16,7 @@ from workers.frontend.handlers.auth import AsyncHandler
 from workers.frontend.handlers.keyspace import each_group
 from workers.frontend.handlers.sort import named
 
-TOO_LARGE = "ERR these samples are more than output_bytes_max: ask for fewer at a time"
+TOO_LARGE = "ERR these samples exceed output_bytes_max: ask for fewer at a time"
 DENIED = "NOPERM current user doesn't have read permission to one or more keys that match the specified filter"
 COUNT_MAX = (1 << 64) - 1
 ASKED_FIRST = 4  # groups

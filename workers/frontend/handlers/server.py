@@ -71,7 +71,7 @@ def command_info(ctx: Context, argv: list[bytes]) -> bytes:
             told[name] = _describe(row, ctx.resp)
         parts.append(told[name])
     if sum(map(len, parts)) > ctx.output_bytes_max:
-        return resp.error("ERR these commands are more than output_bytes_max: ask for fewer at a time")
+        return resp.error("ERR these commands exceed output_bytes_max: ask for fewer at a time")
     return b"*%d\r\n" % len(parts) + b"".join(parts)
 
 
@@ -119,7 +119,7 @@ def config_get(ctx: Context, argv: list[bytes]) -> bytes:
 
 def config_rewrite(ctx: Context, argv: list[bytes]) -> bytes:
     return resp.error(
-        "ERR the node does not write its configuration file: put there what CONFIG SET changed, it ends with the node"
+        "ERR the node does not write its configuration file: CONFIG SET lasts until it stops, so edit the file yourself"
     )
 
 

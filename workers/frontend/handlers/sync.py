@@ -24,7 +24,7 @@ PAUSE_S = 0.1
 FACT, END = b"\xfa", b"\xff"
 AGAIN = ("TRYAGAIN", "CLUSTERDOWN", "DEADLINE", "OVERLOAD")
 NOPERM = "NOPERM this user may not read all keys"
-REPLICA = "ERR a Redis cannot be a replica of this node: redis-cli --rdb takes a copy"
+REPLICA = "ERR Redis cannot replicate from this node: use redis-cli --rdb to take a copy"
 
 
 async def replconf(ctx: Context, argv: list[bytes]) -> bytes:
@@ -38,7 +38,7 @@ async def replconf(ctx: Context, argv: list[bytes]) -> bytes:
             case b"rdb-filter-only":
                 wanted = value.lower().split()
                 if any(one != b"functions" for one in wanted):
-                    return resp.error("ERR Unsupported rdb-filter-only option: functions is known")
+                    return resp.error("ERR Unsupported rdb-filter-only option: only functions is supported")
                 ctx.session.functions_only = bool(wanted)
             case b"rdb-only" | b"capa" | b"ip-address" | b"version":
                 pass
@@ -84,7 +84,7 @@ async def _file(ctx: Context) -> AsyncIterator[bytes]:
             lacking += left_out
             yield records
     if lacking:
-        log.warning("a copy for Redis is without time series and vector sets", keys=lacking)
+        log.warning("the RDB export omits time series and vector sets", keys=lacking)
     yield END
 
 
@@ -102,7 +102,7 @@ async def sync(ctx: Context, argv: list[bytes]) -> bytes:
             if not await ctx.say(part):
                 return b""
     except resp.ReplyError as error:
-        log.warning("a copy for Redis was broken off", reason=str(error))
+        log.warning("an RDB export was aborted", reason=str(error))
         ctx.closing = True
         return b""
     return crc.to_bytes(8, "little") + mark
