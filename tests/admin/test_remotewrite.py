@@ -24,6 +24,7 @@ class Worker:
     def __init__(self, *known: bytes, error: bytes = b"", refuses: str = "") -> None:
         self.known, self.error, self.refuses = set(known), error, refuses
         self.visits: list[Visit] = []
+        self.numbers = 2  # of samples that were stored: both of BODY
 
     @asynccontextmanager
     async def enter(self, visit: Visit) -> AsyncIterator["Worker"]:
