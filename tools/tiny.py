@@ -7,7 +7,7 @@ KIB, MIB = 1 << 10, 1 << 20
 
 def tiny_limits(rng: random.Random) -> dict[str, str]:
     """Environment variables for one start of a node."""
-    dirty = rng.choice((64 * KIB, 256 * KIB, MIB))
+    dirty = rng.choice((64 * KIB, 128 * KIB, 256 * KIB, MIB))
     limits = {
         "NODEDB_STORE_DIRTY_BYTES_MAX": dirty,  # checkpoints overlap with writes
         "NODEDB_STORE_MEMORY_BYTES_MAX": max(rng.choice((1, 2, 2, 3)) * MIB, 2 * dirty),  # rows are evicted
@@ -17,7 +17,7 @@ def tiny_limits(rng: random.Random) -> dict[str, str]:
         "NODEDB_WAL_SEGMENT_BYTES": 20 * MIB,  # the smallest that holds the largest entry
         "NODEDB_RING_BYTES": 256 * KIB,  # messages between workers overflow their ring
         "NODEDB_INDEX_MEMORY_BYTES_MAX": 256 * MIB,  # the default would shrink with the rows' memory
-        "MALLOC_PERTURB_": rng.randrange(1, 255),  # glibc and csrc/base/slab.c fill fresh and freed memory with junk
+        "MALLOC_PERTURB_": rng.choice((1, 3, 0x81, 0xA5, 0xFE)),  # glibc and csrc/base/slab.c fill memory with junk
         "GLIBC_TUNABLES": "glibc.malloc.tcache_count=0",  # memory from the thread cache would not be filled
     }
     return {name: str(value) for name, value in limits.items()}

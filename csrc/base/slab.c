@@ -218,6 +218,18 @@ static void large_free(nd_slab *s, void *p)
     free(l);
 }
 
+/* Each byte gets some of the junk byte's bits. A uniform filling could not pass for a header, and so would hide a read of one. */
+static __attribute__((noinline, cold)) void *fill_fresh(const nd_slab *s, void *p, size_t size)
+{
+    uint64_t state = (uintptr_t)p + s->bytes_used;
+    for (size_t at = 0; at < size; at += 8) {
+        state = (state ^ state >> 29) * 0x9e3779b97f4a7c15u + 1;
+        const uint64_t word = state & 0x0101010101010101u * s->junk;
+        memcpy((uint8_t *)p + at, &word, 8);
+    }
+    return p;
+}
+
 void *nd_slab_alloc(nd_slab *s, size_t bytes)
 {
     size_t size;
@@ -245,7 +257,7 @@ void *nd_slab_alloc(nd_slab *s, size_t bytes)
         chunk_unlist(s, c);
     ND_ASSERT((uintptr_t)p >> 47 == 0);
     FRESH(p, size);
-    return __builtin_expect(s->junk, 0) ? memset(p, s->junk ^ 0xff, size) : p;
+    return __builtin_expect(s->junk, 0) ? fill_fresh(s, p, size) : p;
 }
 
 void nd_slab_free(nd_slab *s, void *p, size_t bytes)

@@ -6,7 +6,7 @@
  * prefix that holds their capacity. The caller names an object's size again when it frees it. Objects from ND_SLAB_HUGE on stand in a ring of
  * their own, so that whoever needs much memory finds them among millions of small ones. Not thread-safe: the loop thread only.
  *
- * Where MALLOC_PERTURB_ has glibc fill fresh and freed memory with junk, a slab does the same with the same bytes, so that tests notice
+ * Where MALLOC_PERTURB_ has glibc fill fresh and freed memory with junk, a slab does so too, so that tests notice
  * a read of either.
  */
 #ifndef ND_SLAB_H
@@ -42,7 +42,7 @@ typedef struct nd_slab {
     nd_chunk *kept;  /* empty ones with their memory */
     nd_chunk *given; /* and those that gave it back, or never had any */
     uint32_t kept_n;
-    uint8_t junk;   /* fills freed objects, and its complement fresh ones; 0 = off */
+    uint8_t junk;   /* fills freed objects, and masks the random bytes of fresh ones; 0 = off */
     void *regions;  /* each names the next in its first word */
     nd_large large; /* head of the ring of large objects */
     nd_large huge;  /* and of that of the huge ones, the newest first */

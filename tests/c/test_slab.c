@@ -38,8 +38,9 @@ static void fill_with_junk(void)
     for (int again = 0; again < 2; again++) {
         uint8_t *p = nd_slab_alloc(&s, 40);
         for (int i = 0; i < 48; i++)
-            ND_ASSERT(p[i] == (90 ^ 0xff));
-        memset(p, 0, 48);
+            ND_ASSERT((p[i] & ~90) == 0);
+        ND_ASSERT(memcmp(p, p + 1, 47) != 0);
+        memset(p, 1, 48);
         nd_slab_free(&s, p, 40);
     }
     nd_slab_destroy(&s);
