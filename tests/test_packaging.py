@@ -36,7 +36,9 @@ def test_a_tool_is_of_its_own_checkout_wherever_it_is_called(tmp_path: Path, com
     assert "Options:" in done.stdout or "options:" in done.stdout
 
 
-@pytest.mark.parametrize("tool", ["cluster", "ctest", "drill", "loadtest", "netem", "quickstart", "setup", "test"])
+@pytest.mark.parametrize(
+    "tool", ["cluster", "ctest", "drill", "loadtest", "netem", "quickstart", "setup", "test", "torture"]
+)
 def test_help_needs_no_setup(tmp_path: Path, tool: str) -> None:
     (tmp_path / "tools").mkdir()
     (tmp_path / "csrc").mkdir()

@@ -72,7 +72,8 @@ def _compare_names(client: Client, db: int, expected: set[bytes], mark: bytes) -
 
 def _reads(types: Types) -> Iterator[Command]:
     for key, kind in types.items():
-        yield (b"TYPE", key)
+        if kind != b"string":  # GET tells that
+            yield (b"TYPE", key)
         yield (b"PEXPIRETIME", key)
         sketch = kind == b"string" and b"hll" in key  # Redis notes the last count in the value
         for read in (b"PFCOUNT *",) if sketch else READS[kind]:

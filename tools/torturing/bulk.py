@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from tools.torturing.events import DATABASES, Command
 
 MEMBERS = 3000
+CROWD = 400
+FAR_MS = 4_102_444_800_000
 COLOURS = (b"red", b"green", b"blue")
 DOCUMENTS = tuple(b"{t}doc%d" % i for i in range(6))
 LARGE_KEYS = (b"{t}biglist", b"{t}bighash", b"{t}bigset", b"{t}bigzset", b"{t}log0", b"{t}log1")
@@ -66,6 +68,8 @@ class Bulk:
         """A command on the kind of key with this number; any number will do."""
         self._drawn += 1
         kinds = (self._list, self._hash, self._set, self._zset, self._stream, self._string, self._document)
+        if self._rng.random() < 0.02:
+            return self._crowd(self._rng)
         return kinds[kind % len(kinds)](self._rng)
 
     def _grows(self) -> bool:
@@ -170,6 +174,14 @@ class Bulk:
             )
         )
 
+    def _crowd(self, rng: random.Random) -> Command:
+        """Many small keys in one vShard, so that its table splits and its checkpoints take several transactions."""
+        names = [b"{t}{crowd}%d" % rng.randrange(CROWD) for _ in range(count(rng))]
+        if self._grows():
+            return (b"MSET", *(word for name in names for word in (name, element(rng))))
+        time = b"%d" % rng.choice((1, FAR_MS))
+        return rng.choice(((b"DEL", *names), (b"MGET", *names), (b"PEXPIREAT", names[0], time)))
+
     def _document(self, rng: random.Random) -> Command:
         """Hashes with the fields that indexes and tables read."""
         key, other = rng.sample(DOCUMENTS, 2)
@@ -204,7 +216,7 @@ def whole_value(rng: random.Random, keys: Sequence[bytes]) -> Command:
             (b"MOVE", key, db),
             (b"DEL", key),
             (b"UNLINK", key, other),
-            (b"PEXPIREAT", key, b"%d" % rng.choice((1, 4_102_444_800_000 + rng.randrange(10**9)))),
+            (b"PEXPIREAT", key, b"%d" % rng.choice((1, FAR_MS + rng.randrange(10**9)))),
         )
     )
 

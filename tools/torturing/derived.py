@@ -33,6 +33,12 @@ def declare(client: Client, tables: bool) -> None:
         )
 
 
+def probes(indexes: bool, tables: bool) -> list[Command]:
+    """Commands that fail where the last of the declarations is not known."""
+    search, select = (b"FT.SEARCH", [*INDEXES][-1], b"*", b"NOCONTENT"), (b"SQL", b"DESCRIBE " + [*TABLES][-1])
+    return [*[search] * indexes, *[select] * tables]
+
+
 def drop(client: Client) -> None:
     for name in texts(client.call(b"FT._LIST")):
         _succeed(client, (b"FT.DROPINDEX", name))

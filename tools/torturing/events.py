@@ -100,9 +100,13 @@ def load(data: bytes) -> tuple[int, list[Event]]:
 
 def spell(command: Command, words_max: int = 16) -> str:
     """A command for people, with long arguments abbreviated."""
-    words = [repr(word[:60])[1:] + (f"...({len(word)} bytes)" if len(word) > 60 else "") for word in command]
+    words = [repr(word)[1:] if len(word) <= 60 else _abbreviated(word) for word in command]
     more = f" ...({len(words)} words)" if len(words) > words_max else ""
     return " ".join(words[:words_max]) + more
+
+
+def _abbreviated(word: bytes) -> str:
+    return f"{repr(word[:20])[1:]}...{repr(word[-16:])[1:]}({len(word)} bytes)"
 
 
 def describe(events: list[Event]) -> Iterator[str]:

@@ -6,13 +6,12 @@ Their witness is a second node. Times are absolute and far away, so that both no
 import json
 import random
 
-from tools.torturing.bulk import COLOURS, LARGE_KEYS, Bulk, blob, count, element, member, members
+from tools.torturing.bulk import COLOURS, FAR_MS, LARGE_KEYS, Bulk, blob, count, element, member, members
 from tools.torturing.events import Command
 
 KINDS = (b"json", b"series", b"vectors", b"timed", b"words")
 KEYS = tuple(b"{t}%s%d" % (kind, i) for kind in KINDS for i in range(3))
 ROOMS = (b"hall", b"attic", b"cellar")
-FAR_MS = 4_102_444_800_000
 PATHS = (b"$.a", b"$.a[0]", b"$.a[-1]", b"$.a[*]", b"$.o", b"$.o.x", b"$.o.*", b"$.o..x", b"$.s", b"$.n", b"$.new")
 SOURCE, TARGET, MOVED = b"{t}{rule}raw", b"{t}{rule}sums", b"{t}moved"  # a rule within one slot
 FAR_SOURCE, FAR_TARGET = b"{t}raw", b"{t}later"  # a rule between slots, whose target follows a moment later

@@ -12,6 +12,7 @@ PLACEHOLDER = b"{t}"
 PREFIX = b"key"  # of all keys that indexes and tables cover
 PEER = b"key<"  # of keys that the second node witnesses; Redis has all others
 UNTAGGED, TAGGED = b"key<w>", b"key{w}"  # the second node has these keys in one slot, where nothing has to be borrowed
+LONG_BYTES = 600  # more than a key of LMDB may have
 RIVAL = b":rival"  # ends the names of the second client's keys
 GUARD = b"guard"  # a watched key that no witness has
 
@@ -28,7 +29,7 @@ class Families(NamedTuple):
 
 def families(number: int) -> Families:
     mark = b"~%d~" % number
-    classic = (PREFIX + mark + b"a:", PREFIX + mark + b"b:")
+    classic = (PREFIX + mark + b"a:", PREFIX + mark + b"b:".rjust(LONG_BYTES if number % 2 else 0, b"_"))
     return Families(mark, classic, PREFIX + b"{%s}" % mark, UNTAGGED + mark, PEER + b"r>" + mark)
 
 

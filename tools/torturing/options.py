@@ -16,7 +16,6 @@ failure is shrunk and saved, and the nodes' directory is kept. A seed repeats th
 directories are made in $TMPDIR.
 """
 
-# This file imports only the standard library: tools/torture runs it for --help before anything is set up.
 import argparse
 import random
 
@@ -40,7 +39,3 @@ def parse() -> argparse.Namespace:
     if options.seed is None:
         options.seed = random.SystemRandom().randrange(1, 1 << 31)
     return options
-
-
-if __name__ == "__main__":
-    parse()

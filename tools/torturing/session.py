@@ -40,6 +40,17 @@ class Session:
             if (reply := self._clients[0].call(*command)).startswith(b"-"):
                 raise Finding("unexpected reply", f"{command[0]!r} got {reply!r}")
         self._empty_bytes = data_bytes(self._clients[0])
+        self._await_declarations()
+
+    def _await_declarations(self) -> None:
+        """Other workers and nodes learn of functions, indexes and tables a moment later."""
+        probes = [(b"FCALL", b"run", b"0"), *derived.probes(self._indexes, self._tables)]
+        deadline = time.monotonic() + self.patience_s
+        for client in self._clients:
+            while errors := [reply for reply in client.ask(probes) if reply.startswith(b"-")]:
+                if time.monotonic() > deadline:
+                    raise Finding("a declaration is lost", repr(errors[0]))
+                time.sleep(0.05)
 
     def _connect(self) -> None:
         self.close()
@@ -59,6 +70,7 @@ class Session:
             case Declare():
                 derived.declare(self._clients[0], event.tables)
                 self._tables, self._indexes = self._tables or event.tables, self._indexes or not event.tables
+                self._await_declarations()
             case Audit():
                 self._audit(event)
             case Disruption():
@@ -109,6 +121,7 @@ class Session:
         self.subject.disrupt(disruption.name, rng, send)
         answered = client.answered() if steps else []
         self._connect()
+        self._await_declarations()
         self.counts["disruptions"] += 1
         client = self._clients[0]
         for step in steps:

@@ -202,6 +202,8 @@ class Subject:
     def inspect(self) -> None:
         """The node's own checks."""
         self.read_logs()
+        for node in self.cluster.numbers:
+            self._expect_success("nodedb-node check fails", node, "check")
         if self.cluster.nodes > 1:
             self._expect_success("replicas differ", 1, "hash", "compare")
 

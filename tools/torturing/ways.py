@@ -143,6 +143,8 @@ def unanswered(step: Step, db: int) -> list[Ran]:
 def _raise_if_undecided(reply: bytes) -> None:
     if reply.startswith(b"-UNKNOWN"):
         raise Inconclusive(reply.decode().strip())
+    if b"is halted here" in reply:
+        raise Finding("a group is halted", reply.decode().strip())
     if reply.startswith(RETRYABLE):
         raise Retry(reply.decode().strip())
 
@@ -168,8 +170,8 @@ def _transaction(step: Step, db: int, replies: list[bytes]) -> list[Ran]:
         return []
     if last == NIL and step.way in (Way.WATCHED, Way.ABORTED):  # a watch may also end with a change of leaders
         return []
-    if last.startswith(RULE_APART):  # docs/differences.md
-        return []
+    if last.startswith(RULE_APART) and any(one[0] in (b"RENAME", b"COPY") for one in step.commands):
+        return []  # the whole transaction is refused, where a witness refuses that command alone
     if errors or last[0] != ARRAY or step.way is Way.ABORTED:
         raise _unexpected(step, replies)
     found = elements(last)
