@@ -6,6 +6,7 @@ atomically, but STORE writes the result atomically. World file: it waits for the
 
 import asyncio
 import re
+import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -20,7 +21,12 @@ from workers.frontend.function_libraries import length
 from workers.frontend.handlers.auth import AsyncHandler
 from workers.frontend.handlers.multikey import TOO_LARGE, values
 
-NUMBER = re.compile(rb"\s*([+-]?(?:(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?|inf|infinity))?", re.IGNORECASE)
+NUMBER = re.compile(  # what strtod reads
+    rb"\s*[+-]?(?:(?P<decimal>\d+\.?\d*|\.\d+)(?:e[+-]?\d+)?"
+    rb"|0x(?P<hex>[\da-f]+\.?[\da-f]*|\.[\da-f]+)(?:p[+-]?\d+)?|inf|infinity)",
+    re.IGNORECASE,
+)
+NOT_A_NUMBER = "ERR One or more scores can't be converted into double"
 OWN, DATABASES, ODD_BYTES = b"\0once\0", 16, 15  # see csrc/base/database.h
 READS = {b"list": (b"lrange", b"0", b"-1"), b"set": (b"smembers",), b"zset": (b"zrange", b"0", b"-1")}
 LIST = b"\x01"
@@ -74,12 +80,18 @@ def named(db: int, name: bytes) -> bytes:
 
 
 def weight(value: bytes | None) -> float:
-    """As Redis reads it: up to a zero byte, and nothing is 0."""
-    text = (value or b"").partition(b"\0")[0]
-    found = NUMBER.fullmatch(text)
-    if found is None:
-        raise resp.ReplyError("ERR One or more scores can't be converted into double")
-    return float(found[1] or 0)
+    """Reads up to a zero byte, as Redis does. Nothing is 0, and a number that no normal double holds is an error."""
+    text = (value or b"").partition(b"\0")[0] or b"0"
+    if (found := NUMBER.fullmatch(text)) is None:
+        raise resp.ReplyError(NOT_A_NUMBER)
+    try:
+        number = float.fromhex(text.decode()) if found["hex"] else float(text)
+    except OverflowError:
+        raise resp.ReplyError(NOT_A_NUMBER) from None
+    digits = found["decimal"] or found["hex"] or b""
+    if digits.strip(b"0.") and not sys.float_info.min <= abs(number) <= sys.float_info.max:
+        raise resp.ReplyError(NOT_A_NUMBER)
+    return number
 
 
 def arranged(elements: list[bytes], weights: Sequence[bytes | None] | None, order: Order) -> list[bytes]:
