@@ -67,7 +67,8 @@ def _audit(client: Client, witnesses: Witnesses, mark: bytes, indexes: bool, tab
         if indexes:
             _search(client, name, rows, mark)
         if tables:
-            _select(client, b"SELECT key, colour, price FROM " + name, rows, mark)
+            filled = {key: row for key, row in rows.items() if any(row)}  # a key with none of the columns is no row
+            _select(client, b"SELECT key, colour, price FROM " + name, filled, mark)
     if tables:
         statement = b"SELECT key, room, count(*) FROM samples WHERE room IS NOT NULL GROUP BY key, room"
         _select(client, statement, _samples(witnesses), mark)
@@ -76,8 +77,7 @@ def _audit(client: Client, witnesses: Witnesses, mark: bytes, indexes: bool, tab
 def _hashes(witnesses: Witnesses, types: Mapping[bytes, bytes]) -> Rows:
     names = [key for key, kind in types.items() if kind == b"hash"]
     replies = witnesses.ask([(b"HMGET", key, b"colour", b"price") for key in names], 0)
-    rows = {key: tuple(map(text, elements(reply))) for key, reply in zip(names, replies, strict=True)}
-    return {key: row for key, row in rows.items() if any(row)}
+    return {key: tuple(map(text, elements(reply))) for key, reply in zip(names, replies, strict=True)}
 
 
 def _documents(witnesses: Witnesses, types: Mapping[bytes, bytes]) -> Rows:
@@ -87,7 +87,7 @@ def _documents(witnesses: Witnesses, types: Mapping[bytes, bytes]) -> Rows:
     for key, reply in zip(names, replies, strict=True):
         found = json.loads(text(reply) or b"")
         rows[key] = tuple(str(found[path][0]).encode() if found[path] else None for path in ("$.colour", "$.price"))
-    return {key: row for key, row in rows.items() if any(row)}
+    return rows
 
 
 def _samples(witnesses: Witnesses) -> Rows:
