@@ -190,8 +190,8 @@
     byId("legend").append(
       "Commands per second:",
       ...["idle", "to 10", "to 100", "to 1,000", "to 10,000", "more"].flatMap((text, at) => key(`cell h${at}`, text)),
-      ...key("cell stuck", "is stuck"),
-      ...(several ? [...key("cell follows", "follows"), ". For other nodes: log entries a second."] : []),
+      ...key("cell stuck", "stuck"),
+      ...(several ? [...key("cell follows", "follower"), ". For other nodes: log entries per second."] : []),
     );
   }
 

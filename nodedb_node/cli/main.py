@@ -27,7 +27,7 @@ VERBS = {
     "wal": "Inspect or repair a write-ahead log.",
     "cert": "Manage the certificates between nodes.",
     "hash": "Check that all replicas hold the same rows.",
-    "token": "finishing an upgrade needs every node to answer: start {levels.names(silent)}, or remove it",
+    "token": "Manage join tokens.",
     "node": "List, drain and remove nodes.",
     "group": "Show groups and choose their leaders.",
     "vshard": "Show the vShards with their sizes and loads.",
