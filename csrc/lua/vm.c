@@ -63,6 +63,9 @@ uint8_t *vm_image(nd_vm *vm, size_t *len)
     lua_gc(vm->L, LUA_GCRESTART, 0);
     lua_gc(vm->L, LUA_GCSETPAUSE, 1000);
     lua_gc(vm->L, LUA_GCCOLLECT, 0);
+    /* Later ones come soon: Lua 5.1 does not collect when memory runs out, so garbage counts against the limit. */
+    lua_gc(vm->L, LUA_GCSETPAUSE, 150);
+    lua_gc(vm->L, LUA_GCSETSTEPMUL, 400);
     *len = nd_arena_used(vm->arena);
     uint8_t *p = malloc(*len);
     ND_ASSERT(p);
@@ -92,6 +95,12 @@ nd_vm *nd_vm_new(uint32_t cpu_ms)
 
 void nd_vm_limit(nd_vm *vm, uint32_t cpu_ms) { vm->cpu_ms = cpu_ms; }
 
+void nd_vm_keep_alive(nd_vm *vm, void (*keep_alive)(void *ctx), void *ctx)
+{
+    vm->keep_alive = keep_alive;
+    vm->keep_alive_ctx = ctx;
+}
+
 void nd_vm_free(nd_vm *vm)
 {
     if (!vm)
@@ -110,22 +119,16 @@ void nd_vm_free(nd_vm *vm)
 
 /* ---- running ---- */
 
-/* An error becomes a table with the line where it happened, as Redis tells it. */
-static int on_error(lua_State *L)
+int vm_on_error(lua_State *L)
 {
     lua_Debug d = {0};
-    if (!lua_istable(L, 1)) {
-        lua_createtable(L, 0, 2);
-        if (lua_type(L, 1) == LUA_TSTRING || lua_type(L, 1) == LUA_TNUMBER)
-            lua_pushfstring(L, "ERR %s", lua_tostring(L, 1));
-        else
-            lua_pushstring(L, "ERR unknown error");
-        lua_setfield(L, -2, "err");
-    }
+    if (lua_isstring(L, 1))
+        lua_pushfstring(L, "ERR %s", lua_tostring(L, 1));
+    else if (!lua_istable(L, 1) || !vm_has_field(L, "err", LUA_TSTRING))
+        lua_pushstring(L, "ERR unknown error");
     for (int level = 1; lua_getstack(L, level, &d) && lua_getinfo(L, "Sl", &d) && d.currentline < 0; level++)
         continue;
-    lua_pushnumber(L, d.currentline);
-    lua_setfield(L, -2, "line");
+    vm_now->error_line = d.currentline;
     return 1;
 }
 
@@ -162,28 +165,27 @@ static int run_script(lua_State *L)
     return 0;
 }
 
-/* Stack: on_error, run_script, the script. */
+/* Stack: vm_on_error, run_script, the script. */
 static void run_protected(nd_vm *vm) { vm->status = lua_pcall(vm->L, 1, 0, 1); }
 
 static void write_error(nd_vm *vm, const nd_script *s, nd_reply *out)
 {
     char sha[ND_SHA_HEX];
     lua_State *L = vm->L;
-    if (vm->over || !lua_istable(L, -1)) { /* the second: memory */
+    if (vm->over || vm->status == LUA_ERRMEM) {
         nd_reply_error(out, vm->over ? vm->over : "ERR the script needs more than 64 MB of memory and was rolled back");
         return;
     }
     nd_sha_text(s->sha, sha);
-    lua_getfield(L, -1, "err");
-    lua_getfield(L, -2, "line");
     size_t n = 17;
-    const char *what = lua_type(L, -2) == LUA_TSTRING ? lua_tolstring(L, -2, &n) : "ERR unknown error";
+    const bool told = vm->status == LUA_ERRRUN && lua_type(L, -1) == LUA_TSTRING; /* else vm_on_error itself failed */
+    const char *what = told ? lua_tolstring(L, -1, &n) : "ERR unknown error";
     vm_buf *text = vm_scratch();
     char where[160];
     const nd_arg name = vm->is_function ? nd_function_name(&s->text) : (nd_arg){(const uint8_t *)sha, ND_SHA_HEX - 1};
     int where_n =
         snprintf(where, sizeof where, " script: %.*s, on @user_%s:%d.", (int)(name.len < 100 ? name.len : 100),
-                 (const char *)name.ptr, vm->is_function ? "function" : "script", (int)lua_tonumber(L, -1));
+                 (const char *)name.ptr, vm->is_function ? "function" : "script", vm->error_line);
     vm_add(L, text, what, n < ERROR_TEXT_MAX ? n : ERROR_TEXT_MAX);
     vm_add(L, text, where, (size_t)where_n);
     vm_write_line(out, '-', (const char *)text->p, text->len);
@@ -205,10 +207,11 @@ nd_ran nd_vm_run_script(nd_vm *vm, nd_script *s, const nd_vm_run *run, nd_reply 
     vm->out = out;
     vm->over = NULL;
     vm->ended = false;
+    vm->error_line = 0;
     vm->resp = 2;
     vm->random = run->seed;
     vm->json = vm_json_defaults;
-    lua_pushcfunction(vm->L, on_error);
+    lua_pushcfunction(vm->L, vm_on_error);
     lua_insert(vm->L, 1);
     lua_pushcfunction(vm->L, run_script);
     lua_insert(vm->L, 2);
@@ -218,7 +221,7 @@ nd_ran nd_vm_run_script(nd_vm *vm, nd_script *s, const nd_vm_run *run, nd_reply 
         vm->status = LUA_ERRRUN;
     }
     nd_ran ran = ND_RAN;
-    if (vm->status != 0) {
+    if (vm->status != 0 || vm->over) { /* coroutine.resume may have caught what ended it */
         out->len = begun;
         ran = vm->ended ? ND_RAN_ENDED : vm->over || vm->status == LUA_ERRMEM ? ND_RAN_TOO_FAR : ND_RAN;
         if (!vm->ended)

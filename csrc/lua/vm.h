@@ -70,6 +70,9 @@ typedef struct nd_vm_run {
 /* cpu_ms: what compiling a script, and a run, may take. NULL: this process has no memory for an interpreter. */
 nd_vm *nd_vm_new(uint32_t cpu_ms);
 void nd_vm_limit(nd_vm *vm, uint32_t cpu_ms);
+/* keep_alive is called about every 100 ms while a script runs, possibly from the timer's signal handler at a point where only the
+ * interpreter's own memory is in use. It must not use the interpreter or the rows. */
+void nd_vm_keep_alive(nd_vm *vm, void (*keep_alive)(void *ctx), void *ctx);
 void nd_vm_free(nd_vm *vm);
 
 void nd_sha1(const void *text, size_t len, uint8_t sha[ND_SHA_BYTES]);

@@ -6,7 +6,8 @@
 #include "lua/vm_int.h"
 #include "store/rowhash.h"
 
-#define UNPACK_MAX 8000 /* values: the interpreter has no room for more on a stack */
+#define PATTERN_DEPTH_MAX 2000 /* levels of recursion in the matcher: a few hundred KiB of stack */
+#define UNPACK_MAX 8000        /* values: the interpreter has no room for more on a stack */
 
 /* ---- calls that catch errors ---- */
 
@@ -20,10 +21,14 @@ static int results(lua_State *L, int status)
     return lua_gettop(L);
 }
 
+/* As in Redis, pcall gives an error of the form {err = text} as its text; xpcall keeps the table. */
 static int base_pcall(lua_State *L)
 {
     luaL_checkany(L, 1);
-    return results(L, lua_pcall(L, lua_gettop(L) - 1, LUA_MULTRET, 0));
+    const int status = lua_pcall(L, lua_gettop(L) - 1, LUA_MULTRET, 0);
+    if (status && lua_istable(L, -1) && vm_has_field(L, "err", LUA_TSTRING))
+        lua_replace(L, -2);
+    return results(L, status);
 }
 
 static int base_xpcall(lua_State *L)
@@ -97,6 +102,40 @@ static int base_unpack(lua_State *L)
     return n;
 }
 
+/* ---- patterns ---- */
+
+/* Lua 5.1's matcher recurses without a limit: once for each quantifier and parenthesis of the pattern.
+ * Escaped ones are counted too, which errs on the safe side. */
+static bool is_too_deep(const char *pattern, size_t n)
+{
+    size_t depth = 0;
+    for (size_t i = 0; n > PATTERN_DEPTH_MAX && i < n; i++)
+        depth += memchr("?*+-()", pattern[i], 6) != NULL;
+    return depth > PATTERN_DEPTH_MAX;
+}
+
+/* Upvalues: the library's function, and whether a fourth argument asks for a plain search. */
+static int with_pattern(lua_State *L)
+{
+    const bool plain = lua_toboolean(L, lua_upvalueindex(2)) && lua_toboolean(L, 4);
+    if (!plain && lua_type(L, 2) == LUA_TSTRING && is_too_deep(lua_tostring(L, 2), lua_objlen(L, 2)))
+        return luaL_error(L, "pattern too complex");
+    return lua_tocfunction(L, lua_upvalueindex(1))(L);
+}
+
+static void limit_patterns(lua_State *L)
+{
+    static const char *const names[] = {"find", "match", "gmatch", "gfind", "gsub"};
+    lua_getglobal(L, LUA_STRLIBNAME);
+    for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+        lua_getfield(L, -1, names[i]);
+        lua_pushboolean(L, i == 0);
+        lua_pushcclosure(L, with_pattern, 2);
+        lua_setfield(L, -2, names[i]);
+    }
+    lua_pop(L, 1);
+}
+
 /* ---- chance: the same numbers for the same seed ---- */
 
 static int math_random(lua_State *L)
@@ -162,6 +201,7 @@ void vm_open_base(lua_State *L)
     lua_register(L, "unpack", base_unpack);
     set_function(L, "math", "random", math_random);
     set_function(L, "math", "randomseed", math_randomseed);
+    limit_patterns(L);
 }
 
 void vm_close_globals(lua_State *L)

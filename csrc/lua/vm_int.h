@@ -32,6 +32,8 @@ struct nd_vm {
     size_t base_len;
     locale_t c_locale;
     uint32_t cpu_ms;
+    void (*keep_alive)(void *ctx);
+    void *keep_alive_ctx;
     nd_arg body; /* being compiled */
     nd_script *by_sha[VM_TABLE];
     nd_script *by_text[VM_TABLE]; /* of those asked for last */
@@ -46,6 +48,7 @@ struct nd_vm {
     const char *over; /* why it ends, whatever it catches */
     bool ended;       /* by its caller */
     bool is_function;
+    int error_line;
     int status;   /* how Lua left it */
     bool loaded;  /* the text of a library was compiled: what fails is its run */
     uint8_t resp; /* redis.setresp */
@@ -63,6 +66,8 @@ extern nd_vm *vm_now; /* the one that runs or compiles: this thread's only one *
 /* vm_limit.c. A signal may leave the script only where nothing outside the interpreter's memory is half changed: VM_LUA. */
 enum vm_place { VM_IDLE, VM_LUA, VM_HOST };
 enum vm_place vm_enter(enum vm_place place); /* returns where the thread was */
+/* For long loops in VM_HOST: the script may be stopped here, as it may anywhere in VM_LUA. */
+void vm_safe_point(void);
 /* Calls f(vm) in VM_LUA; false: it was left, as it took more CPU time than vm->cpu_ms. */
 bool vm_limited(nd_vm *vm, void (*f)(nd_vm *vm));
 
@@ -74,6 +79,10 @@ static inline void vm_byte(lua_State *L, vm_buf *b, int c)
     uint8_t v = (uint8_t)c;
     vm_add(L, b, &v, 1);
 }
+
+/* The handler of uncaught errors: turns the error value into its text, and notes the line. It runs under the script's limits, so
+ * that nothing the script has made is looked at outside of them. */
+int vm_on_error(lua_State *L);
 
 uint8_t *vm_image(nd_vm *vm, size_t *len); /* a copy of the interpreter as it is, without garbage */
 /* scripts.c: the interpreter's memory becomes the script's image. NULL, or why it cannot be made again. */
@@ -87,6 +96,8 @@ const char *vm_compile_function(nd_vm *vm, const nd_arg *text, uint32_t *flags);
 static inline int64_t vm_integer(double v) { return fabs(v) < 0x1p63 ? (int64_t)v : INT64_MIN; }
 
 /* vm_reply.c */
+/* Pushes a field of the table on top if it has this type, else nothing. No metamethod runs. */
+bool vm_has_field(lua_State *L, const char *name, int type);
 void vm_push_reply(lua_State *L, const nd_reply *reply);
 void vm_push_field(lua_State *L, const char *name, const void *p, size_t n); /* {name = text} */
 void vm_write_value(lua_State *L, nd_reply *out);                            /* takes it off the stack */

@@ -194,21 +194,19 @@ static void load_protected(nd_vm *vm)
     vm->loaded = vm->status == 0;
     if (!vm->loaded)
         return;
+    lua_pushcfunction(L, vm_on_error);
+    lua_insert(L, 1);
     lua_pushcfunction(L, load);
-    lua_insert(L, -2);
-    vm->status = lua_pcall(L, 1, 0, 0);
+    lua_insert(L, 2);
+    vm->status = lua_pcall(L, 1, 0, 1);
+    lua_remove(L, 1);
 }
 
 static const char *what_failed(nd_vm *vm)
 {
     lua_State *L = vm->L;
-    const char *text = "unknown error", *code = "";
-    if (lua_istable(L, -1))
-        lua_getfield(L, -1, "err");
-    else if (vm->loaded)
-        code = "ERR ";
-    if (lua_isstring(L, -1))
-        text = lua_tostring(L, -1);
+    const char *text = lua_type(L, -1) == LUA_TSTRING ? lua_tostring(L, -1) : "unknown error";
+    const char *code = vm->loaded && vm->status != LUA_ERRRUN ? "ERR " : ""; /* vm_on_error has not seen it */
     snprintf(vm->error, sizeof vm->error, "ERR Error %s: %s%s",
              vm->loaded ? "registering functions" : "compiling function", code, text);
     return vm->error;

@@ -2,16 +2,20 @@
  *
  * The thread has a timer that counts its CPU time, so a busy machine stops no innocent script. The timer's signal comes every
  * TICK_MS while scripts run, and stops a tick after the last one; between them nothing is asked of the kernel.
+ * A tick that arrives while the host's code runs is handled at the next safe point: vm_enter(VM_LUA) or vm_safe_point().
  */
+#include <errno.h>
 #include <setjmp.h>
 #include <signal.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "lua/vm_int.h"
 
 #define TICK_MS 10
+#define KEEP_ALIVE_US 100000 /* of elapsed time between two calls of vm->keep_alive */
 #define SIGNAL (SIGRTMIN + 5)
 
 #ifndef sigev_notify_thread_id
@@ -23,14 +27,36 @@ static volatile uint32_t number;      /* of the script that runs */
 static volatile uint32_t ticks_max;   /* that it may take */
 static volatile uint32_t ticks, seen; /* that number `seen` took */
 static volatile sig_atomic_t armed;
+static volatile sig_atomic_t tick_waits; /* for a safe point */
+static volatile uint64_t alive_us;       /* when keep_alive was last called; at first, the script's first tick */
 static timer_t timer;
 static pid_t timer_of; /* thread; 0 = there is none yet */
 static sigjmp_buf way_out;
+
+void vm_safe_point(void)
+{
+    if (__builtin_expect(!tick_waits, 1))
+        return;
+    const sig_atomic_t before = place;
+    place = VM_HOST;
+    tick_waits = 0;
+    if (ticks > ticks_max) {
+        place = VM_IDLE;
+        siglongjmp(way_out, 1);
+    }
+    if (vm_now->keep_alive && nd_clock_us() - alive_us >= KEEP_ALIVE_US) {
+        vm_now->keep_alive(vm_now->keep_alive_ctx);
+        alive_us = nd_clock_us();
+    }
+    place = before;
+}
 
 enum vm_place vm_enter(enum vm_place to)
 {
     enum vm_place before = (enum vm_place)place;
     place = to;
+    if (to == VM_LUA)
+        vm_safe_point();
     return before;
 }
 
@@ -48,13 +74,16 @@ static void on_tick(int sig)
         armed = 0;
         return;
     }
+    const int interrupted_errno = errno;
     ticks = seen == number ? ticks + 1 : 0;
+    if (ticks == 0)
+        alive_us = nd_clock_us();
     seen = number;
     arm();
-    if (ticks > ticks_max && place == VM_LUA) {
-        place = VM_IDLE;
-        siglongjmp(way_out, 1);
-    }
+    tick_waits = place != VM_IDLE;
+    if (place == VM_LUA)
+        vm_safe_point();
+    errno = interrupted_errno;
 }
 
 static void make_timer(void)
@@ -77,6 +106,7 @@ bool vm_limited(nd_vm *vm, void (*f)(nd_vm *vm))
     }
     ticks_max = vm->cpu_ms / TICK_MS;
     number++;
+    tick_waits = 0;
     if (sigsetjmp(way_out, 0) != 0) {
         number++;
         return false;
@@ -84,6 +114,7 @@ bool vm_limited(nd_vm *vm, void (*f)(nd_vm *vm))
     place = VM_LUA;
     f(vm);
     place = VM_IDLE;
+    tick_waits = 0;
     number++;
     return true;
 }

@@ -130,8 +130,7 @@ void vm_write_line(nd_reply *out, char kind, const char *p, size_t n)
     nd_reply_raw(out, "\r\n", 2);
 }
 
-/* The table's field, if it is of the type; else nothing is pushed. */
-static bool has_field(lua_State *L, const char *name, int type)
+bool vm_has_field(lua_State *L, const char *name, int type)
 {
     lua_pushstring(L, name);
     lua_rawget(L, -2);
@@ -144,7 +143,7 @@ static bool has_field(lua_State *L, const char *name, int type)
 static bool write_line_of(lua_State *L, nd_reply *out, const char *name, char kind)
 {
     size_t n;
-    if (!has_field(L, name, LUA_TSTRING))
+    if (!vm_has_field(L, name, LUA_TSTRING))
         return false;
     const char *p = lua_tolstring(L, -1, &n);
     vm_write_line(out, kind, p, n);
@@ -187,10 +186,10 @@ static void write_members(lua_State *L, nd_reply *out, int depth, bool map)
 static void write_verbatim(lua_State *L, nd_reply *out)
 {
     size_t n = 0, kind_n = 0;
-    const char *text = has_field(L, "string", LUA_TSTRING) ? lua_tolstring(L, -1, &n) : NULL;
+    const char *text = vm_has_field(L, "string", LUA_TSTRING) ? lua_tolstring(L, -1, &n) : NULL;
     if (text)
         lua_insert(L, -2); /* below the table, where it stays */
-    const char *kind = text && has_field(L, "format", LUA_TSTRING) ? lua_tolstring(L, -1, &kind_n) : NULL;
+    const char *kind = text && vm_has_field(L, "format", LUA_TSTRING) ? lua_tolstring(L, -1, &kind_n) : NULL;
     if (!kind) {
         nd_reply_nil(out);
     } else if (out->resp != 3) {
@@ -208,19 +207,19 @@ static void write_verbatim(lua_State *L, nd_reply *out)
 static bool write_typed(lua_State *L, nd_reply *out, int depth)
 {
     size_t n;
-    if (has_field(L, "double", LUA_TNUMBER)) {
+    if (vm_has_field(L, "double", LUA_TNUMBER)) {
         write_double(out, lua_tonumber(L, -1));
-    } else if (has_field(L, "map", LUA_TTABLE)) {
+    } else if (vm_has_field(L, "map", LUA_TTABLE)) {
         write_members(L, out, depth, true);
-    } else if (has_field(L, "set", LUA_TTABLE)) {
+    } else if (vm_has_field(L, "set", LUA_TTABLE)) {
         write_members(L, out, depth, false);
-    } else if (has_field(L, "big_number", LUA_TSTRING)) {
+    } else if (vm_has_field(L, "big_number", LUA_TSTRING)) {
         const char *p = lua_tolstring(L, -1, &n);
         if (out->resp == 3)
             vm_write_line(out, '(', p, n);
         else
             nd_reply_bulk(out, p, n);
-    } else if (has_field(L, "verbatim_string", LUA_TTABLE)) {
+    } else if (vm_has_field(L, "verbatim_string", LUA_TTABLE)) {
         write_verbatim(L, out);
     } else {
         return false;
@@ -249,6 +248,7 @@ static void write_value(lua_State *L, nd_reply *out, int depth)
 {
     size_t n;
     const char *p;
+    vm_safe_point();
     if (vm_now->run->answer_max && out->len > vm_now->run->answer_max) { /* a table may have itself many times */
         lua_pop(L, 1);
         return;

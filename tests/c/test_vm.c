@@ -3,11 +3,13 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/clock.h"
 #include "lua/vm.h"
 
 static nd_vm *vm;
 static nd_reply reply;
 static uint32_t calls;
+static size_t answer_max = 1 << 20;
 
 static nd_called answer(void *ctx, const nd_arg *argv, uint32_t argc, nd_reply *out, char error[ND_CALL_ERROR_BYTES])
 {
@@ -19,6 +21,9 @@ static nd_called answer(void *ctx, const nd_arg *argv, uint32_t argc, nd_reply *
         snprintf(error, ND_CALL_ERROR_BYTES, "ERR no");
         return ND_CALL_REFUSED;
     }
+    if (argv[0].len == 4 && memcmp(argv[0].ptr, "slow", 4) == 0)
+        for (const uint64_t until = nd_clock_us() + 3000; nd_clock_us() < until;)
+            continue;
     nd_reply_bulk(out, argv[argc - 1].ptr, argv[argc - 1].len);
     return ND_CALL_DONE;
 }
@@ -46,7 +51,7 @@ static nd_ran run_text(const char *text)
                            .args = argv + 1,
                            .keys_n = 1,
                            .args_n = 1,
-                           .answer_max = 1 << 20,
+                           .answer_max = answer_max,
                            .call = answer,
                            .permits = permits,
                            .log = note};
@@ -98,8 +103,83 @@ static void a_script_that_never_ends_is_ended(void)
     expect("return 1", ":1\r\n");
 }
 
+/* The host's code may run for most of the time, or for all of it once the reply is being made. */
+static void time_in_the_host_counts(void)
+{
+    nd_vm_limit(vm, 30);
+    expect_end("while true do redis.call('slow') end", "too much time");
+    answer_max = 0;
+    expect_end("local t = {} for i = 1, 100 do t = {t, t} end return t", "too much time");
+    answer_max = 1 << 20;
+    nd_vm_limit(vm, 10000);
+}
+
+static void count_call(void *n) { ++*(uint32_t *)n; }
+
+static void a_long_script_keeps_its_worker_alive(void)
+{
+    uint32_t n = 0;
+    nd_vm_keep_alive(vm, count_call, &n);
+    nd_vm_limit(vm, 250);
+    expect_end("while true do end", "too much time");
+    ND_ASSERT(n >= 1);
+    n = 0;
+    expect_end("while true do redis.call('slow') end", "too much time");
+    ND_ASSERT(n >= 1);
+    nd_vm_keep_alive(vm, NULL, NULL);
+    nd_vm_limit(vm, 10000);
+}
+
+static void expect_error(const char *text, const char *begins)
+{
+    ND_ASSERT(run_text(text) == ND_RAN && reply.len > strlen(begins));
+    if (memcmp(reply.buf, begins, strlen(begins)) != 0)
+        fprintf(stderr, "%s\n  %.*s\n", text, (int)reply.len, (const char *)reply.buf);
+    ND_ASSERT(memcmp(reply.buf, begins, strlen(begins)) == 0);
+}
+
+static void no_metamethod_of_an_error_object_runs(void)
+{
+    static const char library[] = "\0#!lua name=bad\n"
+                                  "redis.register_function({})\0f";
+    const char *error = NULL;
+    expect_error("error(setmetatable({}, {__index = function() error('x') end}))", "-ERR unknown error script:");
+    expect_error("error(setmetatable({}, {__index = function() while true do end end}))", "-ERR unknown error script:");
+    expect_error("error(setmetatable({err = 'MY text'}, {__newindex = error}))", "-MY text script:");
+    ND_ASSERT(!nd_vm_compile(vm, &(nd_arg){(const uint8_t *)library, sizeof library - 1}, &error));
+    ND_ASSERT(strstr(error, "registering functions: ERR redis.register_function must get a function name"));
+}
+
+static void recursion_has_an_end(void)
+{
+    expect_error("return string.find(string.rep('a', 300000), string.rep('a?', 300000))",
+                 "-ERR user_script:1: pattern too");
+    expect("local n, s, p = 0, ('a'):rep(300000), ('a?'):rep(300000) "
+           "for _, f in ipairs({'match', 'gmatch', 'gfind', 'gsub'}) do "
+           "n = n + (select(2, pcall(string[f], s, p, '')):find('too complex') and 1 or 0) end return n",
+           ":4\r\n");
+    expect("return {string.find(('a'):rep(2000), ('a?'):rep(2000))}", "*2\r\n:1\r\n:2000\r\n");
+    expect("return (string.find('x' .. ('?'):rep(9000), ('?'):rep(9000), 1, true))", ":2\r\n");
+    expect("cjson.decode_max_depth(1e7) return pcall(cjson.decode, ('['):rep(1e6)) and 1 or 2", ":2\r\n");
+    expect("cjson.encode_max_depth(1e7) local t = {} t[1] = t return pcall(cjson.encode, t) and 1 or 2", ":2\r\n");
+    expect("return pcall(cmsgpack.unpack, ('\\145'):rep(1e6)) and 1 or 2", ":2\r\n");
+    expect("local function f() return ('a'):gsub('a', f) end return pcall(f) and 1 or 2", ":2\r\n");
+    expect("local function f() coroutine.wrap(f)() end return pcall(f) and 1 or 2", ":2\r\n");
+}
+
+static void pcall_gives_the_text_of_an_error(void)
+{
+    expect("return select(2, pcall(redis.call, 'no'))", "$6\r\nERR no\r\n");
+    expect("return select(2, pcall(error, {code = 7})).code", ":7\r\n");
+    expect("return select(2, xpcall(function() redis.call('no') end, type))", "$5\r\ntable\r\n");
+}
+
 static void memory_has_an_end(void)
 {
+    expect(
+        "local kept = {} for i = 1, 200 do kept[i] = (kept[1] or ('x'):rep(1e5)) .. i end " /* 20 MB, and 100 MB of garbage */
+        "for i = 1, 1000 do local garbage = kept[1] .. i end return #kept",
+        ":200\r\n");
     expect_end("local t = {} for i = 1, 1e9 do t[i] = {i} end", "memory");
     expect_end("return string.rep('x', 1e8)", "memory");
     expect("local ok = pcall(string.rep, 'x', 1e8) return ok and 1 or 2", ":2\r\n");
@@ -131,6 +211,8 @@ static void what_ends_a_script_is_not_caught(void)
     ND_ASSERT(run_text("pcall(redis.call, 'end') redis.call('get', 'x') return 1") == ND_RAN_ENDED);
     ND_ASSERT(reply.len == 0 && calls == 1);
     ND_ASSERT(run_text("xpcall(function() redis.pcall('end') end, function() end) redis.call('get')") == ND_RAN_ENDED);
+    ND_ASSERT(run_text("coroutine.resume(coroutine.create(function() redis.call('end') end)) return 1") ==
+              ND_RAN_ENDED);
     expect("local e = redis.pcall('no') return e.err", "$6\r\nERR no\r\n");
     expect("redis.log(redis.LOG_WARNING, 'a', 'bc') return redis.acl_check_cmd('get', 'x')", ":1\r\n");
 }
@@ -179,6 +261,11 @@ int main(void)
     ND_ASSERT(vm);
     nothing_is_left_of_a_script();
     a_script_that_never_ends_is_ended();
+    time_in_the_host_counts();
+    a_long_script_keeps_its_worker_alive();
+    no_metamethod_of_an_error_object_runs();
+    recursion_has_an_end();
+    pcall_gives_the_text_of_an_error();
     memory_has_an_end();
     a_library_may_leave_little_memory();
     what_ends_a_script_is_not_caught();
