@@ -15,9 +15,12 @@ typedef struct harness {
     nd_cmdtab *table;
     nd_reply reply, held;
     uint32_t commands;
+    uint32_t level; /* the apply level of writes */
     struct nd_cold cold;
     nd_reply due;
 } harness;
+
+void harness_level(harness *h, uint32_t level) { h->level = level; }
 
 void harness_close(harness *h)
 {
@@ -40,6 +43,7 @@ harness *harness_open(const char *path)
                         .dirty_bytes_max = 64u << 20,
                         .memory_bytes_max = 256u << 20,
                         .txn_rows_max = 4096};
+    h->level = ND_APPLY_LEVEL;
     nd_reply_init(&h->reply);
     nd_reply_init(&h->held);
     nd_reply_init(&h->due);
@@ -105,6 +109,7 @@ static int run(harness *h, const nd_cmdrow *row, const nd_arg *argv, uint32_t ar
                 .now_ms = now_ms,
                 .seed = seed,
                 .number = ++h->commands,
+                .level = row->flags & ND_CMD_WRITE ? h->level : 0,
                 .argv = argv,
                 .argc = argc,
                 .reply = held,

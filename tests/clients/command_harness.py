@@ -79,6 +79,10 @@ class Harness:
             raise OSError(-length, os.strerror(-length))
         return ctypes.string_at(out, length)
 
+    def level(self, level: int) -> None:
+        """Writes are applied as entries of this apply level from now on; at first it is the newest."""
+        self._lib.harness_level(self._handle, ctypes.c_uint32(level))
+
     def due(self, key: bytes, after_ms: int) -> bytes:
         """The parts of a series that are due to leave (csrc/commands/series/cold.h)."""
         out = ctypes.c_char_p()

@@ -237,7 +237,7 @@ def equal(sent: Command, ours: bytes, theirs: bytes) -> bool:
     if ours.startswith(b"-CROSSSLOT") and theirs.startswith(b"-"):
         return True  # a word too many made a key of the last one: either refuses
     if name in (b"XPENDING", b"XINFO"):
-        return streams.untimed(ours) == streams.untimed(theirs)
+        return streams.untimed(streams.without_progress(ours)) == streams.untimed(streams.without_progress(theirs))
     if name.lstrip(b"B")[:1] == b"Z":
         ours, theirs = without_minus(ours), without_minus(theirs)
     if name in types.SCANS and ours == b"-ERR invalid cursor\r\n":

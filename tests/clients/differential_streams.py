@@ -146,9 +146,15 @@ COMMANDS: dict[bytes, tuple[object, ...]] = {
 }
 MANY_KEYS = frozenset((b"XREAD", b"XREADGROUP"))
 _TIMES = re.compile(rb"((?:idle|seen-time|radix-tree-\w+)\r\n:)\d+|(?<=\r\n:)\d+(?=\r\n:\d+\r\n)")
+_PROGRESS = re.compile(rb"(\r\n(?:entries-read|lag)\r\n)[^\r]+")
 
 
 def untimed(reply: bytes) -> bytes:
     """Without the milliseconds since or at which entries were given and consumers seen (of two numbers in a row the
     first is one), and without the size of Redis's tree."""
     return _TIMES.sub(rb"\1", reply)
+
+
+def without_progress(reply: bytes) -> bytes:
+    """Without the groups' counters and lags, which Redis 7.0 gets wrong after a trim: see test_stream_progress.py."""
+    return _PROGRESS.sub(rb"\1", reply)

@@ -69,25 +69,41 @@ static uint64_t whole_nodes(const stream *s, const trim *t, uint64_t most)
     return gone;
 }
 
-/* The same where groups have a say: entries that have to stay are passed over, `most` of those before `behind` may go. */
-static uint64_t trim_each(stream *s, const trim *t, uint64_t most)
+/* DELREF: removes the `n` oldest entries, and the groups' references to them. */
+static uint64_t trim_with_refs(stream *s, const stream_refs *refs, uint64_t n)
 {
-    uint64_t gone = 0, passed = 0;
-    const uint64_t looks = t->by == TRIM_LENGTH && !t->about ? s->meta.length : most;
-    stream_refs refs;
-    nd_place p;
-    stream_refs_begin(s, &refs, t->refs);
-    while (gone < most && gone + passed < looks) {
-        if (!nd_coll_at(&s->h, ND_TREE_MAIN, nd_coll_count(&s->h) - s->meta.length + passed, &p))
-            break;
-        if (stream_refs_release(s, &refs, stream_id_of(&p.elem.key, 0))) {
-            cmd_remove_range(&s->h, nd_coll_count(&s->h) - s->meta.length + passed, 1);
-            s->meta.length--;
-            gone++;
-        } else {
-            passed++;
-        }
+    uint64_t gone = 0;
+    for (nd_place p; gone < n && nd_coll_at(&s->h, ND_TREE_MAIN, nd_coll_count(&s->h) - s->meta.length, &p); gone++) {
+        stream_refs_release(s, refs, stream_id_of(&p.elem.key, 0));
+        cmd_remove_range(&s->h, nd_coll_count(&s->h) - s->meta.length, 1);
+        s->meta.length--;
     }
+    return gone;
+}
+
+/* ACKED: removes up to `most` entries, and passes over those that a group still needs. */
+static uint64_t trim_acked(const nd_cmd *c, stream *s, const trim *t, const stream_refs *refs, uint64_t most)
+{
+    const uint64_t looks = t->by == TRIM_LENGTH && !t->about ? s->meta.length : most;
+    const uint64_t first = nd_coll_count(&s->h) - s->meta.length;
+    stream_run *runs;
+    uint64_t gone = 0;
+    const uint64_t n = stream_refs_find_acked(s, refs, looks, most, &runs);
+    for (uint64_t i = 0; i < n; gone += runs[i++].n) {
+        const uint64_t step = c->level >= STREAM_LEVEL_OF_REDIS_8 ? runs[i].n : 1;
+        for (uint64_t done = 0; done < runs[i].n; done += step)
+            cmd_remove_range(&s->h, first + runs[i].from - gone, step);
+    }
+    free(runs);
+    s->meta.length -= gone;
+    return gone;
+}
+
+static uint64_t trim_by_rule(const nd_cmd *c, stream *s, const trim *t, uint64_t most)
+{
+    stream_refs refs;
+    stream_refs_begin(s, &refs, t->refs);
+    const uint64_t gone = t->refs == REFS_ACKED ? trim_acked(c, s, t, &refs, most) : trim_with_refs(s, &refs, most);
     stream_refs_end(&refs);
     if (gone)
         stream_keep(s);
@@ -95,7 +111,7 @@ static uint64_t trim_each(stream *s, const trim *t, uint64_t most)
 }
 
 /* Remove the oldest entries: how many. */
-static uint64_t do_trim(stream *s, const trim *t)
+static uint64_t do_trim(const nd_cmd *c, stream *s, const trim *t)
 {
     if (!t->by || s->meta.length == 0 || (t->by == TRIM_LENGTH && s->meta.length <= t->length))
         return 0;
@@ -106,7 +122,7 @@ static uint64_t do_trim(stream *s, const trim *t)
     if (gone == 0)
         return 0;
     if (t->refs > REFS_KEEP)
-        return trim_each(s, t, gone);
+        return trim_by_rule(c, s, t, gone);
     cmd_remove_range(&s->h, first, gone);
     s->meta.length -= gone;
     stream_keep(s);
@@ -134,7 +150,7 @@ static void cmd_xtrim(nd_cmd *c)
         cmd_error(c, "ERR syntax error, XTRIM must be called with a trimming strategy");
     check_trim(c, &t);
     stream_open(c, 1, &s);
-    cmd_reply_int(c, cmd_stopped(c) || !s.h.exists ? 0 : (int64_t)do_trim(&s, &t));
+    cmd_reply_int(c, cmd_stopped(c) || !s.h.exists ? 0 : (int64_t)do_trim(c, &s, &t));
 }
 
 /* ---- XADD ---- */
@@ -218,7 +234,7 @@ static void cmd_xadd(nd_cmd *c)
     if (cmd_stopped(c))
         return;
     stream_append(&s, id, cmd_arg(c, a.pairs), (c->argc - a.pairs) / 2);
-    do_trim(&s, &a.trim);
+    do_trim(c, &s, &a.trim);
     stream_reply_id(c, id);
 }
 

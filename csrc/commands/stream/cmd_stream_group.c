@@ -70,7 +70,9 @@ static void cmd_xgroup_setid(nd_cmd *c)
     group_state g;
     int64_t read = parse_group_options(c, NULL);
     open_group(c, &s, &g, false, true);
-    stream_id last = parse_group_id(c, &s, 4);
+    const bool is_end = cmd_word(cmd_arg(c, 4), "-") || cmd_word(cmd_arg(c, 4), "+");
+    const stream_id last =
+        is_end && c->level >= STREAM_LEVEL_OF_REDIS_8 ? stream_arg_bound(c, 4, false) : parse_group_id(c, &s, 4);
     if (cmd_stopped(c))
         return;
     g.last = last;
@@ -237,30 +239,57 @@ static pending_range parse_pending_range(nd_cmd *c)
     return r;
 }
 
+#define LOOKUP_COST 8 /* looking up one pending entry takes as long as walking over so many */
+
+/* The ranks of the group's pending entries in the range, or of one consumer's (not 0): returns how many, from *from on. */
+static uint64_t pending_within(stream *s, uint32_t group, uint32_t consumer, const pending_range *r, uint64_t *from)
+{
+    stream_id behind = r->hi;
+    *from = pending_from(s, group, consumer, r->lo);
+    return (stream_id_next(&behind) ? pending_from(s, group, consumer, behind) : pending_end(s, group, consumer)) -
+           *from;
+}
+
+/* Begins a walk over the candidates. Only the group's run has the idle times, so a search among many entries of one consumer
+ * walks that one too. */
+static void walk_pending(stream *s, uint32_t group, uint32_t consumer, const pending_range *r, nd_walker *w)
+{
+    uint64_t from, n = pending_within(s, group, consumer, r, &from), group_from;
+    if (consumer && r->idle_min) {
+        const uint64_t all = pending_within(s, group, 0, r, &group_from);
+        if (all / LOOKUP_COST < n) {
+            from = group_from;
+            n = all;
+        }
+    }
+    nd_walker_begin(w, &s->h, ND_TREE_MAIN, from, n, false);
+}
+
 static void reply_pending(nd_cmd *c, stream *s, uint32_t group, const pending_range *r)
 {
     const size_t at = c->reply->len;
     consumer_state who = {0};
     const bool there = !r->consumer || consumer_find(s, group, cmd_arg(c, r->consumer), &who);
-    uint64_t from = 0, end = 0;
     int64_t given = 0;
-    stream_id behind = r->hi;
     nd_walker w;
     nd_elem e;
-    if (there && r->count > 0 && stream_id_compare(r->lo, r->hi) <= 0) {
-        from = pending_from(s, group, who.number, r->lo);
-        end = stream_id_next(&behind) ? pending_from(s, group, who.number, behind) : pending_end(s, group, who.number);
+    if (!there || r->count <= 0 || stream_id_compare(r->lo, r->hi) > 0) {
+        cmd_reply_array(c, 0);
+        return;
     }
-    nd_walker_begin(&w, &s->h, ND_TREE_MAIN, from, end - from, false);
+    walk_pending(s, group, who.number, r, &w);
     while (given < r->count && cmd_reply_fits(c, at) && nd_walker_next(&w, &e)) {
-        const stream_id id = pending_id(&e);
         pending_state p;
         nd_place place;
-        if (!pending_find(s, group, id, &p) || (r->idle_min && c->now_ms - p.given_ms < r->idle_min))
+        if (e.key.ptr[0] == STREAM_PENDING)
+            memcpy(&p, e.val.ptr, sizeof p);
+        else if (!pending_find(s, group, pending_id(&e), &p))
+            continue;
+        if ((who.number && p.consumer != who.number) || (r->idle_min && c->now_ms - p.given_ms < r->idle_min))
             continue;
         given++;
         cmd_reply_array(c, 4);
-        stream_reply_id(c, id);
+        stream_reply_id(c, pending_id(&e));
         nd_arg name = consumer_name(s, group, p.consumer, &place);
         cmd_reply_bulk(c, &name);
         cmd_reply_int(c, idle_ms(c, p.given_ms));

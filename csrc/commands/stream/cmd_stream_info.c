@@ -55,8 +55,11 @@ static void reply_progress(nd_cmd *c, stream *s, const group_state *g)
     name(c, "lag");
     if (read == STREAM_READ_UNKNOWN || stream_has_gap(s, g->last))
         read = stream_read_at(s, g->last);
-    if (s->meta.added == 0)
+    stream_id first;
+    if (s->meta.added == 0 || !stream_first_from(s, STREAM_ID_LEAST, &first))
         cmd_reply_int(c, 0);
+    else if (stream_id_compare(g->last, first) < 0 && stream_id_compare(s->meta.deleted, first) < 0)
+        cmd_reply_int(c, (int64_t)s->meta.length); /* a trim may have passed the group */
     else if (read == STREAM_READ_UNKNOWN)
         cmd_reply_nil(c);
     else

@@ -162,10 +162,18 @@ static source look_grouped(nd_cmd *c, const reading *r, uint32_t key, uint32_t i
     return from;
 }
 
-/* The group goes on to behind this entry. */
-static void advance(stream *s, group_state *g, stream_id id)
+/* Whether nothing was removed between the group's last entry and this one, so that its counter goes up by one. */
+static bool follows_directly(const nd_cmd *c, stream *s, const group_state *g, stream_id first, stream_id id)
 {
-    if (g->read != STREAM_READ_UNKNOWN && !stream_has_gap(s, id))
+    if (c->level < STREAM_LEVEL_OF_REDIS_8)
+        return !stream_has_gap(s, id);
+    return stream_id_compare(g->last, first) >= 0 && !stream_has_gap(s, g->last);
+}
+
+/* The group goes on to behind this entry; `first` is the stream's first one. */
+static void advance(const nd_cmd *c, stream *s, group_state *g, stream_id first, stream_id id)
+{
+    if (g->read != STREAM_READ_UNKNOWN && follows_directly(c, s, g, first, id))
         g->read++;
     else if (s->meta.added)
         g->read = stream_read_at(s, id);
@@ -199,8 +207,10 @@ static void reply_fresh(nd_cmd *c, stream *s, const reading *r, const consumer_s
     nd_walker_end(&w);
     cmd_reply_array_at(c, at, n);
     const pending_state given = {.given_ms = c->now_ms, .consumer = who->number, .times = 1};
+    stream_id first = STREAM_ID_LEAST;
+    stream_first_from(s, STREAM_ID_LEAST, &first);
     for (uint64_t i = 0; i < n; i++) {
-        advance(s, g, ids[i]);
+        advance(c, s, g, first, ids[i]);
         if (!r->noack)
             pending_give(s, g->number, ids[i], &given);
     }

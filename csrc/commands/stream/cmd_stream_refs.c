@@ -41,6 +41,83 @@ bool stream_refs_release(stream *s, const stream_refs *r, stream_id id)
     return true;
 }
 
+/* A walk over a group's pending entries that keeps pace with a walk over the stream. */
+typedef struct pending_walk {
+    nd_walker walker;
+    stream_id id;
+    bool more; /* `id` is pending */
+} pending_walk;
+
+static void pending_step(pending_walk *p)
+{
+    nd_elem e;
+    p->more = nd_walker_next(&p->walker, &e);
+    if (p->more)
+        p->id = pending_id(&e);
+}
+
+/* The ids that are asked for must rise. */
+static bool is_pending(pending_walk *p, stream_id id)
+{
+    while (p->more && stream_id_compare(p->id, id) < 0)
+        pending_step(p);
+    return p->more && stream_id_compare(p->id, id) == 0;
+}
+
+/* Adds the entry to the last run, or begins another; returns the number of runs. */
+static uint64_t add_to_runs(stream_run **runs, uint64_t n, uint64_t entry)
+{
+    if (n && (*runs)[n - 1].from + (*runs)[n - 1].n == entry) {
+        (*runs)[n - 1].n++;
+        return n;
+    }
+    if ((n & (n - 1)) == 0) { /* the capacity is the next power of two */
+        *runs = realloc(*runs, (n ? 2 * n : 1) * sizeof **runs);
+        ND_ASSERT(*runs);
+    }
+    (*runs)[n] = (stream_run){entry, 1};
+    return n + 1;
+}
+
+uint64_t stream_refs_find_acked(stream *s, const stream_refs *r, uint64_t looks, uint64_t most, stream_run **runs)
+{
+    pending_walk *walks = malloc((r->n + 1) * sizeof *walks);
+    stream_id first = STREAM_ID_LEAST, given = STREAM_ID_GREATEST; /* to all groups */
+    uint64_t walks_n = 0, n = 0;
+    nd_walker entries;
+    nd_elem e;
+    ND_ASSERT(walks);
+    stream_first_from(s, STREAM_ID_LEAST, &first);
+    for (uint64_t i = 0; i < r->n; i++) {
+        const group_state *g = &r->groups[i];
+        const uint64_t from = pending_from(s, g->number, 0, first), end = pending_end(s, g->number, 0);
+        given = stream_id_compare(g->last, given) < 0 ? g->last : given;
+        if (from == end)
+            continue;
+        nd_walker_begin(&walks[walks_n].walker, &s->h, ND_TREE_MAIN, from, end - from, false);
+        pending_step(&walks[walks_n++]);
+    }
+    *runs = NULL;
+    nd_walker_begin(&entries, &s->h, ND_TREE_MAIN, nd_coll_count(&s->h) - s->meta.length, looks, false);
+    for (uint64_t at = 0, found = 0; found < most && nd_walker_next(&entries, &e); at++) {
+        const stream_id id = stream_id_of(&e.key, 0);
+        uint64_t i = 0;
+        if (stream_id_compare(id, given) > 0)
+            break;
+        while (i < walks_n && !is_pending(&walks[i], id))
+            i++;
+        if (i == walks_n) {
+            n = add_to_runs(runs, n, at);
+            found++;
+        }
+    }
+    nd_walker_end(&entries);
+    for (uint64_t i = 0; i < walks_n; i++)
+        nd_walker_end(&walks[i].walker);
+    free(walks);
+    return n;
+}
+
 /* ---- XDELEX, XACKDEL ---- */
 
 typedef struct entries { /* ids: [first, end) of the arguments */

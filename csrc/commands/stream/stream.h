@@ -22,6 +22,9 @@ enum { STREAM_META, STREAM_GROUP, STREAM_CONSUMER, STREAM_NAME, STREAM_PENDING, 
 
 #define STREAM_KEY_BYTES 32 /* of any element whose key has no name in it */
 #define STREAM_SHAPES_MAX 480
+/* From this apply level on, a group's counter follows a trim, XGROUP SETID takes "-" and "+", and a trim with ACKED removes whole
+ * runs of entries, which leaves other pages than removing them one by one. */
+#define STREAM_LEVEL_OF_REDIS_8 8
 #define ERR_STREAM_ID "ERR Invalid stream ID specified as stream command argument"
 
 typedef struct stream_id {
