@@ -328,9 +328,10 @@ static void cmd_nd_randomkey(nd_cmd *c)
 /* ---- SCAN ---- */
 
 #define SCAN_VSHARD_MASK (ND_VSHARDS - 1u)
-#define SCAN_HASH_SHIFT 11    /* keeps cursors below 2^53: many clients hold them as a double */
-#define SCAN_HIDDEN_MAX 4096u /* more, that are answers of ONCE or have expired */
-#define SCAN_ROWS_STEP 256u   /* between looks at the reply's size */
+#define SCAN_HASH_SHIFT 11      /* keeps cursors below 2^53: many clients hold them as a double */
+#define SCAN_EXACT (1ull << 53) /* in a cursor that is sent; older versions ignore it */
+#define SCAN_HIDDEN_MAX 4096u   /* more, that are answers of ONCE or have expired */
+#define SCAN_ROWS_STEP 256u     /* between looks at the reply's size */
 #define SCAN_REPLY_BYTES_MAX (1u << 20)
 #define SCAN_PATTERN_BYTES_MAX 1024u
 #define SCAN_WORK_MAX (1u << 26) /* per call: a key may cost its length times that of the pattern */
@@ -402,11 +403,25 @@ static void scan_row(void *ctx, const nd_arg *key, const nd_row *row)
     s->matched++;
 }
 
+/* The cursor's bits for a position in a vShard: with the store's tag, unless it is the beginning. */
+static uint64_t tagged(const nd_cmd *c, uint64_t hash)
+{
+    return hash ? (hash | nd_store_scan_tag(c->store)) >> SCAN_HASH_SHIFT & ~(uint64_t)SCAN_VSHARD_MASK : 0;
+}
+
+static uint64_t position_of(uint64_t cursor) { return cursor << SCAN_HASH_SHIFT & ~ND_SCAN_FREE_BITS; }
+
+/* Whether the cursor's position is one of another store. */
+static bool is_foreign(const nd_cmd *c, uint64_t cursor)
+{
+    return (cursor & (SCAN_EXACT - 1) & ~(uint64_t)SCAN_VSHARD_MASK) != tagged(c, position_of(cursor));
+}
+
 /* Examines rows from cursor on, in bounded steps; returns the next cursor, 0 behind the last vShard of all. */
 static uint64_t scan_from(nd_cmd *c, scan *s, uint64_t cursor)
 {
     uint32_t vshard = (uint32_t)(cursor & SCAN_VSHARD_MASK);
-    uint64_t hash = (cursor & ~(uint64_t)SCAN_VSHARD_MASK) << SCAN_HASH_SHIFT;
+    uint64_t hash = is_foreign(c, cursor) ? 0 : position_of(cursor);
     uint64_t examined = 0;
     size_t stop_len = c->reply->len + SCAN_REPLY_BYTES_MAX;
     uint32_t step_max = s->pattern != NULL ? 1 + 4 * SCAN_PATTERN_BYTES_MAX / (s->pattern->len + 1) : SCAN_ROWS_STEP;
@@ -435,12 +450,14 @@ static uint64_t scan_from(nd_cmd *c, scan *s, uint64_t cursor)
             step_max < SCAN_ROWS_STEP ? SCAN_WORK_MAX / 64 : 0; /* a step may look at rows that it does not give */
         vshard += hash == 0;
     }
-    return vshard == ND_VSHARDS ? 0 : hash >> SCAN_HASH_SHIFT | vshard;
+    return vshard == ND_VSHARDS ? 0 : tagged(c, hash) | vshard;
 }
 
 /* nd.scan cursor [MATCH p] [COUNT n] [TYPE t] [nd.slot n] [nd.db n]: [next cursor, keys] over the vShards of one group. A cursor is a
- * vShard (low 10 bits) and a position in it (43 more); behind the group's last vShard it names the next one, of
- * another group. A cursor of a vShard before this group's begins at its first. */
+ * vShard (low 10 bits), the store's tag (19 bits) and a position in the vShard (24 bits); behind the group's last vShard it names
+ * the next one, of another group. A cursor of a vShard before this group's begins at its first.
+ * With the tag of another store the vShard begins anew, so no key is lost and some come twice. A caller that must not get a key
+ * twice adds SCAN_EXACT, and gets ND_SCAN_RESTART_TEXT instead. */
 static void cmd_nd_scan(nd_cmd *c)
 {
     scan s = {.reply = c->reply, .slot = SLOT_ANY, .count = 10};
@@ -451,6 +468,10 @@ static void cmd_nd_scan(nd_cmd *c)
     }
     if (!parse_scan_options(c, &s))
         return;
+    if ((cursor & SCAN_EXACT) && is_foreign(c, cursor)) {
+        nd_reply_error(c->reply, ND_SCAN_RESTART_TEXT);
+        return;
+    }
     /* The keys are written first and moved to make room for their number, which is known last. */
     size_t at = c->reply->len;
     cursor = scan_from(c, &s, cursor);

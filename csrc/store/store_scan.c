@@ -10,7 +10,7 @@
 #define RANDOM_TRIES 100
 #define RANDOM_ROWS_MAX 100000 /* hidden ones that are passed over: some 10 ms */
 #define DUE_AGAIN_MS 1000
-#define CURSOR_STEP (1u << 21) /* cursors have their low 21 bits free for the caller: 2^43 steps, few with two rows */
+#define CURSOR_STEP (ND_SCAN_FREE_BITS + 1) /* 2^24 steps in a vShard */
 
 typedef struct merge {
     nd_store *s;
@@ -121,6 +121,13 @@ static int merge_next(merge *m, merged *out)
 static bool hidden(const nd_row *row, int64_t now_ms)
 {
     return row->type == ND_TYPE_ANSWER || (row->expire_ms != 0 && row->expire_ms <= now_ms);
+}
+
+uint64_t nd_store_scan_tag(const nd_store *s)
+{
+    static const uint8_t label[] = "\xff scan tag";
+    const uint64_t tag = nd_sip13(&s->io.sip, label, sizeof label) & ND_SCAN_FREE_BITS;
+    return tag | 1ull << 21; /* never 0, also in a cursor of SCAN, which drops the low 21 bits */
 }
 
 int nd_store_scan(nd_store *s, uint32_t vshard, uint64_t *cursor, uint32_t rows_max, int64_t now_ms, nd_scan_fn fn,

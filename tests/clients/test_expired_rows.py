@@ -86,6 +86,32 @@ def test_a_scan_meets_every_row_once(harness: Harness, count: bytes) -> None:
     assert set(scan(harness, b"COUNT", count, b"nd.slot", slot)) == {b"{same}%d" % i for i in range(50)}
 
 
+def test_a_cursor_of_another_store_loses_no_key(harness: Harness, tmp_path_factory: pytest.TempPathFactory) -> None:
+    """As when the group has got another leader, whose store has another order."""
+    names = {b"{same}%d" % i for i in range(400)}
+    with Harness(tmp_path_factory.mktemp("other")) as other:
+        for name in names:
+            harness.run(b"SET", name, b"v")
+            other.run(b"SET", name, b"v")
+        cursor = int(other.run(b"nd.scan", b"0", b"COUNT", b"200").split(b"\r\n")[2])
+        assert other.run(b"nd.scan", b"%d" % (cursor | 1 << 53)).startswith(b"*2")
+    untagged = cursor & ~(0x7FFFF << 10)  # as older versions make them
+    for foreign in (cursor, untagged):
+        lines = harness.run(b"nd.scan", b"%d" % foreign, b"COUNT", b"1000", now_ms=AFTER).split(b"\r\n")
+        assert set(lines[5::2]) == names
+        assert harness.run(b"nd.scan", b"%d" % (foreign | 1 << 53)).startswith(b"-RESTART")
+
+
+def test_a_copy_does_not_go_on_at_another_store(harness: Harness, tmp_path_factory: pytest.TempPathFactory) -> None:
+    with Harness(tmp_path_factory.mktemp("other")) as other:
+        for i in range(40):
+            other.run(b"SET", b"{same}%d" % i, b"v" * 100_000)
+        vshard = b"%d" % (other.slot_of(b"same") // 16)
+        place = other.run(b"nd.records", vshard, b"0").split(b"\r\n")[3]
+        assert place != b"0" and other.run(b"nd.records", vshard, place).startswith(b"*5")
+    assert harness.run(b"nd.records", vshard, place).startswith(b"-RESTART")
+
+
 def test_a_dear_pattern_is_held_against_few_rows_at_a_time(harness: Harness) -> None:
     """A row may cost the pattern's length times that of its key."""
     names = {b"%05d" % i + b"a" * 60_000 for i in range(20)}

@@ -3,6 +3,8 @@
 import asyncio
 from types import SimpleNamespace
 
+import pytest
+
 from workers import resp
 from workers.frontend.handlers import keyspace
 
@@ -13,7 +15,7 @@ PIECES = {0: (512, [b"a", b"", b"\r\n$1"]), 512: (700, [b"b"]), 700: (0, [b"c", 
 async def call(worker: int, vshard: int, argv: list[bytes]) -> bytes:
     if b"bad" in argv:
         return b"-ERR syntax error\r\n"
-    cursor, keys = PIECES[int(argv[1])]
+    cursor, keys = PIECES[int(argv[1]) & ~keyspace.EXACT]
     assert (worker, vshard) == ((1, 512) if int(argv[1]) >= 512 else (0, 0))
     return resp.encode([b"%d" % cursor, keys], 2)
 
@@ -40,6 +42,24 @@ def test_the_keys_of_a_slot_end_at_their_number() -> None:
         found = answer(keyspace.getkeysinslot, b"CLUSTER", b"GETKEYSINSLOT", b"9000", b"%d" % limit)
         assert found == [b"b", b"c", b"*2\r\n"][:limit]
     assert answer(keyspace.countkeysinslot, b"CLUSTER", b"COUNTKEYSINSLOT", b"9000") == 3
+
+
+def test_a_group_is_listed_anew_when_its_leader_changes() -> None:
+    changes = [2]
+
+    async def changing(worker: int, vshard: int, argv: list[bytes]) -> bytes:
+        if int(argv[1]) & keyspace.EXACT and changes[0]:
+            changes[0] -= 1
+            return b"-RESTART another leader\r\n"
+        return await call(worker, vshard, argv)
+
+    ctx = SimpleNamespace(**vars(CTX) | {"call": changing})
+    assert asyncio.run(keyspace.keys(ctx, [b"KEYS", b"*"])) == asyncio.run(keyspace.keys(CTX, [b"KEYS", b"*"]))
+    changes[0] = 1
+    assert asyncio.run(keyspace.countkeysinslot(ctx, [b"CLUSTER", b"COUNTKEYSINSLOT", b"9000"])) == b":3\r\n"
+    changes[0] = 100
+    with pytest.raises(resp.ReplyError, match="TRYAGAIN"):
+        asyncio.run(keyspace.keys(ctx, [b"KEYS", b"*"]))
 
 
 def test_an_error_of_a_part_is_the_answer() -> None:

@@ -108,7 +108,7 @@ static bool put_step(nd_cmd *c, part *p, uint32_t vshard, uint64_t *hash, uint32
 }
 
 /* nd.records vshard hash: [next vShard, next hash, keys, series left out, records] of one group; next vShard behind its last one: that
- * was all. */
+ * was all. A hash other than 0 carries the store's tag: another store refuses it, as it would skip some keys and repeat others. */
 static void cmd_nd_records(nd_cmd *c)
 {
     part p = {.db = ND_DATABASES};
@@ -118,6 +118,9 @@ static void cmd_nd_records(nd_cmd *c)
     if (!nd_parse_u64(cmd_arg(c, 1)->ptr, cmd_arg(c, 1)->len, &vshard) ||
         !nd_parse_u64(cmd_arg(c, 2)->ptr, cmd_arg(c, 2)->len, &hash) || vshard < c->vshard_first)
         cmd_error(c, ERR_SYNTAX);
+    const uint64_t tag = nd_store_scan_tag(c->store);
+    if (hash && (hash & ND_SCAN_FREE_BITS) != tag)
+        cmd_error(c, ND_SCAN_RESTART_TEXT);
     nd_reply_init(&p.records);
     nd_reply_init(&p.value);
     while (!cmd_stopped(c) && vshard <= c->vshard_last && p.records.len < PART_BYTES &&
@@ -126,7 +129,7 @@ static void cmd_nd_records(nd_cmd *c)
             put_step(c, &p, (uint32_t)vshard, &hash, 1);
         vshard += hash == 0;
     }
-    const int text_len = snprintf(text, sizeof text, "%llu", (unsigned long long)hash);
+    const int text_len = snprintf(text, sizeof text, "%llu", (unsigned long long)(hash ? hash | tag : 0));
     cmd_reply_array(c, 5);
     cmd_reply_int(c, (int64_t)vshard);
     cmd_reply_bulk(c, &(nd_arg){(const uint8_t *)text, (uint32_t)text_len});

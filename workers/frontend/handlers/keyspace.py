@@ -25,6 +25,10 @@ DROPPED_ROWS = 10_000  # deleted in one go: some milliseconds
 TOO_MANY = "ERR these keys exceed output_bytes_max: ask for fewer at a time, as with SCAN"
 CURSOR_VSHARD_MASK = VSHARDS - 1
 CURSORS = 1 << 53  # see csrc/commands/cmd_node.c
+EXACT = 1 << 53  # added to a cursor: another leader than the one that made it answers RESTART
+RESTART = "RESTART"
+ATTEMPTS = 5
+LEADERS_CHANGE = "TRYAGAIN leaders changed while the keys were listed: ask again"
 
 
 async def _ask(ctx: Context, vshard: int, argv: list[bytes]) -> bytes:
@@ -43,11 +47,16 @@ async def each_group(ctx: Context, groups: Iterable[int], argv: list[bytes]) -> 
 
 
 async def _all_of(ctx: Context, vshards: Iterable[int], argv: list[bytes]) -> list[resp.Reply]:
-    found = await asyncio.gather(*(_ask(ctx, vshard, argv) for vshard in vshards), return_exceptions=True)
+    return [resp.decode(reply) for reply in await ask_leaders(ctx, ((vshard, argv) for vshard in vshards))]
+
+
+async def ask_leaders(ctx: Context, questions: Iterable[tuple[int, list[bytes]]]) -> list[bytes]:
+    """The raw reply of each vShard's leader to its command; the first error is raised when all have answered."""
+    found = await asyncio.gather(*(_ask(ctx, vshard, argv) for vshard, argv in questions), return_exceptions=True)
     for reply in found:
         if isinstance(reply, BaseException):
             raise reply
-    return [resp.decode(reply) for reply in found if isinstance(reply, bytes)]
+    return [reply for reply in found if isinstance(reply, bytes)]
 
 
 async def databases(ctx: Context, groups: Sequence[int]) -> list[tuple[int, int]]:
@@ -196,8 +205,8 @@ async def _piece(ctx: Context, group: int, arguments: list[bytes]) -> tuple[int,
     return int(cursor), Keys(int(count[1:]), encoded)
 
 
-async def _pieces(ctx: Context, group: int, options: list[bytes], limit: int = sys.maxsize) -> AsyncIterator[Keys]:
-    """Keys of a group in bounded pieces: other clients are served between them."""
+async def _pieces(ctx: Context, group: int, options: list[bytes], limit: int) -> AsyncIterator[Keys]:
+    """Keys of a group in bounded pieces, each key once: other clients are served between them."""
     cursor = vshards_of_group(group, ctx.groups)[0]
     while limit > 0:
         cursor, found = await _piece(ctx, group, [b"%d" % cursor, b"COUNT", KEYS_STEP, *options])
@@ -205,29 +214,47 @@ async def _pieces(ctx: Context, group: int, options: list[bytes], limit: int = s
         limit -= found.number
         if cursor == 0 or group_of_vshard(cursor & CURSOR_VSHARD_MASK, ctx.groups) != group:
             break
+        cursor |= EXACT
 
 
-async def _listed(ctx: Context, pieces: Iterable[AsyncIterator[Keys]]) -> bytes:
+async def _of_group(ctx: Context, group: int, options: list[bytes], limit: int, room: int | None) -> list[Keys]:
+    """All pieces of a group; begun anew when it gets another leader in the middle of a vShard. Raises ReplyError when
+    they have more than `room` bytes; None: they are only counted."""
+    for _ in range(ATTEMPTS):
+        found, size = list[Keys](), 0
+        try:
+            async for piece in _pieces(ctx, group, options, limit):
+                found.append(Keys(piece.number, b"") if room is None else piece)
+                size += len(piece.encoded)
+                if room is not None and size > room:
+                    raise resp.ReplyError(TOO_MANY)
+        except resp.ReplyError as error:
+            if not str(error).startswith(RESTART):
+                raise
+        else:
+            return found
+    raise resp.ReplyError(LEADERS_CHANGE)
+
+
+async def _listed(ctx: Context, groups: Iterable[int], options: list[bytes], limit: int = sys.maxsize) -> bytes:
     """The keys as one reply, or an error as soon as it is more than a client may be owed."""
-    parts, count, size = list[bytes](), 0, 0
-    for of_group in pieces:
-        async for found in of_group:
-            parts.append(found.encoded)
-            count, size = count + found.number, size + len(found.encoded)
-            if size > ctx.output_bytes_max:
-                return resp.error(TOO_MANY)
-    return b"".join([b"*%d\r\n" % count, *parts])
+    found, room = list[Keys](), ctx.output_bytes_max
+    for group in groups:
+        pieces = await _of_group(ctx, group, options, limit, room)
+        found += pieces
+        room -= sum(len(piece.encoded) for piece in pieces)
+    return b"".join([b"*%d\r\n" % sum(piece.number for piece in found), *(piece.encoded for piece in found)])
 
 
 async def keys(ctx: Context, argv: list[bytes]) -> bytes:
     """Scripts may ask for a TYPE too."""
-    return await _listed(ctx, (_pieces(ctx, group, [b"MATCH", *argv[1:]]) for group in ctx.covered()))
+    return await _listed(ctx, ctx.covered(), [b"MATCH", *argv[1:]])
 
 
-def _of_slot(ctx: Context, slot: int, limit: int = sys.maxsize) -> list[AsyncIterator[Keys]]:
-    """Nothing if another master has the slot."""
+def _groups_of_slot(ctx: Context, slot: int) -> list[int]:
+    """Its group, or none if another master has the slot."""
     group = group_of_vshard(vshard_of_slot(slot), ctx.groups)
-    return [_pieces(ctx, group, [b"nd.slot", b"%d" % slot], limit)] if group in ctx.covered() else []
+    return [group] if group in ctx.covered() else []
 
 
 def slot_of(text: bytes) -> int | None:
@@ -238,14 +265,18 @@ async def countkeysinslot(ctx: Context, argv: list[bytes]) -> bytes:
     slot = slot_of(argv[2])
     if slot is None:
         return resp.error("ERR Invalid slot")
-    return resp.encode(sum([found.number for pieces in _of_slot(ctx, slot) async for found in pieces]), ctx.resp)
+    count = 0
+    for group in _groups_of_slot(ctx, slot):
+        pieces = await _of_group(ctx, group, [b"nd.slot", b"%d" % slot], sys.maxsize, None)
+        count += sum(piece.number for piece in pieces)
+    return resp.encode(count, ctx.resp)
 
 
 async def getkeysinslot(ctx: Context, argv: list[bytes]) -> bytes:
     slot = slot_of(argv[2])
     if slot is None or not argv[3].isdigit():
         return resp.error("ERR Invalid slot or number of keys")
-    return await _listed(ctx, _of_slot(ctx, slot, int(argv[3])))
+    return await _listed(ctx, _groups_of_slot(ctx, slot), [b"nd.slot", b"%d" % slot], int(argv[3]))
 
 
 HANDLERS: dict[str, AsyncHandler] = {

@@ -18,6 +18,7 @@ from workers.acl.user import READ
 from workers.frontend.context import Context
 from workers.frontend.function_libraries import records as libraries_of
 from workers.frontend.handlers.auth import AsyncHandler
+from workers.frontend.handlers.keyspace import LEADERS_CHANGE, RESTART
 
 PATIENCE_S = 30.0  # for a group that changes its leader
 PAUSE_S = 0.1
@@ -61,6 +62,10 @@ async def _records(ctx: Context, group: int) -> AsyncIterator[tuple[bytes, int]]
         reply = await ctx.call(worker, at, [b"nd.records", b"%d" % at, scanned])
         if reply.startswith(b"-"):
             error = reply[1:-2].decode()
+            if error.startswith(
+                RESTART
+            ):  # what was sent cannot be taken back, and Redis refuses a key that comes twice
+                raise resp.ReplyError(LEADERS_CHANGE)
             if not error.startswith(AGAIN) or time.monotonic() > deadline:
                 raise resp.ReplyError(error)
             await asyncio.sleep(PAUSE_S)
