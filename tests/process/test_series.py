@@ -3,6 +3,7 @@
 
 import os
 import random
+import re
 import signal
 from collections.abc import Callable, Iterator
 
@@ -10,8 +11,10 @@ import pytest
 import redis
 from redis.exceptions import ClusterDownError, TryAgainError
 
+from tests.clients import reference
 from tests.process.node import Node, wait_for
 from tests.seeds import chosen
+from workers import resp
 
 pytestmark = pytest.mark.process
 
@@ -256,3 +259,18 @@ def test_everything_is_there_after_a_crash_and_a_stop(node: Node) -> None:
         node.start()
         link = node.client()
         assert [tuple(row) for row in link.ts().range("kept", "-", "+")] == sorted(written.items())
+
+
+def test_many_series_are_answered_in_slices(node: Node) -> None:
+    """More in each group than one slice looks at: none is lost or repeated, and all are in order."""
+    count = 6000
+    with reference.Connection(node.port) as one:
+        one.run(b"FLUSHALL")
+        keys = sorted(b"up:%d" % i for i in range(count))
+        labels = (b"LABELS", b"job", b"pods", b"half")
+        one.pipeline([(b"TS.ADD", key, b"5", b"1", *labels, b"%d" % (i % 2)) for i, key in enumerate(keys)])
+        assert resp.decode(one.run(b"TS.QUERYINDEX", b"job=pods")) == keys
+        assert re.findall(rb"up:\d+", one.run(b"TS.MGET", b"FILTER", b"job=pods")) == keys
+        sums = one.run(*b"TS.MRANGE - + FILTER job=pods GROUPBY half REDUCE sum".split())
+        assert sums.count(b"3000\r\n") == 2
+        one.run(b"FLUSHALL")

@@ -5,6 +5,9 @@
 #include "commands/series/rules.h"
 #include "commands/series/table.h"
 
+#define SLICE_SERIES 500 /* a slice ends with the vShard in which it has looked at so many */
+#define SLICE_BYTES (1u << 20)
+
 typedef enum wanted { KEYS, NEWEST, RANGE, LABELS } wanted;
 
 typedef struct question {
@@ -198,13 +201,13 @@ static wanted wanted_by(const nd_arg *name)
                                               : RANGE;
 }
 
-static void find(nd_cmd *c)
+/* Answers for the vShards from `from` on. In slices, the reply ends with the vShard where to go on, 0 = the group is done. */
+static void find(nd_cmd *c, uint32_t db, uint8_t resp, uint32_t from, bool in_slices)
 {
     question q = {.c = c, .at = c->reply->len, .what = wanted_by(cmd_arg(c, 3)), .o = {.count = UINT64_MAX}};
-    const uint32_t db = (uint32_t)cmd_arg_within(c, 1, 0, ND_DATABASES - 1, ERR_SYNTAX);
     series_filters f = {0};
     nd_reply_init(&q.part);
-    q.part.resp = (uint8_t)cmd_arg_within(c, 2, 2, 3, ERR_SYNTAX);
+    q.part.resp = resp;
     q.o.back = cmd_word(cmd_arg(c, 3), "ts.mrevrange");
     if (q.what == RANGE && c->argc < 8)
         cmd_wrong_arity(c, "ts.mrange");
@@ -216,12 +219,34 @@ static void find(nd_cmd *c)
         f = parse_labels(c, &q);
     else if (!cmd_stopped(c))
         f = parse(c, q.what == RANGE ? 6 : 4, &q);
-    for (uint32_t v = c->vshard_first; v <= c->vshard_last && !cmd_stopped(c); v++)
-        series_find(c, v, db, &f, take_series, &q);
-    cmd_reply_array_at(c, q.at, q.n);
+    uint32_t v = from;
+    for (uint64_t seen = 0; v <= c->vshard_last && !cmd_stopped(c); v++) {
+        if (in_slices && (seen >= SLICE_SERIES || c->reply->len - q.at >= SLICE_BYTES))
+            break;
+        seen += series_find(c, v, db, &f, take_series, &q);
+    }
+    if (in_slices)
+        cmd_reply_int(c, v <= c->vshard_last ? v : 0);
+    cmd_reply_array_at(c, q.at, q.n + in_slices);
     series_filters_free(&f);
     range_options_free(&q.o);
     nd_reply_free(&q.part);
+}
+
+/* [FROM vshard] command …: with FROM, which apply level 8 brought, it answers for a slice of the group. */
+static void find_from(nd_cmd *c)
+{
+    const uint32_t db = (uint32_t)cmd_arg_within(c, 1, 0, ND_DATABASES - 1, ERR_SYNTAX);
+    const uint8_t resp = (uint8_t)cmd_arg_within(c, 2, 2, 3, ERR_SYNTAX);
+    const bool in_slices = c->argc > 5 && cmd_word(cmd_arg(c, 3), "from");
+    const uint32_t skipped = in_slices ? 2 : 0;
+    const int64_t from =
+        in_slices ? cmd_arg_within(c, 4, c->vshard_first, c->vshard_last, ERR_SYNTAX) : c->vshard_first;
+    c->argv += skipped; /* the command begins at argv[3] in both forms */
+    c->argc -= skipped;
+    find(c, db, resp, (uint32_t)from, in_slices);
+    c->argv -= skipped;
+    c->argc += skipped;
 }
 
 /* nd.series db resp command …: the command as the client sent it, or one of table.h. */
@@ -232,7 +257,7 @@ static void cmd_nd_series(nd_cmd *c)
     else if (cmd_word(cmd_arg(c, 3), "page"))
         series_table_page(c);
     else
-        find(c);
+        find_from(c);
 }
 
 const nd_cmd_reg nd_cmds_series_find[] = {{"nd_series", cmd_nd_series}, {NULL, NULL}};
