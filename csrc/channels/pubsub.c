@@ -12,6 +12,7 @@
 #include <string.h>
 
 #include "clients/backpressure.h"
+#include "clients/clients.h"
 #include "clients/moved.h"
 #include "commands/cmd_util.h"
 #include "engine/entry.h"
@@ -573,12 +574,15 @@ bool pubsub_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *a
         return true;
     if (!conn_stands_alone(c, argv, argc)) /* a client that hears of a write can read it */
         return true;
-    if (is_monitor(row))
+    if (is_monitor(row)) {
         monitor(e, c, &c->out);
-    else if (pubsub_needs_connection(row))
+    } else if (pubsub_needs_connection(row)) { /* confirmations are pushed messages */
+        clients_hush(c);
         change(e, c, row, argv, argc, &c->out);
-    else
+        clients_pushed(c);
+    } else {
         pubsub_run(e, row, argv, argc, &c->out);
+    }
     conn_dirty(e, c);
     return true;
 }

@@ -182,7 +182,7 @@ static void key_has_changed(nd_engine *e, const nd_arg *name, reader by)
         drop(t, at);
     for (uint32_t i = 0; i < t->wide.n; i++) {
         conn *c = e->conns[t->wide.v[i]];
-        if (begins(name, &c->tracker->prefixes) &&
+        if (begins(name, &c->tracker->prefixes) && (!c->user || acl_may_read(c->user, name)) &&
             !((c->tracker->flags & ND_TRACK_NOLOOP) && c->idx == by.conn && c->origin.gen == by.gen))
             note_key(e, c, name);
     }

@@ -11,7 +11,7 @@
 
 /* cffi:begin */
 #define ND_TRACK_ON 1
-#define ND_TRACK_BCAST 2 /* told of all keys with one of its prefixes, read or not */
+#define ND_TRACK_BCAST 2 /* told of all keys with one of its prefixes that its user may read */
 #define ND_TRACK_OPTIN 4
 #define ND_TRACK_OPTOUT 8
 #define ND_TRACK_NOLOOP 16   /* not of its own changes */

@@ -217,6 +217,14 @@ static bool key_allowed(const acl_selector *s, uint8_t access, const nd_arg *key
     return false;
 }
 
+bool acl_may_read(const nd_acl_user *u, const nd_arg *key)
+{
+    for (uint32_t i = 0; i < u->selectors_n; i++)
+        if ((u->selectors[i].flags & ND_ACL_ALL_KEYS) || key_allowed(&u->selectors[i], ND_ACL_READ, key))
+            return true;
+    return false;
+}
+
 /* A pattern of channels has to be one of the user's, as it stands: what it covers besides is not looked at. */
 static bool channel_allowed(const acl_selector *s, bool is_pattern, const nd_arg *name)
 {

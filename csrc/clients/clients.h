@@ -79,6 +79,8 @@ void clients_expire(nd_engine *e); /* a pause may be over */
 /* The connection's mode was NEXT or later: false, the command waits until the one before it is answered, as a copy. */
 bool clients_speak(conn *c, const nd_arg *argv, uint32_t argc);
 void clients_hush(conn *c); /* drops what a client that wants no replies is not to be sent */
+/* What was added to its output since clients_hush is a pushed message, which such a client gets too. */
+static inline void clients_pushed(conn *c) { c->spoken = c->out.len; }
 
 void slow_note(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint64_t took_us);
 #endif

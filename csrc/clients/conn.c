@@ -168,14 +168,18 @@ void conn_push(nd_engine *e, conn *c, const uint8_t *p, size_t n)
         memcpy(bytes_room(&c->late, n), p, n);
         c->late.len += n;
     } else {
+        clients_hush(c);
         nd_reply_raw(&c->out, p, n);
+        clients_pushed(c);
     }
     conn_dirty(e, c);
 }
 
 void conn_push_late(conn *c)
 {
+    clients_hush(c);
     nd_reply_raw(&c->out, c->late.p, c->late.len);
+    clients_pushed(c);
     c->late.len = 0;
 }
 

@@ -39,6 +39,8 @@ struct waiting {
     uint32_t group;   /* of streams: the argument that names the group, 0 = none does */
     uint32_t tried;   /* the key that it tries, or tried last */
     bool tries, over; /* over: its time, while it tries */
+    bool once;        /* it has no BLOCK */
+    bool consumed;    /* some part has entries that the group will not deliver again */
     /* Streams are all looked at first, one after the other, and what they have becomes one answer. */
     uint32_t unseen; /* keys that this is still to be done for */
     uint32_t parts_n;
@@ -226,8 +228,8 @@ void blocking_rings(nd_engine *e)
             heap_add(b, w);
         }
         w->over = true;
-        if (!w->tries && w->heap_at == NO_HEAP && !may_try(w))
-            stop_waiting(e, e->conns[w->conn], NULL);
+        if (!w->tries && w->heap_at == NO_HEAP && !may_try(w)) /* without BLOCK, nil would say that there is nothing */
+            stop_waiting(e, e->conns[w->conn], w->once ? e->texts[ND_TEXT_DEADLINE] : NULL);
     }
     arm(e);
 }
@@ -327,6 +329,7 @@ bool blocking_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg 
                                          : WAIT_QUEUE_STREAM,
                    .group = waits.group,
                    .over = waits.once,
+                   .once = waits.once,
                    .unseen = streams ? waits.end - waits.first : 0};
     conn_keep_command(c, argv, argc);
     c->waiting = w;
@@ -397,6 +400,25 @@ static void take_last_id(conn *c, uint32_t i, const uint8_t *p, size_t n)
     id->ptr = memcpy(w->ids[i - w->first], text + 1, id->len);
 }
 
+static bool has_code(const uint8_t *p, size_t n, const char *code)
+{
+    return n > strlen(code) && memcmp(p, code, strlen(code)) == 0;
+}
+
+static bool reads_new_entries(const conn *c, uint32_t i)
+{
+    const nd_arg *id = &c->py_argv[id_of(c->waiting, i)];
+    return c->waiting->group && id->len == 1 && id->ptr[0] == '>';
+}
+
+/* Whether the error of one stream is the answer of the whole command. If it did nothing and another stream has delivered new entries,
+ * the client gets those, and meets the error when it asks again. After an unknown outcome it has to read its pending entries, and only
+ * the error tells it so. */
+static bool fails_whole(const waiting *w, const uint8_t *p, size_t n)
+{
+    return !w->consumed || has_code(p, n, "-UNKNOWN");
+}
+
 /* Takes the first answer of a stream. True: others are looked at now, or waited for. */
 static bool takes_part(nd_engine *e, conn *c, const uint8_t **p, size_t *n)
 {
@@ -406,12 +428,13 @@ static bool takes_part(nd_engine *e, conn *c, const uint8_t **p, size_t *n)
     tell_waiting(e);
     if (id)
         take_last_id(c, w->tried, *p, *n);
-    if (error && !w->parts_n) /* else it is told when it asks again: what was taken must not be lost */
+    if (error && fails_whole(w, *p, *n))
         return false;
     if (!error && !nothing) {
         memcpy(bytes_room(&w->parts, *n - PART_HEAD), *p + PART_HEAD, *n - PART_HEAD);
         w->parts.len += *n - PART_HEAD;
         w->parts_n++;
+        w->consumed |= reads_new_entries(c, w->tried);
     }
     if (w->unseen || (!w->parts_n && !w->over)) {
         w->tries = false;
@@ -437,9 +460,10 @@ bool blocking_goes_on(nd_engine *e, conn *c, const uint8_t **p, size_t *n)
     waiting *w = c->waiting;
     if (!w)
         return false;
+    const bool blocked = w->type == WAIT_QUEUE_STREAM && !w->unseen; /* XREAD waits on when its key gets another type */
     if (w->unseen && takes_part(e, c, p, n))
         return true;
-    bool nothing = is_nothing(*p, *n);
+    bool nothing = is_nothing(*p, *n) || (blocked && has_code(*p, *n, "-WRONGTYPE"));
     if (nothing && !w->over) {
         w->tries = false;
         say(e, c, WAIT_QUEUE_RETRY, w->tried);

@@ -51,6 +51,30 @@ def test_several_streams_answer_together(node: Node) -> None:
         one.xread({STREAMS[0]: "$", "text": "$"}, block=1000)
 
 
+def test_an_error_of_one_stream_is_told_unless_entries_would_be_lost(node: Node) -> None:
+    one = node.client()
+    one.delete(STREAMS[0])
+    one.set("text", 1)
+    added = one.xadd(STREAMS[0], {"a": 1})
+    one.xgroup_create(STREAMS[0], "errors", 0)
+    with pytest.raises(redis.ResponseError, match="WRONGTYPE"):
+        one.xread({STREAMS[0]: "0", "text": "0"})
+    assert one.xreadgroup("errors", "me", {STREAMS[0]: ">", "text": ">"})[0][1][0][0] == added
+    for since in (">", "0"):
+        with pytest.raises(redis.ResponseError, match="WRONGTYPE"):
+            one.xreadgroup("errors", "me", {STREAMS[0]: since, "text": since})
+
+
+def test_a_blocked_read_outlasts_a_key_of_another_type(node: Node) -> None:
+    one = node.client()
+    one.xadd("replaced", {"old": 1}, id="1")
+    reader = wait_in_line(node, b"XREAD", b"BLOCK", b"0", b"STREAMS", b"replaced", b"$")
+    one.set("replaced", "text")
+    one.delete("replaced")
+    one.xadd("replaced", {"new": 1}, id="2")
+    assert b"new" in reader._reply()
+
+
 def consume(node: Node, name: str, seed: int, got: list[bytes]) -> None:
     """Takes and acknowledges until it gets an end."""
     rng, one = random.Random(seed), node.client()

@@ -163,6 +163,33 @@ def test_clients_are_told_what_redis_tells_them(node: Node) -> None:
             assert ours.say(line) == theirs.say(line), line
 
 
+def test_a_broadcast_names_only_keys_that_the_user_may_read(node: Node) -> None:
+    with reference.Connection(node.port) as one, reference.Connection(node.port) as writer:
+        writer.run(b"ACL", b"SETUSER", b"tenant", b"on", b">pw", b"+@all", b"~own:*", b"%W~drop:*", b"(%R~shared:*)")
+        one.run(b"HELLO", b"3", b"AUTH", b"tenant", b"pw")
+        assert one.run(b"CLIENT", b"TRACKING", b"ON", b"BCAST") == b"+OK\r\n"
+        for key in (b"other:1", b"drop:1", b"own:1", b"other:2", b"shared:1"):
+            writer.run(b"SET", key, b"1")
+        told = b""
+        while b"shared:1" not in told:
+            told += one._reply()
+        assert re.findall(rb"\w+:\d", told) == [b"own:1", b"shared:1"]
+
+
+def test_pushed_messages_reach_a_client_that_wants_no_replies(node: Node) -> None:
+    with reference.Connection(node.port) as one, reference.Connection(node.port) as writer:
+        one.run(b"HELLO", b"3")
+        one.run(b"CLIENT", b"TRACKING", b"ON")
+        sent = [(b"CLIENT", b"REPLY", b"OFF"), (b"GET", b"quiet"), (b"SUBSCRIBE", b"news"), (b"PING",)]
+        one._socket.sendall(b"".join(map(reference.encode, sent)))
+        assert one._reply().startswith(b">3\r\n$9\r\nsubscribe")
+        writer.run(b"PUBLISH", b"news", b"hello")
+        assert one._reply().endswith(b"hello\r\n")
+        writer.run(b"SET", b"quiet", b"1")
+        assert one._reply() == b">2\r\n$10\r\ninvalidate\r\n*1\r\n$5\r\nquiet\r\n"
+        assert one.run(b"CLIENT", b"REPLY", b"ON") == b"+OK\r\n"
+
+
 def cached(port: int) -> redis.Redis:
     """A client that keeps what it reads, until it is told otherwise."""
     return redis.Redis(port=port, protocol=3, cache_config=CacheConfig())
