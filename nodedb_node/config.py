@@ -31,6 +31,8 @@ Port = Annotated[int, Meta(ge=0, le=65535)]
 Core = Annotated[int, Meta(ge=0, le=4095)]
 Auto = Literal["auto"]
 
+LONG_SCRIPT_MS = 800
+
 
 def about(unit: str, reason: str) -> Meta:
     """The unit of a key and the reason for its default; docs/configuration.md is made from both."""
@@ -140,11 +142,11 @@ class ClientsSection(Struct, frozen=True):
     ] = 4_000
     script_ms_max: Annotated[
         int,
-        Meta(ge=10, le=800),
+        Meta(ge=10, le=60_000),
         about(
             "ms",
-            "CPU time after which a script is stopped and rolled back. A script blocks its worker, so a higher "
-            "limit would trigger elections.",
+            "CPU time after which a script is stopped and rolled back. A script blocks its worker, so above 800 "
+            "deadline_ms is raised to at least three times this value.",
         ),
     ] = 500
 
@@ -524,11 +526,21 @@ def resolve(text: str, file: str, env: Mapping[str, str], flags: Sections) -> Co
         for section, pairs in source.items():
             values[section].update(pairs)
     if not problems:
-        config = msgspec.convert(values, Config)
+        config = _with_time_for_scripts(msgspec.convert(values, Config))
         problems = list(relations(config))
         if not problems:
             return config
     raise ConfigError(problems)
+
+
+def _with_time_for_scripts(config: Config) -> Config:
+    """A long script, and every command that waits for its worker, must not run into the deadline: a script may be run
+    twice, and its writes are applied afterwards."""
+    clients = config.clients
+    if clients.script_ms_max <= LONG_SCRIPT_MS or clients.deadline_ms >= 3 * clients.script_ms_max:
+        return config
+    longer = msgspec.structs.replace(clients, deadline_ms=3 * clients.script_ms_max)
+    return msgspec.structs.replace(config, clients=longer)
 
 
 def relations(config: Config) -> Iterator[str]:

@@ -62,6 +62,7 @@ if TYPE_CHECKING:
     from workers.shard.member_lanes import MemberLanes
     from workers.shard.reconciler import Reconciler
 
+CLIENT_TURN_US = 5_000  # of slow commands of one connection, before the others are served
 TICK_S = 0.1
 LANE_TICK_S = 1.0
 CALM_TICK_S = 0.25  # while nobody asks anything and nothing is left to do
@@ -183,7 +184,7 @@ class Worker:
         self.eviction = Eviction(self.engine, self.store, self.shm, boot.workers, self.metrics)
         self.sessions.local_admin.bound_memory(self.eviction.limit)
         self.engines = self.sessions.router
-        self.sessions.local_admin.scripts.limit(boot.config.clients.script_ms_max)
+        self.sessions.local_admin.scripts.limit(boot.config.clients.script_ms_max, self._keep_alive)
         self.documents = Documents(self.store, self.access.send, self._call_state) if boot.worker == 0 else None
         self.checks = Checks(lambda: self.boot, self.store, self.engine, self.sessions)
         self.sessions.local_admin.check = self.checks.own_slice
@@ -357,6 +358,15 @@ class Worker:
         except Exception as error:  # noqa: BLE001 - C has called this, and would print it
             self._fail(self.loop, {"exception": error})
 
+    def _keep_alive(self) -> None:
+        """A long script blocks the loop: tell the supervisor and the other nodes that this worker is not dead."""
+        try:
+            self.metrics.heartbeat_us = now_us()
+            if self.members is not None and self.lane is not None:
+                self.lane.keep_alive(self.log.send_heartbeats)
+        except Exception as error:  # noqa: BLE001 - C has called this, and would print it
+            self._fail(self.loop, {"exception": error})
+
     @property
     def reach(self) -> MemberLanes | None:
         """The same worker on other nodes."""
@@ -404,6 +414,7 @@ class Worker:
             gather_bytes_max=memory.gather,
             moved=clients.mode == "moved",
             clients_bytes_max=memory.clients,
+            turn_us=CLIENT_TURN_US,
         )
         self.table = build_cmdtab()
         engine = Engine(config, self.store, self.table, self.metrics)

@@ -70,6 +70,7 @@ void backpressure_free(nd_engine *e)
         free(r->held.v);
         free(r->taken.p);
         free(r->reopened.v);
+        free(r->spent.v);
         for (uint32_t i = 0; i < r->origins_cap; i++)
             window_forget(&r->origins[i]);
         free(r->origins);

@@ -24,6 +24,7 @@ struct backpressure {     /* of each worker */
     list held;            /* connections whose next command waits until these are fewer */
     bytes taken;          /* news for it about its clients here, not yet in the ring */
     list reopened;        /* its connections whose parked commands may go on (window.c) */
+    list spent;           /* its connections that have spent their time in this turn (window.c) */
     origin *origins;      /* its connections, by number */
     uint32_t origins_cap;
     size_t behind; /* bytes of replies that are not yet in the ring */

@@ -50,6 +50,7 @@ struct conn {
     bool shaking, more, broken; /* TLS: in its handshake; may have bytes to read at once; no goodbye can be said */
     uint32_t stale_ms;          /* how old the values may be that it reads; 0 = they are the newest */
     uint32_t writing;           /* writes that are not answered */
+    uint64_t planned_ns;        /* estimated time of the commands that it waits for (turn_time.h) */
     uint64_t wrote_us;          /* when the last one was */
     bool writes;          /* its last command with a key was a write: rows are wanted when it is applied, not now */
     uint16_t held;        /* its next command waits for room at worker held - 1; 0 = it does not */

@@ -12,6 +12,7 @@
 #include "clients/window.h"
 
 #include "clients/backpressure.h"
+#include "clients/turn_time.h"
 #include "engine/entry.h"
 
 #define PARKED_HEADER 4  /* u32 bytes of the command */
@@ -83,11 +84,17 @@ bool window_is_stuck(const nd_engine *e, const conn *c)
 
 /* ---- at the worker that serves it ---- */
 
-static bool is_open(const nd_engine *e, const origin *from) { return from->owed + from->promised <= e->window; }
+static bool is_open(const nd_engine *e, const origin *from)
+{
+    return from->owed + from->promised <= e->window && !turn_time_exceeds(e, from->spent_ns) &&
+           !turn_time_exceeds(e, from->planned_ns);
+}
 
 void window_promise(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                     origin *from)
 {
+    if (row->flags & ND_CMD_TIMED)
+        from->planned_ns += turn_time_estimate(e, row);
     if (!(row->flags & ND_CMD_VALUE) || !(acl_access(row, argv, argc, 0) & ND_ACL_READ))
         return;
     uint32_t k = nd_cmdrow_key(row, argv, argc, 0);
@@ -131,6 +138,24 @@ const uint8_t *window_unpark(const nd_engine *e, origin *from, size_t *n)
     *n = get32(p);
     from->parked_at += PARKED_HEADER + *n;
     return p + PARKED_HEADER;
+}
+
+void window_spend(nd_engine *e, uint32_t worker, uint32_t conn_idx, origin *from, uint64_t ns)
+{
+    const bool was_spent = turn_time_exceeds(e, from->spent_ns);
+    from->spent_ns += ns;
+    if (!was_spent && turn_time_exceeds(e, from->spent_ns))
+        list_push(&e->backpressure[worker].spent, conn_idx);
+}
+
+void window_next_turn(nd_engine *e, uint32_t worker)
+{
+    backpressure *r = &e->backpressure[worker];
+    for (uint32_t i = 0; i < r->spent.n; i++) {
+        r->origins[r->spent.v[i]].spent_ns = 0;
+        window_reopen(e, worker, r->spent.v[i], &r->origins[r->spent.v[i]]);
+    }
+    r->spent.n = 0;
 }
 
 void window_forget(origin *from)

@@ -23,13 +23,15 @@ typedef struct dest {
 /* One source of commands whose reads must wait for its writes: a connection here, or one of a peer. */
 typedef struct origin {
     uint32_t gen;
-    uint32_t pending;  /* writes not yet applied */
-    uint32_t waiting;  /* commands of a peer's that are kept until there is room */
-    uint64_t vshards;  /* bit vShard % 64 of each of the writes; cleared when pending falls to 0 */
-    uint64_t promised; /* bytes of replies that its pending commands may make; cleared likewise (window.c) */
-    uint32_t largest;  /* of its pending writes, in bytes; cleared likewise */
-    uint64_t owed;     /* bytes of replies to a peer's connection that it has not taken yet */
-    bytes parked;      /* its commands that wait for that, from parked_at on */
+    uint32_t pending;    /* writes not yet applied */
+    uint32_t waiting;    /* commands of a peer's that are kept until there is room */
+    uint64_t vshards;    /* bit vShard % 64 of each of the writes; cleared when pending falls to 0 */
+    uint64_t promised;   /* bytes of replies that its pending commands may make; cleared likewise (window.c) */
+    uint32_t largest;    /* of its pending writes, in bytes; cleared likewise */
+    uint64_t planned_ns; /* estimated time of its pending commands; cleared likewise (turn_time.h) */
+    uint64_t spent_ns;   /* measured time of a peer's connection since it last had to wait for another turn */
+    uint64_t owed;       /* bytes of replies to a peer's connection that it has not taken yet */
+    bytes parked;        /* its commands that wait for that, from parked_at on */
     size_t parked_at;
 } origin;
 #endif

@@ -48,6 +48,7 @@ typedef struct nd_engine_cfg {
     uint64_t forward_bytes_max; /* unanswered commands for one other worker: above it clients that send more wait */
     uint64_t gather_bytes_max;  /* writes not yet applied; above it clients that write more wait */
     uint64_t clients_bytes_max; /* commands half read and replies not sent, of all clients (budget.h); 0 = no bound */
+    uint32_t turn_us;           /* time budget of a connection's turn (clients/turn_time.h); 0 = none */
     uint32_t moved; /* 1: the shared port answers MOVED for foreign keys, 0: it forwards; worker ports always MOVED */
 } nd_engine_cfg;
 
@@ -143,6 +144,8 @@ struct nd_engine {
     uint64_t reads;        /* counts them: each has a seed of its own */
     uint32_t command;      /* number in its entry of the one that runs */
     size_t made;           /* bytes of replies made since the turn, or its second half, began */
+    uint64_t busy_ns;      /* spent on scripts and on commands with the flag TIMED, ever (clients/turn_time.h) */
+    uint64_t remote_ns;    /* of that, in this turn for commands that other nodes have sent */
     int fatal;
     int refuse;           /* text kind, -1 = none */
     nd_guard guard;       /* of the command that runs (groups/damage.h) */
@@ -223,6 +226,7 @@ struct nd_engine {
     struct feed *feed;
     struct colds *colds;
     uint64_t vshard_commands[ND_VSHARDS + 1]; /* run by this process; the last: ND_VSHARD_PRIVATE */
+    uint32_t cost_ns[ND_COMMAND_ROWS]; /* moving average of each TIMED command, by row; 0 = it has not run here */
 };
 
 /* Whether transactions may have keys of several workers and groups: not before all versions of the cluster know how. */

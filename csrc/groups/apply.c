@@ -9,6 +9,7 @@
 #include "channels/notify.h"
 #include "clients/backpressure.h"
 #include "clients/clients.h"
+#include "clients/turn_time.h"
 #include "clients/window.h"
 #include "commands/cmd_check.h"
 #include "groups/cold_fetch.h"
@@ -97,6 +98,8 @@ void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv
         uint64_t took_ns = nd_clock_ns(CLOCK_MONOTONIC) - began_ns;
         seen->timed++;
         seen->timed_ns += took_ns;
+        if (row->flags & ND_CMD_TIMED)
+            turn_time_ran(e, row, took_ns);
         if (took_ns / 1000 >= (uint64_t)e->clients->slow_us)
             slow_note(e, row, argv, argc, took_ns / 1000);
     }
@@ -134,7 +137,7 @@ void settle(nd_engine *e, const op *o)
         return;
     origin *from = origin_of(e, &o->to);
     if (from && from->pending && --from->pending == 0) {
-        from->vshards = from->promised = from->largest = 0;
+        from->vshards = from->promised = from->planned_ns = from->largest = 0;
         if (o->to.src != SRC_LOCAL && !(o->to.src & SRC_REMOTE))
             window_reopen(e, o->to.src - 1u, o->to.conn, from);
     }

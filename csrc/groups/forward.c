@@ -13,6 +13,7 @@
 
 #include "channels/pubsub.h"
 #include "channels/tracking.h"
+#include "clients/turn_time.h"
 #include "groups/apply.h"
 #include "groups/txn/coordinator.h"
 #include "groups/txn/txn.h"
@@ -102,16 +103,18 @@ static forward_cmd *take_off(nd_engine *e, group *g, forward_cmd *before, forwar
 static void take_here(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                       const dest *to, origin *from)
 {
+    const uint64_t busy_ns = e->busy_ns;
     if (row->flags & ND_CMD_TXN)
         txn_or_part(e, row, vshard, argv, argc, to);
     else
         submit_led(e, row, vshard, argv, argc, to, from);
+    e->remote_ns += e->busy_ns - busy_ns;
 }
 
 /* The group is led here by now: its commands take the usual way, oldest first. */
 static void run_here(nd_engine *e, group *g)
 {
-    while (g->away.first && is_leased(g) && !e->fatal) {
+    while (g->away.first && is_leased(g) && !e->fatal && !turn_time_exceeds(e, e->remote_ns)) {
         e->went_on = true;
         forward_cmd *k = take_off(e, g, NULL, g->away.first);
         nd_arg *argv = args_take(k->args, k->argc);
@@ -182,6 +185,14 @@ void forward_look(nd_engine *e, group *g)
         if (!k->sent)
             send_one(e, g, r, k);
     a->unsent = NULL;
+}
+
+void forward_next_turn(nd_engine *e)
+{
+    const bool was_spent = turn_time_exceeds(e, e->remote_ns);
+    e->remote_ns = 0;
+    for (uint32_t i = 0; was_spent && i < e->cfg.groups; i++)
+        forward_look(e, &e->groups[(e->m->turns + i) % e->cfg.groups]);
 }
 
 /* NULL: there is no room, and the client was told. */
@@ -432,7 +443,7 @@ static bool take_command(nd_engine *e, uint32_t number, const uint8_t *p, size_t
         return true;
     if (!same_term || !g->leads)
         refuse(e, &to);
-    else if (g->away.first || !g->lease_us)
+    else if (g->away.first || !g->lease_us || turn_time_exceeds(e, e->remote_ns))
         forward_keep(e, g, row, vshard, argv, argc, &to);
     else
         take_here(e, row, vshard, argv, argc, &to, &r->origin);

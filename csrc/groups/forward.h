@@ -45,6 +45,8 @@ void forward_return(nd_engine *e, group *g, const batch *b, const char *text);
  * cannot wait, or has sent more meanwhile: that may be done already. */
 void forward_depose(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                     const dest *to);
+/* Commands from other nodes share one time budget (clients/turn_time.h). Those beyond it were kept, and go on now. */
+void forward_next_turn(nd_engine *e);
 void forward_look(nd_engine *e, group *g); /* the group may have a leader now: send what waits */
 void forward_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t n);
 void forward_expire(nd_engine *e, uint32_t now_ms);

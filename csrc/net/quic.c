@@ -17,6 +17,7 @@
 #define ACK_AT_ONCE 8     /* datagrams */
 #define SUSPECT (50 * MS)
 #define CREDIT_AT (STREAM_WINDOW / 4) /* bytes used: the peer may be waiting for their credit */
+#define RECEIVES_MAX 64               /* batches of datagrams in one nd_quic_receive */
 #define EVENTS_OF_ONE (ND_QUIC_STREAMS + 4)
 
 _Static_assert(ND_QUIC_STREAMS == ND_FRAME_CLASSES, "a stream for each class");
@@ -213,6 +214,8 @@ static void used(struct conn *c)
             ngtcp2_conn_extend_max_stream_offset(c->quic, 4 * i + (c->dialled ? 3 : 2), r->given);
             ngtcp2_conn_extend_max_offset(c->quic, r->given);
         }
+        free(r->outgrown);
+        r->outgrown = NULL;
         c->owed += r->given;
         r->len -= r->given;
         if (r->len)
@@ -298,15 +301,15 @@ static void feed_all(nd_quic *q, int count, uint64_t now)
         }
 }
 
-/* Drops the connections that are over, and looks at those whose time has come. */
-static void timers(nd_quic *q, uint64_t now)
+/* Looks at the connections whose time has come; `drops`: also frees those that are over. */
+static void timers(nd_quic *q, uint64_t now, bool drops)
 {
     for (uint32_t i = 0; i < q->used; i++) {
         struct conn *c = q->due[i] <= now ? q->conns[i] : NULL;
         if (!c)
             continue;
         if (c->ended) {
-            if (c->end_told)
+            if (c->end_told && drops)
                 conn_drop(c);
             continue;
         }
@@ -347,7 +350,7 @@ int nd_quic_read(nd_quic *q, nd_quic_event *events, uint32_t max)
         for (uint32_t i = 0; i < q->used; i++)
             if (q->conns[i] && memcmp(&q->conns[i]->remote, &dead, sizeof dead) == 0)
                 unreachable(q->conns[i], now);
-    timers(q, now);
+    timers(q, now, true);
     for (int bulk = 0; bulk < 2; bulk++)
         for (uint32_t i = 0; i < q->listed_len; i++) {
             struct conn *c = q->conns[q->listed[i]];
@@ -357,6 +360,20 @@ int nd_quic_read(nd_quic *q, nd_quic_event *events, uint32_t max)
             n += c->untold ? 0 : tell(c, events + n);
         }
     return (int)n;
+}
+
+int nd_quic_receive(nd_quic *q)
+{
+    const uint64_t now = clock_ns();
+    int count = 1;
+    for (int i = 0; i < RECEIVES_MAX && count > 0; i++) {
+        count = nd_udp_recv(q->udp, q->in, q->from);
+        feed_all(q, count, now);
+    }
+    timers(q, now, false);
+    for (uint32_t i = 0; i < q->listed_len; i++)
+        q->conns[q->listed[i]]->untold = q->conns[q->listed[i]]->touched = true; /* acknowledged at once */
+    return count < 0 ? count : 0;
 }
 
 /* Whether all that it has to say is that something came: that can ride on data for a while. */

@@ -58,6 +58,9 @@ uint64_t nd_quic_backlog(nd_quic *q, uint32_t conn, uint32_t stream); /* written
 void nd_quic_end(nd_quic *q, uint32_t conn, uint64_t code, const char *text);
 /* How many events, or -errno of a broken socket. */
 int nd_quic_read(nd_quic *q, nd_quic_event *events, uint32_t max);
+/* Takes what came and handles timers, but keeps all events for the next nd_quic_read; those of the last one stay good. For an owner
+ * that is too busy to take any. The peers' credit bounds what is kept. 0 or -errno. */
+int nd_quic_receive(nd_quic *q);
 /* When nd_quic_read is wanted next, on CLOCK_MONOTONIC in ns; 0 = at once. */
 uint64_t nd_quic_send(nd_quic *q);
 void nd_quic_stats_get(const nd_quic *q, nd_quic_stats *out);

@@ -102,9 +102,14 @@ static int receiver_room(struct receiver *r, uint32_t more, uint32_t limit)
         return 0;
     while (size < wanted)
         size *= 2;
-    uint8_t *data = size < UINT32_MAX ? realloc(r->data, size) : NULL;
+    const bool is_lent = r->given && !r->outgrown; /* only in nd_quic_receive */
+    uint8_t *data = size < UINT32_MAX ? realloc(is_lent ? NULL : r->data, size) : NULL;
     if (!data)
         return -ENOMEM;
+    if (is_lent) {
+        memcpy(data, r->data, r->len);
+        r->outgrown = r->data;
+    }
     r->data = data;
     r->size = (uint32_t)size;
     return 0;
@@ -297,6 +302,7 @@ void conn_free_bytes(struct conn *c)
     for (int i = 0; i < ND_QUIC_STREAMS; i++) {
         sender_free(&c->out[i]);
         free(c->in[i].data);
+        free(c->in[i].outgrown);
         c->in[i] = (struct receiver){0};
     }
     free(c->chain);

@@ -44,6 +44,7 @@ struct sender {
 /* One of the peer's. */
 struct receiver {
     uint8_t *data;
+    uint8_t *outgrown; /* an earlier `data` that the last events still point into */
     uint32_t len, size;
     uint32_t given; /* handed out by the last events */
     uint32_t rest;  /* of a frame that is handed out in pieces, still to come */

@@ -239,7 +239,7 @@ bool peers_flush(nd_engine *e)
         pubsub_push(e, w);
         tracking_push(e, w);
         blocking_push(e, w);
-        more |= can_serve(e, &e->peers[w]) || e->backpressure[w].reopened.n;
+        more |= can_serve(e, &e->peers[w]) || e->backpressure[w].reopened.n || e->backpressure[w].spent.n;
     }
     e->tells = false;
     nd_ringset_publish_all(e->rings);
@@ -318,10 +318,13 @@ static bool take_command(nd_engine *e, uint32_t worker, const uint8_t *data, siz
         return true;
     }
     e->m->commands_served_for_peers++;
+    const uint64_t busy_ns = e->busy_ns;
     if (vshard < e->vshard_first || vshard > e->vshard_last)
         deliver_text(e, &to, e->texts[ND_TEXT_TRYAGAIN]); /* sent by an older table */
     else
         submit(e, row, vshard, e->argv, argc, &to, from);
+    if (from && e->busy_ns != busy_ns)
+        window_spend(e, worker, to.conn, from, e->busy_ns - busy_ns);
     return true;
 }
 
@@ -437,7 +440,7 @@ static void peer_died(nd_engine *e, uint32_t worker, uint64_t generation)
     peer *p = &e->peers[worker];
     backpressure *r = &e->backpressure[worker];
     p->commands.len = p->replies.len = p->replies_at = p->waiting.len = p->waiting_at = 0;
-    r->taken.len = r->behind = r->reopened.n = 0;
+    r->taken.len = r->behind = r->reopened.n = r->spent.n = 0;
     e->pending -= p->waiting_n;
     p->waiting_n = 0;
     for (uint32_t i = 0; i < r->origins_cap; i++) {
@@ -470,6 +473,7 @@ void peers_serve(nd_engine *e)
 {
     for (uint32_t i = 0; i < e->cfg.workers; i++) {
         serve_waiting(e, (e->rounds / 2 + i) % e->cfg.workers);
+        window_next_turn(e, (e->rounds / 2 + i) % e->cfg.workers);
         serve_parked(e, (e->rounds / 2 + i) % e->cfg.workers);
     }
 }

@@ -252,6 +252,13 @@ void nd_engine_script_ms(nd_engine *e, uint32_t cpu_ms)
         nd_vm_limit(e->script->vm, cpu_ms);
 }
 
+void nd_engine_script_keep_alive(nd_engine *e, void (*keep_alive)(void *), void *ctx)
+{
+    ND_ASSERT(!e->script->vm);
+    e->script->keep_alive = keep_alive;
+    e->script->keep_alive_ctx = ctx;
+}
+
 const char *nd_engine_script_load(nd_engine *e, const uint8_t *text, uint64_t n, char sha[ND_SHA_HEX])
 {
     const char *error = NULL;

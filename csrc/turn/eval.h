@@ -15,6 +15,8 @@
 /* cffi:begin */
 /* Sets the CPU time that a script, and compiling one, may take of the thread. */
 void nd_engine_script_ms(nd_engine *e, uint32_t cpu_ms);
+/* Before the first script: keep_alive(ctx) is called about every 100 ms while one runs. It must not call the engine. */
+void nd_engine_script_keep_alive(nd_engine *e, void (*keep_alive)(void *), void *ctx);
 /* Keep a script; sha gets its hash. NULL, or the error that says why it is none, valid until the next call. */
 const char *nd_engine_script_load(nd_engine *e, const uint8_t *text, uint64_t n, char sha[41]);
 /* The text of a script by its hash, valid until it is forgotten; NULL: it is not kept here. */

@@ -21,9 +21,11 @@
 #include "clients/databases.h"
 #include "clients/moved.h"
 #include "clients/tls.h"
+#include "clients/turn_time.h"
 #include "commands/cmd_util.h"
 #include "engine/group.h"
 #include "groups/apply.h"
+#include "groups/forward.h"
 #include "groups/txn/coordinator.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/txn.h"
@@ -156,6 +158,13 @@ dest front_dest(const nd_engine *e, const conn *c)
                   .stale = conn_stale(e, c)};
 }
 
+/* Charges a command that will run later to the connection's time budget. */
+static inline void plan(const nd_engine *e, conn *c, const nd_cmdrow *row)
+{
+    if (__builtin_expect((row->flags & (ND_CMD_TIMED | ND_CMD_TXN)) == ND_CMD_TIMED, 0))
+        c->planned_ns = (c->head == c->tail ? 0 : c->planned_ns) + turn_time_estimate(e, row);
+}
+
 /* False: not now. The command stays in the input, and nothing after it is read. (Inline words are unescaped in place and cannot
  * be scanned again: they are short, and always taken.) */
 bool front_forward(nd_engine *e, conn *c, const nd_cmdrow *row, uint32_t worker, uint32_t vshard, const nd_arg *argv,
@@ -169,6 +178,7 @@ bool front_forward(nd_engine *e, conn *c, const nd_cmdrow *row, uint32_t worker,
         return false;
     }
     dest to = front_dest(e, c);
+    plan(e, c, row);
     slot *s = conn_slot(e, c, (row->flags & ND_CMD_WRITE) != 0, worker + 1);
     s->forwarded = (uint32_t)size;
     e->backpressure[worker].outstanding += size;
@@ -254,6 +264,7 @@ static inline bool keyed(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_a
     if (too_much && (e->late || c->scan.want > 0))
         return front_hold(e, c);
     dest to = front_dest(e, c);
+    plan(e, c, row);
     conn_slot(e, c, (row->flags & ND_CMD_WRITE) != 0, 0);
     submit(e, row, vshard, argv, argc, &to, &c->origin);
     if (too_much) /* an inline command is always taken: the one after it waits */
@@ -395,6 +406,11 @@ static bool may_scan(nd_engine *e, conn *c)
     if (c->closing || c->cut || c->held || c->starved || c->python != PY_NONE || c->solo ||
         c->tail - c->head >= SLOTS_MAX)
         return false;
+    if (turn_time_exceeds(e, c->planned_ns)) {
+        if (c->head != c->tail)
+            return false;
+        c->planned_ns = 0;
+    }
     c->full = !conn_has_room(e, c);
     return !c->full;
 }
@@ -463,8 +479,10 @@ static size_t scan(nd_engine *e, conn *c, uint8_t *p, size_t n)
     const dest self = {.conn = c->idx, .gen = c->origin.gen, .src = SRC_LOCAL};
     e->clients->served = &self;
     uint32_t near = 0; /* commands whose rows were brought nearer and that are not done yet */
+    const uint64_t busy_ns = e->busy_ns;
     while (at < n && may_scan(e, c)) {
-        if (e->made > OUTPUT_PER_TURN) { /* others have their turn first */
+        if (e->made > OUTPUT_PER_TURN ||
+            turn_time_exceeds(e, e->busy_ns - busy_ns)) { /* others have their turn first */
             conn_resume(e, c);
             break;
         }
@@ -638,10 +656,17 @@ static void client_event(nd_engine *e, conn *c, uint32_t events)
         conn_close(e, c);
 }
 
+/* Whether this half of the turn, which began at `busy_ns`, has done enough. */
+static bool turn_is_over(const nd_engine *e, uint64_t busy_ns)
+{
+    return e->made > OUTPUT_PER_TURN || turn_time_exceeds(e, (e->busy_ns - busy_ns) / TURN_BUDGETS);
+}
+
 static void resume_all(nd_engine *e)
 {
+    const uint64_t busy_ns = e->busy_ns;
     uint32_t n = e->resume.n, i = 0; /* connections that resume again meanwhile wait for the next turn */
-    for (; i < n && e->made <= OUTPUT_PER_TURN; i++) {
+    for (; i < n && !turn_is_over(e, busy_ns); i++) {
         conn *c = e->conns[e->resume.v[i]];
         if (!c || !c->resuming)
             continue;
@@ -737,7 +762,8 @@ static void poll_clients(nd_engine *e)
         resume_all(e);
     e->made = 0; /* pipelines that go on do not use up the turn of those that begin */
     int n = epoll_wait(e->epoll_fd, events, EVENTS_PER_POLL, 0);
-    for (int i = 0; i < n && e->made <= OUTPUT_PER_TURN; i++) { /* level-triggered: the rest is told again */
+    const uint64_t busy_ns = e->busy_ns;
+    for (int i = 0; i < n && !turn_is_over(e, busy_ns); i++) { /* level-triggered: the rest is told again */
         uint32_t id = events[i].data.u32;
         if (id == BLOCKING_TIMER) {
             blocking_rings(e);
@@ -760,6 +786,7 @@ int nd_engine_poll(nd_engine *e, uint64_t now_us, uint64_t stamp, uint32_t rung)
     if (__builtin_expect(!e->locks->known, 0))
         locks_learn(e);
     e->m->turns++;
+    forward_next_turn(e);
     if (e->rounds % 2 == 0)
         peers_serve(e);
     if (e->rings)

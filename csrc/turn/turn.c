@@ -7,6 +7,7 @@
 #include "clients/access.h"
 #include "clients/budget.h"
 #include "clients/clients.h"
+#include "clients/turn_time.h"
 #include "engine/remotes.h"
 #include "groups/cold_fetch.h"
 #include "groups/evict.h"
@@ -43,6 +44,7 @@ int nd_engine_flush(nd_engine *e, uint64_t now_us)
         nd_reply_free(&e->reply);
     budget_look(e);
     more = more || e->resume.n || e->tells || blocking_has_work(e->blocking) || e->coordinator->due || e->txns->left;
+    more = more || turn_time_exceeds(e, e->remote_ns);
     e->txns->left = false; /* said once: an append under way looks at them when it ends */
     bool answers = e->done_n || e->access->denials_n || e->access->first || e->owes || e->colds->cold.wants.len;
     return (asks_python(e) ? ND_TURN_PYTHON : 0) | (answers ? ND_TURN_CALLS : 0) |

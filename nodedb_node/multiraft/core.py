@@ -133,6 +133,8 @@ class MultiRaft:
         self._due: dict[GroupId, Micros] = {}  # the time in the heap for a group
         self._beat_us: Micros = 0
         self._beat_now = False
+        self._was_busy = False  # beat_while_busy was called since the last tick
+        self._catch_up_us: Micros = 0  # until then no deadline fires
         self._stalled = self._resigned = False
         self._resign_us: Micros = NEVER  # when a stalled disk has cost this process its leaderships
         self._silenced_until_us: Micros = 0
@@ -445,6 +447,10 @@ class MultiRaft:
     def tick(self, now_us: Micros) -> None:
         """Deadlines that have passed: lanes first, so that no group's work delays a heartbeat."""
         self._beat(now_us)
+        if self._was_busy:
+            self._was_busy, self._catch_up_us = False, now_us + 2 * self.config.group.heartbeat_us
+        if now_us < self._catch_up_us:
+            return  # what peers said meanwhile is still unread: they are not silent
         if self._resign_us <= now_us:
             self._resign(now_us)
         for lane in self._in.values():
@@ -607,11 +613,19 @@ class MultiRaft:
             return
         self._beat_now = False
         self._beat_us = now_us + self.config.group.heartbeat_us
-        for peer in self._up:
-            lane = self._outbound(peer)
-            if not lane.idle:
-                row = (now_us, self.node, self.config.generation, self.config.group.election_min_us)
-                self._lane_messages.setdefault(peer, []).append(lane.beat(*row, self.clock.told_ms(now_us)))
+        for peer, beat in self._heartbeats(now_us).items():
+            self._lane_messages.setdefault(peer, []).append(beat)
+
+    def beat_while_busy(self, now_us: Micros) -> dict[NodeNumber, LaneHeartbeat]:
+        """Heartbeats for an owner that can do nothing else for now, which keep followers from an election. Their
+        answers are read later, so no lease grows by them meanwhile. Deadlines wait for those answers."""
+        self._was_busy = True
+        return {} if self._stalled else self._heartbeats(now_us)
+
+    def _heartbeats(self, now_us: Micros) -> dict[NodeNumber, LaneHeartbeat]:
+        row = (now_us, self.node, self.config.generation, self.config.group.election_min_us)
+        lanes = {peer: self._outbound(peer) for peer in self._up}
+        return {peer: lane.beat(*row, self.clock.told_ms(now_us)) for peer, lane in lanes.items() if not lane.idle}
 
     def _heartbeat(self, now_us: Micros, peer: NodeNumber, beat: LaneHeartbeat) -> None:
         for group in self._busy:  # it may have voted for another in this very turn: that is to be told, not promised

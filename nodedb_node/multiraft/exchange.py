@@ -150,6 +150,12 @@ class Exchange:
         for member, rows in bulk:
             self._members.send_snapshot(member, rows)
 
+    def send_heartbeat(self, member: NodeNumber, beat: LaneMessage) -> None:
+        """At once, ahead of whatever else waits for the member."""
+        if self._members is not None:
+            for kind, body in wire.frames([beat], self.fill):
+                self._members.send(member, kind, body)
+
     def fill(self, group: int, first: LogIndex, last: LogIndex, buffer: Any, at: int) -> int:
         """Entries before the tail are read from the log's files. The others may not be on the disk yet."""
         assert self._machine is not None

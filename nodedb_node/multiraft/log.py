@@ -337,6 +337,12 @@ class RaftLog:
             if self._bundles is not None and self._members is not None:
                 self._bundles.send(now_us, self._members.send_bundle)
 
+    def send_heartbeats(self) -> None:
+        """Keeps this worker's leaderships while its loop is blocked. It touches neither the log nor the engine, so it
+        may be called from within either."""
+        for member, beat in self._multi.beat_while_busy(self._now_us()).items():
+            self._exchange.send_heartbeat(member, beat)
+
     def step(self, member: NodeNumber, messages: Sequence[LaneMessage]) -> None:
         """A frame that came by the lane of this member."""
         self.take_back()

@@ -97,6 +97,7 @@ class EngineConfig(NamedTuple):
     gather_bytes_max: int
     moved: bool
     clients_bytes_max: int = 0  # of all together; 0 = no bound
+    turn_us: int = 0  # time budget of a connection's turn; 0 = none
 
 
 class PythonCommand(NamedTuple):
@@ -148,7 +149,7 @@ class Engine:
         cfg.output_bytes_max, cfg.gather_bytes_max = config.output_bytes_max, config.gather_bytes_max
         cfg.query_bytes_max, cfg.moved = config.query_bytes_max, config.moved
         cfg.forward_bytes_max = config.forward_bytes_max
-        cfg.clients_bytes_max = config.clients_bytes_max
+        cfg.clients_bytes_max, cfg.turn_us = config.clients_bytes_max, config.turn_us
         out = ffi.new("nd_engine **")
         check(lib.nd_engine_new(cfg, store.handle, table, metrics, out), "engine")
         self.handle: Any = out[0]

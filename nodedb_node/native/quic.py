@@ -89,6 +89,9 @@ class NativeQuic:
     def read(self) -> None:
         self.tell(self._events, _check(lib.nd_quic_read(self._handle, self._events, EVENTS)))
 
+    def receive(self) -> None:
+        _check(lib.nd_quic_receive(self._handle))
+
     def tell(self, events: Any, count: int) -> None:
         owner = self._owner
         for i in range(count):

@@ -1,8 +1,8 @@
 """csrc/turn/eval.h: the scripts that a worker keeps, and the functions that it knows."""
 
 import struct
-from collections.abc import Iterable
-from typing import NamedTuple
+from collections.abc import Callable, Iterable
+from typing import Any, NamedTuple
 
 from msgspec import Struct
 
@@ -35,6 +35,13 @@ FLAGS = {
 NONE = 0xFFFFFFFF
 
 
+def _runs_on(owner: Any) -> None:
+    ffi.from_handle(owner)()
+
+
+ffi.def_extern("nd_script_runs_on")(_runs_on)
+
+
 class Scripts:
     """The scripts of one worker."""
 
@@ -43,8 +50,11 @@ class Scripts:
         self._hash, self._len = ffi.new("char[41]"), ffi.new("uint64_t *")
         self._found = ffi.new("const uint8_t **")
 
-    def limit(self, cpu_ms: int) -> None:
-        """CPU time that one may take."""
+    def limit(self, cpu_ms: int, keep_alive: Callable[[], None]) -> None:
+        """Sets the CPU time that a script may take. `keep_alive` is called about every 100 ms from within a script that
+        runs on; it must not raise, and must not use the engine or the store."""
+        self._keep_alive = ffi.new_handle(keep_alive)
+        lib.nd_engine_script_keep_alive(self._engine.handle, lib.nd_script_runs_on, self._keep_alive)
         lib.nd_engine_script_ms(self._engine.handle, cpu_ms)
 
     def load(self, text: bytes) -> Loaded:

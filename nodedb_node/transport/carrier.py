@@ -87,6 +87,10 @@ class Carrier(Protocol):
     def read(self) -> None:
         """Take what came and what is due, tell the owner."""
 
+    def receive(self) -> None:
+        """Take what came and what is due, but tell the owner nothing before the next read(). Unlike read(), it may be
+        called while the owner is being told."""
+
     def table(self) -> Any:
         """An nd_carrier *, for C that reads and sends beside the owner; None: there is no C below."""
 

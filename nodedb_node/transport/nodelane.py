@@ -72,6 +72,11 @@ class NodeLane:
             self._opening = self._loop.run_in_executor(None, _imported)
             self._opening.add_done_callback(self._imported)
 
+    def keep_alive(self, write: Callable[[], None]) -> None:
+        """See Endpoint.keep_alive."""
+        if self.endpoint is not None:
+            self.endpoint.keep_alive(write)
+
     def join(self, members: Members) -> None:
         """From now on members of this process's groups speak by this lane, also where it is open already."""
         self._members = members

@@ -15,6 +15,7 @@ import ssl
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import aioquic
@@ -169,6 +170,8 @@ class PyQuic:
         self._conns: dict[int, Conn] = {}
         self._by_cid: dict[bytes, Conn] = {}
         self._touched: dict[int, Conn] = {}
+        self._tells = True  # False within receive()
+        self._untold: list[Callable[[], None]] = []  # what receive() has left for the next read()
         self._strangers: deque[tuple[bytes, tuple[str, int]]] = deque()  # what may begin a connection
         self._figures = CarrierFigures()
         self._resets_at = 0.0
@@ -221,6 +224,20 @@ class PyQuic:
         raise AssertionError("nobody reads beside this")
 
     def read(self) -> None:
+        untold, self._untold = self._untold, []
+        for tell in untold:
+            tell()
+        self._take_in()
+        for conn in list(self._touched.values()):
+            self._tell(conn)
+
+    def receive(self) -> None:
+        self._tells = False
+        self._take_in()
+        self._tells = True
+        self._untold += [partial(self._tell, conn) for conn in self._touched.values()]
+
+    def _take_in(self) -> None:
         now = time.monotonic()
         for _ in range(READS_TURN):  # sessions are heard before any handshake begins, however many strangers came first
             received = self._udp.receive()
@@ -239,8 +256,6 @@ class PyQuic:
             self._unreachable(addr, now)
         for conn in [conn for conn in self._conns.values() if conn.due <= now]:
             self._timer(conn, now)
-        for conn in list(self._touched.values()):
-            self._tell(conn)
 
     def send(self) -> float:
         now = time.monotonic()
@@ -307,7 +322,10 @@ class PyQuic:
         self._drop(conn)
         if not conn.over and (conn.dialled or conn.done):
             conn.over = True
-            self._owner.on_closed(conn.number, code, text)
+            if self._tells:
+                self._owner.on_closed(conn.number, code, text)
+            else:
+                self._untold.append(partial(self._owner.on_closed, conn.number, code, text))
 
     def _feed(self, conn: Conn, data: bytes, addr: tuple[str, int], now: float) -> None:
         if conn.closing:

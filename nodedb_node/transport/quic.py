@@ -113,6 +113,7 @@ class Endpoint:
         self._own_at = NEVER  # the first thing that is due here or in the hub, as it was when the hub's was _hub_due_us
         self._hub_due_us: int | None = None
         self._more = False  # the carrier has something to tell or to send at once
+        self._unread = False  # keep_alive has received something, and a turn is queued for it
         self._lines = LineRate()
         self._closed = False
         self._deferred: list[Callable[[], None]] = []
@@ -277,6 +278,23 @@ class Endpoint:
         if not self._closed:
             self.table.own = _ns(self._own_at)
             lib.nd_carrier_arm(self.table, _ns(at))
+
+    def keep_alive(self, write: Callable[[], None]) -> None:
+        """Keeps the connections open while the process is busy, also within a turn, and sends what `write` gives to the
+        hub. Whatever comes is acknowledged, and handed on in the next turn."""
+        if self._closed:
+            return
+        self.carrier.receive()
+        write()
+        self.hub.flush()
+        self.carrier.send()
+        if not self._unread:
+            self._unread = True
+            self._loop.call_soon(self._catch_up)
+
+    def _catch_up(self) -> None:
+        self._unread = False
+        self.turn()
 
     def _look_at_deadlines(self, now: float) -> None:
         """Does what is due in the hub and for certificates, and sets `_own_at`, the time of the next look."""

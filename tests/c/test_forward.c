@@ -3,6 +3,7 @@
  */
 #include "worker_kit.h"
 #include "channels/tracking.h"
+#include "engine/group.h"
 #include "groups/forward.h"
 #include "groups/log_tail.h"
 
@@ -383,8 +384,93 @@ static void nodes_come_and_go(void)
     cluster_end(&c);
 }
 
+/* The leader without a lease must not publish before it hands the transaction on. */
+static void a_transaction_publishes_once(void)
+{
+    cluster c;
+    cluster_start(&c);
+    lead(&c, 1);
+    client one = connect_to(&c.nodes[0]), listener = connect_to(&c.nodes[0]);
+    say_raw(&listener, "SUBSCRIBE news\r\n");
+    go_on(&c, &listener, 1);
+    for (uint32_t group = 0; group < GROUPS / WORKERS; group++)
+        nd_engine_serve(c.nodes[0].engine, group, 1, 1, c.term, 1);
+    say_raw(&one, "MULTI\r\nGET n\r\nPUBLISH news a\r\nEXEC\r\n");
+    hears(&c, &one, "+OK\r\n+QUEUED\r\n+QUEUED\r\n");
+    lead(&c, 1);
+    hears(&c, &one, "*2\r\n$-1\r\n:1\r\n");
+    size_t kept = 0; /* the listener's output waits for worker 1, which this test does not have */
+    for (uint32_t i = 0; i < c.nodes[0].engine->cfg.connections_max; i++)
+        kept += c.nodes[0].engine->conns[i] ? conn_unsent(c.nodes[0].engine->conns[i]) : 0;
+    ND_ASSERT(kept ==
+              strlen("*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$1\r\na\r\n"));
+    client_end(&one);
+    client_end(&listener);
+    cluster_end(&c);
+}
+
+/* The second stream's leader delivers an entry, and its reply is lost. */
+static void a_read_of_two_streams_tells_of_an_unknown_outcome(void)
+{
+    cluster c;
+    char first[16], second[16], text[256];
+    cluster_start(&c);
+    lead(&c, 1);
+    lead_group(&c, 1, 2);
+    name_in(0, first);
+    name_in(1, second);
+    client one = connect_to(&c.nodes[0]);
+    for (int i = 0; i < 2; i++) {
+        const char *name = i ? second : first;
+        snprintf(text, sizeof text, "XADD %s 1-1 a b\r\nXGROUP CREATE %s g 0\r\n", name, name);
+        say_raw(&one, text);
+        hears(&c, &one, "$3\r\n1-1\r\n+OK\r\n");
+    }
+    snprintf(text, sizeof text, "XREADGROUP GROUP g me STREAMS %s %s > >\r\n", first, second);
+    say_raw(&one, text);
+    one.in_len = 0;
+    while (!c.nodes[0].engine->groups[1].away.sent) {
+        client_io(&one);
+        carry(&c);
+        turn(&c.nodes[0], 0);
+    }
+    c.cut[1][0] = true;
+    go_on(&c, &one, 1);
+    connect_lanes(&c, 0, 1, false);
+    flush(&c.nodes[0]);
+    hears(&c, &one, "-UNKNOWN\r\n");
+    client_end(&one);
+    cluster_end(&c);
+}
+
+static void commands_of_other_nodes_have_a_time_budget(void)
+{
+    cluster c;
+    turn_us = 50;
+    cluster_start(&c);
+    turn_us = 0;
+    lead(&c, 2);
+    client one = connect_to(&c.nodes[0]);
+    say_raw(&one, "SETRANGE n 7999999 x\r\n");
+    hears(&c, &one, ":8000000\r\n");
+    const uint64_t *runs = &c.nodes[1].engine->m->by_command[nd_cmdtab_by_id(c.nodes[1].tab, 23)->number].runs;
+    say_raw(&one, "BITCOUNT n\r\nBITCOUNT n\r\nBITCOUNT n\r\n");
+    while (*runs == 0) {
+        client_io(&one);
+        turn(&c.nodes[0], 0);
+        carry(&c);
+    }
+    ND_ASSERT(*runs == 1);
+    hears(&c, &one, ":4\r\n:4\r\n:4\r\n");
+    client_end(&one);
+    cluster_end(&c);
+}
+
 int main(void)
 {
+    a_transaction_publishes_once();
+    a_read_of_two_streams_tells_of_an_unknown_outcome();
+    commands_of_other_nodes_have_a_time_budget();
     nodes_come_and_go();
     an_answer_larger_than_a_message_is_whole();
     a_transaction_that_reads_waits_for_the_next_leader();

@@ -40,6 +40,7 @@ typedef struct client {
 static uint64_t now_us = 1000000;
 static uint64_t output_bytes_max = 1ull << 32; /* of workers started from now on */
 static uint64_t clients_bytes_max;             /* 0 = no bound */
+static uint32_t turn_us;                       /* 0 = no time budget */
 static kit the_kit;
 static char dirs[WORKERS][64];
 
@@ -70,6 +71,14 @@ static inline nd_cmdtab *new_table(void)
     ND_ASSERT(nd_cmdtab_add(t, "sadd", 20, -3, ND_CMD_WRITE | ND_CMD_DENYOOM, 1, 1, 1, "sadd") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "smove", 21, 4, ND_CMD_WRITE, 1, 2, 1, "smove") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "scard", 22, 2, ND_CMD_READ, 1, 1, 1, "scard") == 0);
+    ND_ASSERT(nd_cmdtab_add(t, "bitcount", 23, -2, ND_CMD_READ | ND_CMD_TIMED, 1, 1, 1, "bitcount") == 0);
+    ND_ASSERT(nd_cmdtab_add(t, "bitop", 24, -4, ND_CMD_WRITE | ND_CMD_TIMED, 2, -1, 1, "bitop") == 0);
+    ND_ASSERT(nd_cmdtab_add(t, "xread", 25, -4, ND_CMD_READ | ND_CMD_BLOCKS, 0, 0, 0, "xread") == 0);
+    ND_ASSERT(nd_cmdtab_add(t, "xreadgroup", 26, -7, ND_CMD_WRITE | ND_CMD_BLOCKS, 0, 0, 0, "xreadgroup") == 0);
+    nd_cmdtab_keys_streams(t, 25);
+    nd_cmdtab_keys_streams(t, 26);
+    ND_ASSERT(nd_cmdtab_add(t, "xadd", 27, -5, ND_CMD_WRITE, 1, 1, 1, "xadd") == 0);
+    ND_ASSERT(nd_cmdtab_add(t, "xgroup", 28, -5, ND_CMD_WRITE, 2, 2, 1, "xgroup_create") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "multi", 8, 1, ND_CMD_SESSION, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "exec", 9, 1, ND_CMD_SESSION, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "discard", 10, 1, ND_CMD_SESSION, 0, 0, 0, "") == 0);
@@ -137,6 +146,7 @@ static inline void worker_start(worker *w, uint32_t number, uint64_t generation)
                          .query_bytes_max = 64 << 20,
                          .gather_bytes_max = 32 << 20,
                          .clients_bytes_max = clients_bytes_max,
+                         .turn_us = turn_us,
                          .forward_bytes_max = OVERFLOW_BYTES / 2};
     ND_ASSERT(nd_store_open(&store, &w->store) == 0);
     for (uint32_t v = number * 512; v < (number + 1) * 512; v++)

@@ -210,3 +210,11 @@ def test_the_documentation_names_every_option_of_start() -> None:
     text = document()
     for option, (section, name) in KEYS.items():
         assert re.search(rf"`--{option.replace('_', '-')}`\s\(\[{section}\]\s{name}\)", text), option
+
+
+@pytest.mark.parametrize(
+    ("script_ms", "deadline_ms", "used_ms"), [(800, 100, 100), (10_000, 4_000, 30_000), (10_000, 90_000, 90_000)]
+)
+def test_the_deadline_leaves_time_for_long_scripts(script_ms: int, deadline_ms: int, used_ms: int) -> None:
+    flags: dict[str, dict[str, object]] = {"clients": {"script_ms_max": script_ms, "deadline_ms": deadline_ms}}
+    assert resolve("", "node.toml", {}, flags).clients.deadline_ms == used_ms

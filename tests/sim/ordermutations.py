@@ -95,7 +95,10 @@ ORDER_MUTATIONS: dict[str, Mutation] = {
     "transaction-read-without-a-lease": Mutation(
         "a transaction that only reads answers an error in the place of values when its lease is over",
         SPECS,
-        ((TXN, "if (vshard == ND_VSHARD_NONE) {", "if (vshard == ND_VSHARD_NONE || e) {"),),
+        (
+            (TXN, "if (vshard == ND_VSHARD_NONE) {", "if (vshard == ND_VSHARD_NONE || e) {"),
+            (TXN, "e->txns->leased = true;", ""),
+        ),
     ),
     "later-one-claims-first": Mutation(
         "a transaction claims what an earlier one is still to claim, whose order is in the log",

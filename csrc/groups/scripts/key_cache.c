@@ -173,7 +173,7 @@ static void call_on_keys(nd_engine *e, key_cache *cs, const borrowed_keys *keys,
         several |= keys->v[i].vshard != keys->v[0].vshard;
         whole |= keys->n > 1 && find(cs, &keys->v[i].name)->whole; /* the effect on the others depends on that value */
     }
-    const bool splits = several && (row->flags & ND_CMD_SPLIT) && nd_cmdrow_parts(row, argc);
+    const bool splits = speculate_by_key(row, argc, several);
     if (!(row->flags & ND_CMD_WRITE) || keys->n == 0)
         workspace_run(e, &cs->workspace, row, argv, argc, reply);
     else if (splits || (!several && !whole))

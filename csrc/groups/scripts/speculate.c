@@ -3,6 +3,7 @@
 
 #include <string.h>
 
+#include "base/clock.h"
 #include "base/num.h"
 #include "base/slot.h"
 #include "channels/monitor.h"
@@ -60,6 +61,8 @@ static nd_called reach(nd_engine *e, uint32_t vshard, const nd_arg *key, char er
     }
     if (halted_text(e, vshard))
         return refuse(error, halted_text(e, vshard));
+    if (g->shared && g->lease_us <= t->began_us) /* nothing changes while it runs, so a lease at its start is enough */
+        return end(t, SPECULATE_WAITS, vshard);
     if (!t->held && (g->flying || groups_have(&t->append->plain, number) || groups_have(&e->txns->held, number)))
         return end(t, SPECULATE_WAITS, vshard);
     groups_add(&t->touched, number);
@@ -246,6 +249,13 @@ static bool publishes(const nd_cmdrow *row)
     return strcmp(row->name, "publish") == 0 || strcmp(row->name, "spublish") == 0;
 }
 
+bool speculate_by_key(const nd_cmdrow *row, uint32_t argc, bool several)
+{
+    if (!(row->flags & ND_CMD_SPLIT) || !nd_cmdrow_parts(row, argc))
+        return false;
+    return several || (argc > 2 && (strcmp(row->name, "del") == 0 || strcmp(row->name, "unlink") == 0));
+}
+
 static nd_called do_keyed(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply,
                           char error[ND_CALL_ERROR_BYTES])
 {
@@ -263,7 +273,7 @@ static nd_called do_keyed(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv
     if (several && !(row->flags & ND_CMD_SPLIT))
         multikey_call(e, row, argv, argc, reply);
     else
-        txn_run_command(e, row, several && nd_cmdrow_parts(row, argc) ? ND_VSHARD_NONE : vshard, argv, argc, reply);
+        txn_run_command(e, row, speculate_by_key(row, argc, several) ? ND_VSHARD_NONE : vshard, argv, argc, reply);
     return ND_CALL_DONE;
 }
 
@@ -343,9 +353,10 @@ void script_free(nd_engine *e)
 
 nd_vm *script_vm(nd_engine *e)
 {
-    if (!e->script->vm)
-        e->script->vm = nd_vm_new(e->script->cpu_ms);
-    return e->script->vm;
+    script_state *s = e->script;
+    if (!s->vm && (s->vm = nd_vm_new(s->cpu_ms)))
+        nd_vm_keep_alive(s->vm, s->keep_alive, s->keep_alive_ctx);
+    return s->vm;
 }
 
 /* ---- a run ---- */
@@ -356,13 +367,14 @@ static uint8_t *habit(nd_engine *e, const nd_script *s)
     return &e->script->speculation.reads[(s->sha[0] | s->sha[1] << 8) % sizeof e->script->speculation.reads];
 }
 
-/* Nobody else leads the groups that were read: their values were the newest. */
-static bool is_valid(const nd_engine *e, const speculation *t)
+/* A script that rests on an entry of one group takes effect when that commits. If it has also read another group, and has outlasted
+ * that group's lease, a new leader may have changed the values since. */
+static bool outlasted_a_lease(const nd_engine *e, const speculation *t)
 {
-    for (uint32_t i = 0; i < e->cfg.groups && e->shared_n; i++)
-        if (groups_have(&t->touched, i) && e->groups[i].shared && !is_leased(&e->groups[i]))
-            return false;
-    return true;
+    for (uint32_t i = 0; i < e->cfg.groups && e->shared_n && t->rests_on != ND_GROUPS_MAX; i++)
+        if (i != t->rests_on && groups_have(&t->touched, i) && e->groups[i].shared && !is_leased(&e->groups[i]))
+            return true;
+    return false;
 }
 
 /* Finds the parts of the append on which the script's answer rests. True: what it saw or did is in parts of the append
@@ -393,6 +405,7 @@ static void begin(nd_engine *e, const dest *to)
     t->touched_n = t->n = t->fresh = t->written = 0;
     t->effects.len = t->answer.len = 0;
     t->answer.resp = to->resp;
+    t->began_us = e->shared_n ? nd_clock_us() : 0;
 }
 
 /* The script's answer goes behind what is there. */
@@ -411,7 +424,9 @@ static nd_ran run_script(nd_engine *e, const script_call *c)
                            .ctx = e};
     t->call = c;
     t->db = c->db;
+    const uint64_t busy_ns = e->busy_ns, began_ns = nd_clock_ns(CLOCK_MONOTONIC);
     const nd_ran ran = nd_vm_run_script(e->script->vm, c->script, &how, &t->answer);
+    e->busy_ns = busy_ns + nd_clock_ns(CLOCK_MONOTONIC) - began_ns;
     if (monitor_looks(e))
         monitor_called(e, t->end == SPECULATE_RAN && !t->wanted);
     return ran;
@@ -445,8 +460,6 @@ speculate_end speculate_probe(nd_engine *e, const script_call *c, const dest *to
         t->end = SPECULATE_CHANGES;
     if (t->end == SPECULATE_CHANGES)
         *habit(e, c->script) = false;
-    if (t->end == SPECULATE_RAN && !is_valid(e, t))
-        t->end = SPECULATE_WAITS;
     if (t->answer.len > reply_max(e))
         answer_instead(t, LEFT_OUT);
     return t->end;
@@ -611,10 +624,12 @@ speculate_end speculate_run(nd_engine *e, struct txn_append *a, const txn *txn, 
         undo(e, mark);
     if (t->too_much)
         answer_instead(t, TOO_MUCH);
-    if (t->end == SPECULATE_RAN && !(is_valid(e, t) && find_rest(e, t))) {
+    if (t->end == SPECULATE_RAN && !find_rest(e, t)) {
         undo(e, mark);
-        t->end = SPECULATE_WAITS;
-        t->vshard = ND_VSHARD_NONE;
+        end(t, SPECULATE_WAITS, ND_VSHARD_NONE);
+    } else if (t->end == SPECULATE_RAN && outlasted_a_lease(e, t)) { /* another run here would take as long */
+        undo(e, mark);
+        miss(t, &(nd_arg){(const uint8_t *)"", 0}, SPECULATE_APART);
     }
     if (t->end == SPECULATE_RAN && txn->call)
         *habit(e, txn->call->script) = t->n == 0;

@@ -82,6 +82,7 @@ typedef struct speculation { /* of the engine: the script that runs */
     sealing now;
     speculate_end end;
     uint32_t vshard;
+    uint64_t began_us; /* 0 = no group has members elsewhere */
     group_set touched;
     uint32_t touched_n;
     uint32_t written;  /* group + 1; 0 = none is yet */
@@ -101,6 +102,8 @@ typedef struct script_state { /* of the engine */
     nd_vm *vm;                /* made for the first script */
     nd_functions *functions;  /* NULL: this worker does not know yet which there are */
     uint32_t cpu_ms;
+    void (*keep_alive)(void *ctx); /* see nd_vm_keep_alive */
+    void *keep_alive_ctx;
     const nd_cmdrow *call_row; /* nd.script */
     speculation speculation;
     nd_arg *argv; /* scratch: how another worker is asked */
@@ -138,6 +141,9 @@ speculate_end speculate_probe(nd_engine *e, const script_call *call, const dest 
 
 /* The script may see every key of the node, which has one worker and is alone; else as redis.call says it. */
 nd_called speculate_reach_all(nd_engine *e, char error[ND_CALL_ERROR_BYTES]);
+/* Whether a script's command is done key by key. `several`: its keys have different vShards. DEL and UNLINK always are, so that the log
+ * gets only the keys that existed: job queues delete several optional keys for each job. */
+bool speculate_by_key(const nd_cmdrow *row, uint32_t argc, bool several);
 /* The time of the script that runs, as TIME tells it. */
 int64_t speculate_now_ms(const nd_engine *e);
 /* For key_cache.c: what the script has changed in the vShard. */

@@ -84,7 +84,8 @@ static void run_one(nd_engine *e, const command *c, nd_reply *reply)
         nd_reply_simple(reply, "OK");
     else if (c->row->flags & ND_CMD_WRITE)
         run_write(e, c, g, reply);
-    else if (!run_leased(e, g && g->shared && !g->part ? g : NULL, c->row, g ? c->vshard : 0, c->argv, c->argc, reply))
+    else if (!run_leased(e, g && g->shared && !g->part && !e->txns->leased ? g : NULL, c->row, g ? c->vshard : 0,
+                         c->argv, c->argc, reply))
         nd_reply_error(reply, e->texts[ND_TEXT_DEPOSED]);
 }
 

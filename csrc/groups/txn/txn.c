@@ -161,12 +161,15 @@ static uint32_t find_unleased(const nd_engine *e, const txn *t)
     return ND_VSHARD_NONE;
 }
 
-/* It only reads. What it has found counts if there are leases afterwards; else the next leader does it, as a whole. */
+/* Runs a transaction that only reads, or sends it to the next leader. The leases are checked once, before anything runs: a PUBLISH
+ * cannot be taken back, and the rows do not change meanwhile, so all reads count as of that moment. */
 static void read_all(nd_engine *e, const txn *t)
 {
-    run_each(e, &t->ask, &t->to);
     const uint32_t vshard = find_unleased(e, t);
     if (vshard == ND_VSHARD_NONE) {
+        e->txns->leased = true;
+        run_each(e, &t->ask, &t->to);
+        e->txns->leased = false;
         deliver(e, &t->to, e->reply.buf, e->reply.len);
     } else if (txn_travels(e, &t->to)) {
         uint8_t head[TXN_HEAD_BYTES];

@@ -69,6 +69,7 @@ typedef struct txn_state {  /* of the engine */
     txn *first, *last;      /* wait for the next append */
     group_set held;         /* groups that some of them wait for, as the last append was put together */
     bool left;              /* that append had no time for all of them: the next one is due at once */
+    bool leased;            /* the transaction that runs has checked the leases of all its groups */
     nd_reply part;          /* scratch */
     char text[MOVED_BYTES]; /* the same */
     watch_table watched;

@@ -1,0 +1,39 @@
+"""A script that outlasts an election timeout and the supervisor's stall limit finishes on a cluster."""
+
+import time
+from pathlib import Path
+
+import pytest
+import redis
+
+from tests.process.node import wait_for
+from tests.process.test_three_nodes import three_nodes
+
+pytestmark = [pytest.mark.process, pytest.mark.cluster]
+
+COUNTS = "local sum = 0 for i = 1, ARGV[1] do sum = sum + i % 7 end return redis.call('INCR', KEYS[1])"
+# The keys that it names are 20 MB, more than a script may write; those that exist are few.
+DELETES = """
+local unused = {}
+for i = 1, 100 do unused[i] = KEYS[1] .. string.rep('x', 1000) .. i end
+for i = 1, 200 do
+    redis.call('SET', KEYS[1], i)
+    assert(redis.call('DEL', KEYS[1], unpack(unused)) == 1)
+end
+return redis.call('EXISTS', KEYS[1])
+"""
+LONG_S = 3.0
+
+
+def test_a_long_script_finishes_and_its_worker_goes_on_leading(tmp_path: Path) -> None:
+    with three_nodes(tmp_path, CLIENTS_SCRIPT_MS_MAX="30000", SUPERVISE_STALL_MS="2500") as cluster:
+        wait_for(cluster.is_spread, "each node to lead its share", 30)
+        clients = [redis.Redis(port=cluster.port(node), retry=None, socket_timeout=120) for node in cluster.numbers]
+        rounds, runs, took_s = 1e6, 0, 0.0
+        while took_s < LONG_S:  # however fast the machine is
+            began, runs = time.monotonic(), runs + 1
+            assert clients[runs % 3].eval(COUNTS, 1, "{job}", int(rounds)) == runs
+            took_s = time.monotonic() - began
+            rounds *= min(8.0, 1.2 * LONG_S / took_s)
+        assert [int(client.get("{job}")) for client in clients] == [runs] * 3
+        assert clients[0].eval(DELETES, 1, "{job}") == 0
