@@ -607,6 +607,7 @@ class Worker:
                 self.engine.refuse_writes(-1)
         self.turns.on_deadlines(late_us > TICK_S * 1e6)
         self.eviction.look()
+        self.log.filling = self.engines.filling
         self.sidecar_memory.look()
         self.sessions.local_admin.look_at_syncs(self.metrics.wal_sync_us)
         if self.documents is not None and self.boot.cluster is not None:

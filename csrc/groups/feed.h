@@ -34,6 +34,8 @@ int nd_engine_feed_leads(nd_engine *e, const uint8_t vshards[128]);
 uint32_t nd_engine_feed_left(const nd_engine *e, uint32_t of,
                              uint32_t place);                       /* vShards still to be scanned for the index */
 uint32_t nd_engine_feed_unscanned(const nd_engine *e, uint32_t of); /* vShards still to be scanned for any index */
+/* Whether none of these vShards, as 1024 bits, is still to be scanned for the index. */
+bool nd_engine_feed_filled(const nd_engine *e, uint32_t of, uint32_t place, const uint8_t vshards[128]);
 /* cffi:end */
 
 #define FEED_WAITING_MAX 1048576 /* keys; instead of more the whole vShard is told anew */

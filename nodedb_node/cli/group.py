@@ -16,6 +16,8 @@ from nodedb_node.cli.ask import Asked, asks_a_node
 from nodedb_node.cli.progress import wait_for_move
 from nodedb_node.cli.status import printable, table
 from nodedb_node.errors import Exit, StartError
+from nodedb_node.membership import levels
+from nodedb_node.placement.overview import GroupRow
 from nodedb_node.routing.partition import vshards_of_group, worker_of_group
 from nodedb_node.routing.table import SLOTS_PER_VSHARD
 from nodedb_node.rpc.reports import Replica
@@ -46,8 +48,12 @@ def list_(as_json: bool, **asked: str | None) -> int:
     if as_json:
         click.echo(msgspec.json.encode(Asked(**asked).overview().groups).decode())
         return Exit.OK.value
-    document = _document(Asked(**asked))
-    for line in table(COLUMNS, (_row(document, group) for group in range(document.groups))):
+    of = Asked(**asked)
+    document, rows = _document(of), dict[int, GroupRow]()
+    if document.level >= levels.PLACES:
+        rows = {row.group: row for row in of.overview().groups if row.leader}
+        document = _document(of)  # now with the reports that the overview asked for
+    for line in table(COLUMNS, (_row(document, group, rows.get(group)) for group in range(document.groups))):
         click.echo(printable(line))
     return Exit.OK.value
 
@@ -129,16 +135,19 @@ def leader_of(replicas: Iterable[Held]) -> int:
     return max(((one.replica.term, one.replica.leader) for one in replicas), default=(0, 0))[1]
 
 
-def _row(document: Document, group: int) -> tuple[str, ...]:
-    replicas = held(document, group)
-    leader = leader_of(replicas)
+def _row(document: Document, group: int, led: GroupRow | None) -> tuple[str, ...]:
+    """led: the group as its leader has it now. A replica that has just been removed may not know it yet."""
+    replicas = [one for one in held(document, group) if led is None or one.node in (*led.voters, *led.learners)]
+    leader = led.leader if led else leader_of(replicas)
+    answering = [node.number for node in document.nodes if node.report]
+    nodes = [node for node in answering if node in (*led.voters, *led.learners)] if led else [r.node for r in replicas]
     spare = next((one.replica.can_lose for one in replicas if one.node == leader), None)
     return (
         str(group),
         _slots(document, group),
         str(worker_of_group(group, document.groups, len(document.workers))),
         str(leader or "NONE"),
-        " ".join(str(one.node) for one in replicas) or "NONE ANSWERS",
+        " ".join(map(str, nodes)) or "NONE ANSWERS",
         "-" if spare is None else str(spare),
         "; ".join(_remarks(document, group, replicas, leader)),
     )

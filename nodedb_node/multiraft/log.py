@@ -122,6 +122,7 @@ class RaftLog:
         self._marks: dict[GroupId, Position] = {}  # in the append in flight
         self._dead_before = 0  # once the append in flight is durable
         self._slow_told = self._leaving = False
+        self.filling = False  # indexes or tables are being filled: this process asks not to be handed a leadership
         disk = parts.snapshots
         self._executor = None if disk is None else SnapshotExecutor(disk, parts.multi.transfers)
         self._older = OlderEntries(parts.source, parts.book, parts.machine, parts.multi, self._commits, apply)
@@ -535,7 +536,8 @@ class RaftLog:
             self._settle()
             self._multi.tick(now_us)
             gives = bool(self._exchange.shared) and (self._leaving or self.nospace() or self.clock.is_wrong)
-            self._multi.declines = gives or self.behind  # a leader answers nobody before it has applied everything
+            # A leader answers nobody before it has applied everything.
+            self._multi.declines = gives or self.behind or self.filling
             if gives:
                 self._multi.hand_over(now_us)
             self._exchange.service.look()

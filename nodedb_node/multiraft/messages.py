@@ -64,7 +64,7 @@ class LaneAck(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=17):
     wall_ms: int = 0  # as in a heartbeat
     doubts: tuple[tuple[GroupId, Doubt, Term], ...] = ()
     promise_us: Micros = 0  # for how long, if the receiver's own fence after a start is shorter than what was asked for
-    declines: bool = False  # the sender should lead nothing: its disk is full, it has much to apply, or it ends
+    declines: bool = False  # the sender should lead nothing: its disk is full, it is catching up, or it ends
 
 
 LaneMessage: TypeAlias = Message | LaneHeartbeat | LaneAck

@@ -49,6 +49,10 @@ class FeedEngine:
         """Whether `open` would take this declaration."""
         return bool(lib.nd_feed_is_valid(followed, len(followed)))
 
+    def filled(self, place: int, vshards: bytes) -> bool:
+        """Whether all of these vShards, as 1024 bits, have been scanned for the index."""
+        return bool(lib.nd_engine_feed_filled(self._handle, self._of, place, vshards))
+
     def hold(self, held: bool) -> None:
         """Writes wait, or go on."""
         lib.nd_engine_feed_hold(self._handle, self._of, held)

@@ -12,10 +12,12 @@ from contextlib import contextmanager
 
 import pytest
 import redis
+from redis.crc import key_slot
 
+from nodedb_node.cli.status import ask
 from tests.process.node import wait_for
 from tools.bench.servers import free_ports
-from tools.cluster import Failed, Local, down, run_verb
+from tools.cluster import HOST, Failed, Local, down, run_verb
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
@@ -23,6 +25,8 @@ SETTINGS = {
     "NODEDB_PLACEMENT_DISK_HIGH_PERCENT": "100",
     "NODEDB_PLACEMENT_DISK_TARGET_PERCENT": "100",
     "NODEDB_PLACEMENT_TARGET_SILENT_MS": "6000",
+    "NODEDB_STORE_DIRTY_BYTES_MAX": str(1 << 20),
+    "NODEDB_WAL_SEGMENT_BYTES": str(20 << 20),
 }
 KEYS = 400
 WAIT_S = 90
@@ -53,13 +57,15 @@ def settled(cluster):
     return cluster.overview(3).groups
 
 
-def a_group(groups, node, led=False):
-    return next(row.group for row in groups if row.group and node in row.voters and (not led or row.leader == node))
+def a_group(groups, node):
+    """One that the node holds, and leads if possible; not group 0, which every node follows."""
+    return max((row for row in groups[1:] if node in row.voters), key=lambda row: row.leader == node).group
 
 
 @contextmanager
-def writing(cluster):
-    """A client of the shared port counts in all groups meanwhile. It must see no error and lose no increment."""
+def writing(cluster, searches=0):
+    """A client of the shared port counts in all groups meanwhile. It must see no error and lose no increment.
+    searches: how many documents it must also find."""
     stop, errors = threading.Event(), []
 
     def write():
@@ -70,6 +76,8 @@ def writing(cluster):
                     counts[n] += 1
                     try:
                         assert one.incr(f"counter{n}") == counts[n]
+                        if searches and n % 8 == 0:
+                            assert one.ft("moving").search("@word:{yes}").total == searches
                     except (redis.RedisError, AssertionError) as error:
                         errors.append(error)
                         return
@@ -94,7 +102,7 @@ def test_a_new_cluster_spreads_over_its_zones(cluster):
 
 
 def test_a_group_moved_by_hand_is_pinned_and_the_planner_evens_the_rest(cluster):
-    group = a_group(settled(cluster), 1, led=True)
+    group = a_group(settled(cluster), 1)
     verb(cluster, "placement pause")
     with writing(cluster):
         verb(cluster, f"group move {group} --from 1 --to 4")
@@ -113,6 +121,44 @@ def test_a_group_moved_by_hand_is_pinned_and_the_planner_evens_the_rest(cluster)
     assert not cluster.overview(3).groups[group].pinned
 
 
+def tag_of(group):
+    return next(f"{{{n}}}" for n in range(100) if key_slot(b"%d" % n) // 2048 == group)
+
+
+def test_a_copy_that_arrives_disturbs_no_watch_no_eviction_and_no_search(cluster):
+    groups = settled(cluster)
+    verb(cluster, "placement pause")
+    target = next(node for node in (4, 1) if any(row.leader == node for row in groups))
+    own = tag_of(next(row.group for row in groups if row.leader == target))
+    group = a_group(groups, 5 - target)
+    with redis.Redis(port=cluster.port(3), retry=None) as one, redis.Redis(port=cluster.port(target)) as there:
+        one.execute_command("FT.CREATE", "moving", "PREFIX", 1, "doc", "SCHEMA", "word", "TAG")
+        for n in range(100):
+            one.hset(f"doc{n}", "word", "yes")
+        for n in range(24):  # more than a segment of the log, so that the copy is a snapshot
+            one.set(f"{tag_of(group)}large{n}", os.urandom(1 << 20))
+        with one.pipeline() as watching, writing(cluster, searches=100):
+            watching.watch(f"{own}watched")
+            verb(cluster, f"group move {group} --from {5 - target} --to {target}")
+            watching.multi()
+            assert watching.set(f"{own}watched", 1).execute() == [True]
+
+        # The source keeps the rows for some seconds, but no longer has a vote.
+        with redis.Redis(port=cluster.port(5 - target)) as source:
+            source.config_set("maxmemory", 1 << 40)
+            wait_for(lambda: 0 < metric(cluster, 5 - target, "maxmemory_counted_bytes") < 1 << 20, "a count")
+            wait_for(lambda: metric(cluster, target, "maxmemory_counted_bytes") > 10 << 20, "the target's count")
+            there.config_set("maxmemory", 0)
+        one.delete(*(f"{tag_of(group)}large{n}" for n in range(24)))
+        one.execute_command("FT.DROPINDEX", "moving")
+    verb(cluster, f"group move {group} --auto")
+
+
+def metric(cluster, node, name):
+    text = ask(HOST, cluster.port(node, 1), path="/metrics").decode()
+    return float(next(line for line in text.splitlines() if line.startswith(f"nodedb_{name}")).split()[-1])
+
+
 def test_a_move_outlives_crashes_and_is_undone_if_its_target_stays_away(cluster):
     before = settled(cluster)
     group = a_group(before, 2)
@@ -121,6 +167,7 @@ def test_a_move_outlives_crashes_and_is_undone_if_its_target_stays_away(cluster)
     os.kill(worker, signal.SIGSTOP)  # the copy cannot arrive
     verb(cluster, f"group move {group} --from 2 --to 5 --no-wait")
     cluster.signal(5, signal.SIGKILL)
+    wait_for(lambda: metric(cluster, 3, "moves_blocked") or cluster.overview(3).undone, "the move to be blocked")
     wait_for(lambda: cluster.overview(3).undone, "the move to be undone", WAIT_S)
     found = cluster.overview(3)
     assert "node 5 did not answer" in found.undone[-1].why and not found.groups[group].pinned

@@ -4,7 +4,7 @@ from typing import Any
 
 from nodedb_node._native import lib
 from nodedb_node.ids import NodeId, Process
-from nodedb_node.membership.cluster import Cluster, Node
+from nodedb_node.membership.cluster import Cluster, Node, Place
 from nodedb_node.rpc.frame import Kind
 from nodedb_node.rpc.messages import Type
 from nodedb_node.transport.interface import Arrival, PeerUp
@@ -54,3 +54,21 @@ def test_a_command_that_comes_with_the_lane_is_done() -> None:
     member = OTHER.member(0)
     wanted = [("remote_up", member, True), ("take_remote", member, lib.ND_REMOTE_COMMANDS, b"get")]
     assert [row for row in stage.done if row[0] in ("remote_up", "take_remote")] == wanted
+
+
+def test_clusterdown_counts_the_voters_of_a_group() -> None:
+    nodes = tuple(Node(n, f"{n:040x}", "127.0.0.1", 1, 2, 3, 4) for n in range(1, 8))
+    cluster = Cluster("c" * 32, 8, 1, nodes, places=(Place((1, 2, 3), 1),) * 7 + (Place((4, 5, 6), 4),))
+    stage: Any = Stage()
+    said: list[str] = []
+    lanes = MemberLanes(cluster, 1, 0, stage, stage, stage, lambda: 1, said.append, stage, stage)
+    lanes.opened(stage, stage.defer)
+    for up, text in (
+        ((2, 3, 4), "its group needs 2 of 3 nodes, and node 5 and node 6 cannot be reached"),
+        ((5,), "its group has no leader yet, an election is due; try again soon"),
+    ):
+        for number in up:
+            lanes.on_peer(PeerUp(NodeId(nodes[number - 1].node_id), Process(1), 7))
+        while stage.later:
+            stage.later.pop(0)()
+        assert said[-1] == text

@@ -78,6 +78,7 @@ class Waiting(NamedTuple):
 
     noted: int
     places: list[int]
+    vshards: bytes  # as 1024 bits; a replica of others that is still being filled holds up nobody
     ready: asyncio.Future[str]  # the error, or ""
 
 
@@ -130,6 +131,11 @@ class Sidecar(Generic[D]):
     def declarations_max(self) -> int:
         """How many indexes, or tables, every node of the cluster can follow."""
         return PLACES if self.level >= levels.SEARCH_RULES else OLD_DECLARATIONS_MAX
+
+    @property
+    def filling(self) -> bool:
+        """Whether the process runs and has yet to get some of the rows."""
+        return self._link is not None and self.active and self._feed.unscanned() > 0
 
     def leads(self, vshards: bytes) -> bool:
         """Whether this worker leads all of these, as 1024 bits."""
@@ -305,7 +311,8 @@ class Sidecar(Generic[D]):
         for waiting in self._waiting:
             if waiting.ready.done():
                 continue
-            if waiting.noted <= self.taken and not any(map(self._feed.left, waiting.places)):
+            filled = (self._feed.filled(place, waiting.vshards) for place in waiting.places)
+            if waiting.noted <= self.taken and all(filled):
                 waiting.ready.set_result("")
             else:
                 left.append(waiting)
@@ -326,7 +333,7 @@ class Sidecar(Generic[D]):
         if not self._feed.leads(vshards):
             raise Refused(MOVED)
         ready = self._host.loop.create_future()
-        self._waiting.append(Waiting(self._feed.noted(), places, ready))
+        self._waiting.append(Waiting(self._feed.noted(), places, vshards, ready))
         self.pump()
         try:
             if not ready.done():  # mostly it is

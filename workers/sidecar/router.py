@@ -109,6 +109,11 @@ class Router(Generic[C]):
                 return True
         return False
 
+    @property
+    def filling(self) -> bool:
+        """Whether any sidecar is still being filled. The worker should not become a leader until then."""
+        return any(sidecar.filling for sidecar in self._sidecars)
+
     def pump(self) -> None:
         """Sends changed rows to the sidecars that follow them."""
         for sidecar in self._sidecars:
