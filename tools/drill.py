@@ -45,7 +45,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from nodedb_node.admin.orders import CancelMove, Done, MoveGroup, Moving, Transfer, Unpin
+from nodedb_node.admin.orders import CancelMove, Done, MoveGroup, Moving, Pause, Transfer, Unpin
 from nodedb_node.cli.ask import Asked
 from nodedb_node.errors import StartError
 from nodedb_node.membership.cluster import REPLICAS
@@ -117,7 +117,9 @@ class Drill:
     def move(self) -> str:
         if self.cluster.nodes <= REPLICAS:
             raise Failed(f"groups move only among more than {REPLICAS} nodes: give --nodes")
-        asked, groups = Asked(data_dir=str(self.cluster.data_dir(1))), self.settled().groups
+        asked = Asked(data_dir=str(self.cluster.data_dir(1)))
+        asked.order(Pause(True), Done)
+        groups = self.settled().groups
         nodes = self.cluster.places(self.cluster.document(1))
         rows = self.rng.sample(groups, MOVES)
         for row in rows:
@@ -132,7 +134,8 @@ class Drill:
         self.cluster.spawn(node)
         self.settled()
         for row in rows:
-            asked.order(Unpin(row.group), Done)  # the planner moves groups back during the next fault
+            asked.order(Unpin(row.group), Done)
+        asked.order(Pause(False), Done)  # the planner moves groups back during the next fault
         return f"{MOVES} groups moved, and node {node} killed meanwhile"
 
     def kill(self, node: int, name: str) -> str:

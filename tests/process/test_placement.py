@@ -35,7 +35,7 @@ WAIT_S = 90
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     directory = str(tmp_path_factory.mktemp("cluster"))
-    found = Local(directory, 5, 1, free_ports(600) - 100, "mtls", SETTINGS, zones=list("abcab"))
+    found = Local(directory, 5, 1, free_ports(700) - 100, "mtls", SETTINGS, zones=list("abcab"))
     try:
         found.up()
         with redis.Redis(port=found.port(3)) as one:
@@ -190,3 +190,15 @@ def test_a_drained_node_gives_its_groups_to_its_own_zone(cluster):
         verb(cluster, "node drain 1 --wait")
         wait_for(lambda: not cluster.pid(1), "the drained node to end", WAIT_S)
     assert all(4 in row.voters and 1 not in row.learners for row in settled(cluster))
+
+
+def test_the_copies_of_a_removed_node_are_made_again_also_while_paused(cluster):
+    verb(cluster, "placement pause")
+    cluster.spawn(6, "--zone", "b", *verb(cluster, "token create").split()[2:])
+    cluster.nodes = 6
+    cluster.wait_serves(6, time.monotonic() + WAIT_S)
+    cluster.signal(5, signal.SIGKILL)
+    wait_for(lambda: not any(node.reached for node in cluster.document(3).nodes if node.number == 5), "silence", WAIT_S)
+    wait_for(lambda: all(row.leader not in (0, 5) for row in cluster.overview(3).groups), "other leaders", WAIT_S)
+    verb(cluster, "node remove 5")
+    assert {row.voters for row in settled(cluster)} == {(2, 3, 4), (3, 4, 6)}
