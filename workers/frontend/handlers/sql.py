@@ -38,11 +38,13 @@ class Tables:
 
     async def visible(self, user: bytes) -> Visible:
         """Raises Refused for a user who may not ask at all: the PostgreSQL protocol knows no commands."""
-        if not self._asks(user):
-            raise Refused("NOPERM this user has no permissions to run the 'sql' command")
         await self._shared.current()
-        tables = self._service.declared
-        seen = [table for table in tables if self._may(user, table.prefix, READ)]
+        known, tables = self._access.find(user), self._service.declared
+        if known is None or not self._asks(user):
+            raise Refused("NOPERM this user has no permissions to run the 'sql' command")
+        if known.user.reaches_all(b"", READ, "sql"):  # saves a check for each of up to 1,000 tables
+            return Visible(tables, [])
+        seen = [table for table in tables if known.user.reaches_all(table.prefix.encode(), READ, "sql")]
         names = {table.name for table in seen}
         return Visible(seen, [table.name for table in tables if table.name not in names])
 
