@@ -44,6 +44,8 @@
 /* From this level on, writes read elements that follow one of more than 64 KiB correctly (store/coll.c). Any write may do so, so
  * every entry of a cluster at this level has at least this level. */
 #define ND_LEVEL_LONG_OFFSETS 8
+#define ND_LEVEL_UNLABELLED \
+    8                 /* from this level on, the label index also lists series without labels (series/index.h) */
 #define ND_ACL_READ 1 /* the access of a command to a key, as access rules see it */
 #define ND_ACL_WRITE 2
 
@@ -151,6 +153,7 @@ struct nd_cmd {
     uint8_t lacks;        /* it needs some that are not here, and has done nothing */
     size_t parts_bytes;   /* of those that it needs */
     struct nd_cold *cold; /* where they are; NULL = nowhere */
+    bool *all_indexed;    /* by vShard: the label index is known to list all series; NULL below ND_LEVEL_UNLABELLED */
     const nd_reach *reach;  /* NULL, except in some private stores */
     struct nd_guard *guard; /* checks the collections that it opens (store/coll.h); may be NULL */
     nd_waits *waits;        /* it is only to say what it waits for (cmd_waits, typed.h) */

@@ -227,6 +227,8 @@ struct nd_engine {
     struct colds *colds;
     uint64_t vshard_commands[ND_VSHARDS + 1]; /* run by this process; the last: ND_VSHARD_PRIVATE */
     uint32_t cost_ns[ND_COMMAND_ROWS]; /* moving average of each TIMED command, by row; 0 = it has not run here */
+
+    bool all_indexed[ND_VSHARDS]; /* see nd_cmd */
 };
 
 /* Whether transactions may have keys of several workers and groups: not before all versions of the cluster know how. */

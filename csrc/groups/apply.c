@@ -72,6 +72,7 @@ void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv
                 .lacks = LACKS_NOTHING,
                 .parts_bytes = 0,
                 .cold = &e->colds->cold,
+                .all_indexed = e->level >= ND_LEVEL_UNLABELLED ? e->all_indexed : NULL,
                 .reach = e->reach,
                 .guard = damage_guard(e, row->flags & ND_CMD_WRITE, write_level(e)),
                 .waits = NULL};

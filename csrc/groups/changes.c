@@ -31,6 +31,7 @@ void key_changed(nd_engine *e, uint32_t vshard, const nd_arg *key, change how)
 void vshard_changed(nd_engine *e, uint32_t vshard, change how)
 {
     feed_vshard(e, vshard);
+    e->all_indexed[vshard] = false;
     if (how != CHANGE_FLUSHED)
         watch_void(&e->txns->watched, vshard);
     blocking_changed_all(e);

@@ -24,6 +24,7 @@ struct nd_columns {
     uint8_t *has_row;
     uint16_t *vshards;
     int64_t *expires;
+    uint8_t *refused;
 };
 
 static uint16_t u16_at(const uint8_t *p)
@@ -70,6 +71,7 @@ void nd_columns_free(nd_columns *c)
     free(c->has_row);
     free(c->vshards);
     free(c->expires);
+    free(c->refused);
     free(c);
 }
 
@@ -78,6 +80,7 @@ static void grow(nd_columns *c)
     const uint32_t cap = c->cap * 2 + 64;
     c->hashes = resized(c->hashes, cap * sizeof *c->hashes);
     c->has_row = resized(c->has_row, cap);
+    c->refused = resized(c->refused, cap);
     c->vshards = resized(c->vshards, cap * sizeof *c->vshards);
     c->expires = resized(c->expires, cap * sizeof *c->expires);
     for (uint32_t i = 0; i < c->n; i++) {
@@ -92,8 +95,10 @@ static void add(nd_columns *c, uint32_t column, const uint8_t *p, uint32_t len)
 {
     texts *t = &c->columns[column];
     const uint32_t at = t->rows++;
-    if (p && (!json_is_utf8(p, len) || t->len + len > INT32_MAX))
+    if (p && (!json_is_utf8(p, len) || t->len + len > INT32_MAX)) {
         p = NULL;
+        c->refused[at] += c->refused[at] < UINT8_MAX;
+    }
     if (at % 8 == 0)
         t->valid[at / 8] = 0;
     t->valid[at / 8] |= (uint8_t)((p != NULL) << at % 8);
@@ -112,7 +117,7 @@ static void add_row(nd_columns *c, const uint8_t *record, const uint8_t *fields,
 {
     c->vshards[c->rows] = u16_at(record + 6) & (uint16_t)~RECORD_SCANNED;
     memcpy(&c->expires[c->rows], record + 8, 8);
-    c->rows++;
+    c->refused[c->rows++] = 0;
     add(c, 0, record + RECORD_HEADER, u32_at(record + 16));
     for (const uint8_t *p = fields; end - p >= RECORD_FIELD_HEADER;) {
         const uint32_t column = p[0] + 1u, len = u32_at(p + 4);
@@ -160,8 +165,25 @@ uint64_t nd_columns_take(nd_columns *c, uint32_t place, const uint8_t *records, 
         if (c->has_row[c->changes++])
             add_row(c, p, p + RECORD_HEADER + key_len, p + size);
     }
-    *out = (nd_batch){c->changes, c->rows, emptied, c->hashes, c->has_row, c->vshards, c->expires};
+    *out = (nd_batch){c->changes, c->rows, emptied, c->hashes, c->has_row, c->vshards, c->expires, c->refused};
     return at;
+}
+
+uint32_t nd_columns_places(const uint8_t *records, uint64_t len, uint16_t *places, bool *empties)
+{
+    uint8_t seen[(UINT16_MAX + 1) / 8] = {0};
+    uint32_t n = 0;
+    *empties = false;
+    for (uint64_t at = 0; at + RECORD_HEADER <= len && u32_at(records + at) >= RECORD_HEADER;
+         at += u32_at(records + at)) {
+        const uint16_t place = u16_at(records + at + 4);
+        if (place == RECORD_ALL)
+            *empties = true;
+        else if (!(seen[place / 8] >> place % 8 & 1))
+            places[n++] = place;
+        seen[place / 8] |= (uint8_t)(1u << place % 8);
+    }
+    return n;
 }
 
 void nd_columns_texts(const nd_columns *c, uint32_t column, nd_texts *out)

@@ -20,10 +20,14 @@ typedef struct nd_batch {
     const uint8_t *has_row;  /* of each change */
     const uint16_t *vshards; /* of each row */
     const int64_t *expires;  /* of each row, in ms; 0 = never */
+    const uint8_t *refused;  /* of each row: how many of its values are NULL because they are not UTF-8 */
 } nd_batch;
 /* Reads records, and keeps those of the table in this place until the next call: returns how many bytes it read. It stops behind a vShard that
  * is emptied. 0 with len > 0: these are no records. */
 uint64_t nd_columns_take(nd_columns *c, uint32_t place, const uint8_t *records, uint64_t len, nd_batch *out);
+/* Writes the distinct places of the records to `places`, which has room for one per record, and returns their number. *empties: a record
+ * empties a vShard in all tables. */
+uint32_t nd_columns_places(const uint8_t *records, uint64_t len, uint16_t *places, bool *empties);
 
 typedef struct nd_texts {
     const uint8_t *valid; /* bits */

@@ -30,7 +30,8 @@ typedef struct part {
 typedef struct txn {
     struct txn *next;
     uint32_t id, n;
-    uint32_t tries; /* that did not hold all in time: large values take theirs */
+    uint32_t tries;   /* that did not hold all in time: large values take theirs */
+    uint64_t arrival; /* how many were added before it */
     nd_tx tx;
     enum stage stage;
     bool at_once;                          /* it is ordered while its claims are under way */
@@ -41,12 +42,20 @@ typedef struct txn {
     part *parts;
 } txn;
 
+typedef struct paused {
+    uint64_t token, until_ms;
+    uint64_t arrival; /* of the first transaction that waits for it */
+} paused;
+
 struct nd_sequencer {
     uint64_t epoch, count; /* epoch 0: it does not lead */
     uint32_t n;
     txn *first, **end; /* in order of arrival */
     bool more;
     bool logs; /* an order goes into the log: what is to be settled goes with it */
+    uint64_t arrivals;
+    uint32_t pauses_n;
+    paused pauses[ND_PAUSES_MAX]; /* oldest first */
 };
 
 nd_sequencer *nd_sequencer_new(void)
@@ -109,6 +118,7 @@ static txn *add(nd_sequencer *o, uint32_t id, const uint16_t *vshards, uint32_t 
     txn *t = calloc(1, sizeof *t);
     ND_ASSERT(t);
     t->id = id;
+    t->arrival = o->arrivals++;
     add_parts(t, vshards, n);
     *o->end = t;
     o->end = &t->next;
@@ -153,6 +163,56 @@ static txn *find(const nd_sequencer *o, uint32_t id)
         t = t->next;
     return t;
 }
+
+/* ---- pauses ---- */
+
+static void end_pause(nd_sequencer *o, uint32_t i)
+{
+    memmove(&o->pauses[i], &o->pauses[i + 1], (--o->pauses_n - i) * sizeof *o->pauses);
+}
+
+static void expire_pauses(nd_sequencer *o, uint64_t now_ms)
+{
+    for (uint32_t i = o->pauses_n; i-- > 0;)
+        if (o->pauses[i].until_ms <= now_ms)
+            end_pause(o, i);
+}
+
+static uint32_t find_pause(const nd_sequencer *o, uint64_t token)
+{
+    uint32_t i = 0;
+    while (i < o->pauses_n && o->pauses[i].token != token)
+        i++;
+    return i;
+}
+
+/* A pause holds back only later transactions, so a stream of overlapping pauses starves none. */
+static bool is_paused(const nd_sequencer *o, const txn *t) { return o->pauses_n && o->pauses[0].arrival <= t->arrival; }
+
+bool nd_sequencer_pause(nd_sequencer *o, uint64_t token, uint64_t now_ms, uint64_t until_ms)
+{
+    expire_pauses(o, now_ms);
+    const uint32_t i = find_pause(o, token);
+    if (i == ND_PAUSES_MAX)
+        return false;
+    if (i == o->pauses_n)
+        o->pauses[o->pauses_n++] = (paused){token, until_ms, o->arrivals};
+    for (const txn *t = o->first; t; t = t->next) {
+        const bool held_back = t->stage == WAITS && t->arrival >= o->pauses[i].arrival;
+        if (!held_back && t->stage != SETTLES && t->stage != ENDS)
+            return false;
+    }
+    return true;
+}
+
+void nd_sequencer_resume(nd_sequencer *o, uint64_t token)
+{
+    const uint32_t i = find_pause(o, token);
+    if (i < o->pauses_n)
+        end_pause(o, i);
+}
+
+uint64_t nd_sequencer_begun(const nd_sequencer *o) { return o->count; }
 
 /* ---- what is due ---- */
 
@@ -229,7 +289,7 @@ static bool admit(const run *r, txn *t, const uint64_t busy[WORDS])
     uint64_t shared = 0;
     for (uint32_t i = 0; i < WORDS; i++)
         shared |= (busy[i] | r->holds[i]) & t->vshards[i];
-    if (shared || t->again_ms > r->now_ms)
+    if (shared || t->again_ms > r->now_ms || is_paused(r->o, t))
         return false;
     t->tx = (nd_tx){r->o->epoch, ++r->o->count};
     t->since_ms = r->now_ms;
@@ -311,6 +371,7 @@ bool nd_sequencer_run(nd_sequencer *o, uint64_t now_ms, nd_due_fn fn, void *ctx)
     run r = {.o = o, .now_ms = now_ms, .fn = fn, .ctx = ctx, .logs = o->logs};
     uint64_t busy[WORDS] = {0};
     o->more = o->logs = false;
+    expire_pauses(o, now_ms);
     if (o->epoch == 0)
         return false;
     for (const txn *t = o->first; t; t = t->next)

@@ -17,9 +17,10 @@
 #define ND_SEQUENCER_H
 #include "base/nd.h"
 
-#define ND_HOLD_MS 300  /* claims without an order end then; of later tries later */
-#define ND_AGAIN_MS 500 /* a question without an answer is asked again after it */
-#define ND_LATER_MS 50  /* a step that could not be done is tried again after it */
+#define ND_HOLD_MS 300    /* claims without an order end then; of later tries later */
+#define ND_AGAIN_MS 500   /* a question without an answer is asked again after it */
+#define ND_LATER_MS 50    /* a step that could not be done is tried again after it */
+#define ND_PAUSES_MAX 256 /* at one time */
 #define ND_SETTLE_MS \
     50 /* a transaction is settled with the next order, for which the log is written anyway, or after it */
 
@@ -98,4 +99,11 @@ void nd_sequencer_answer(nd_sequencer *o, const nd_due_step *step, enum nd_answe
 void nd_sequencer_lost(nd_sequencer *o, uint32_t vshard_first, uint32_t vshard_last);
 /* A group asks about the open claim of a transaction. True: nobody here will end it, as the transaction was never ordered. */
 bool nd_sequencer_forsaken(nd_sequencer *o, nd_tx tx, uint32_t vshard);
+
+/* Until until_ms, transactions that are added after this call do not begin. Calling it again with the same token continues the pause.
+ * Returns true when all earlier transactions are over, so that none is partly applied. */
+bool nd_sequencer_pause(nd_sequencer *o, uint64_t token, uint64_t now_ms, uint64_t until_ms);
+void nd_sequencer_resume(nd_sequencer *o, uint64_t token);
+/* How many attempts this leader has begun. If it is the same as when a pause returned true, nothing was applied since. */
+uint64_t nd_sequencer_begun(const nd_sequencer *o);
 #endif

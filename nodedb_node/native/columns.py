@@ -29,6 +29,7 @@ class Batch(NamedTuple):
     has_row: bytes
     vshards: bytes  # u16
     expires: bytes  # i64, in ms; 0 = never
+    refused: bytes  # u8: how many values are NULL because they are not UTF-8
     columns: list[Texts]  # the first one has the keys
 
 
@@ -61,6 +62,7 @@ class ColumnReader:
             _bytes(b.has_row, b.changes),
             _bytes(b.vshards, 2 * b.rows),
             _bytes(b.expires, 8 * b.rows),
+            _bytes(b.refused, b.rows),
             columns,
         )
 
@@ -68,6 +70,13 @@ class ColumnReader:
         t = self._texts
         lib.nd_columns_texts(self._handle, column, t)
         return Texts(_bytes(t.valid, (rows + 7) // 8), _bytes(t.offsets, 4 * (rows + 1)), _bytes(t.bytes, t.bytes_n))
+
+
+def places_in(records: bytes) -> tuple[list[int], bool]:
+    """The places of the tables that these records change, and whether a record empties a vShard in all tables."""
+    places, empties = ffi.new("uint16_t[]", len(records) // 20 + 1), ffi.new("bool *")
+    count = lib.nd_columns_places(records, len(records), places, empties)
+    return ffi.unpack(places, count), bool(empties[0])
 
 
 def _bytes(pointer: Any, size: int) -> bytes:

@@ -246,9 +246,62 @@ static uint32_t history(uint64_t seed)
     return done;
 }
 
+/* Answers every step at once, except slices while *ctx says so. */
+typedef struct willing {
+    nd_sequencer *o;
+    bool holds_slices;
+    uint32_t results;
+} willing;
+
+static void answer_at_once(void *ctx, const nd_due_step *step)
+{
+    willing *w = ctx;
+    if (step->what == ND_DUE_RESULT)
+        w->results++;
+    else if (step->what != ND_DUE_FORGET && !(step->what == ND_DUE_SLICE && step->part == 1 && w->holds_slices))
+        nd_sequencer_answer(w->o, step, ND_DONE, 0);
+}
+
+static void run_until_idle(willing *w, uint64_t now_ms)
+{
+    while (nd_sequencer_run(w->o, now_ms, answer_at_once, w))
+        ;
+}
+
+static void test_pauses(void)
+{
+    willing w = {nd_sequencer_new(), true, 0};
+    nd_sequencer_lead(w.o, 1);
+    nd_sequencer_add(w.o, 1, (uint16_t[]){0, 1}, 2, 9000, true);
+    run_until_idle(&w, 0);
+    ND_ASSERT(!nd_sequencer_pause(w.o, 7, 0, 1000)); /* half of the first transaction is applied */
+    nd_sequencer_add(w.o, 2, (uint16_t[]){2, 3}, 2, 9000, true);
+    w.holds_slices = false;
+    run_until_idle(&w, ND_AGAIN_MS);
+    ND_ASSERT(w.results == 1 && nd_sequencer_pause(w.o, 7, ND_AGAIN_MS, 1000) && nd_sequencer_begun(w.o) == 1);
+
+    /* A later pause waits for the transaction that the first one held back. */
+    ND_ASSERT(!nd_sequencer_pause(w.o, 8, 600, 2000));
+    nd_sequencer_add(w.o, 3, (uint16_t[]){4, 5}, 2, 9000, true);
+    nd_sequencer_resume(w.o, 7);
+    run_until_idle(&w, 600);
+    ND_ASSERT(w.results == 2 && nd_sequencer_pause(w.o, 8, 600, 2000));
+
+    /* Nobody ends it: it expires, and the count tells. */
+    run_until_idle(&w, 2000);
+    ND_ASSERT(w.results == 3 && nd_sequencer_begun(w.o) == 3);
+
+    /* What a former leader has ordered counts, although it is found after the pause began. */
+    ND_ASSERT(nd_sequencer_pause(w.o, 9, 2000, 3000));
+    nd_sequencer_found(w.o, 4, (nd_tx){0, 1}, (uint16_t[]){0, 1}, 2, false);
+    ND_ASSERT(!nd_sequencer_pause(w.o, 9, 2000, 3000));
+    nd_sequencer_free(w.o);
+}
+
 int main(int argc, char **argv)
 {
     uint32_t done = 0, seeds = argc > 1 ? (uint32_t)atoi(argv[1]) : 300;
+    test_pauses();
     for (uint32_t seed = 0; seed < seeds; seed++)
         done += history(seed);
     fprintf(stderr, "%u of %u transactions were done\n", done, seeds * TXNS);

@@ -114,6 +114,32 @@ def test_users_see_the_tables_that_they_may_read(node: Node) -> None:
         assert refused(client, "SELECT 1") == "42501"
 
 
+@pytest.mark.parametrize("command", ["ACL DELUSER", "CLIENT KILL USER"])
+def test_revoking_a_user_ends_its_connections(node: Node, command: str) -> None:
+    admin = node.client()
+    admin.execute_command("ACL", "SETUSER", "bo", "on", ">old", "+sql")
+    with connected(node, user="bo", password="old") as revoked, connected(node) as other:
+        assert admin.execute_command(*command.split(), "bo") == 1
+        admin.execute_command("ACL", "SETUSER", "bo", "on", "resetpass", ">new", "+sql")
+        with pytest.raises(psycopg.OperationalError):
+            revoked.execute("SELECT 1")
+        assert revoked.closed and rows(other, "SELECT 1") == [(1,)]
+
+
+def test_samples_are_instants_in_every_time_zone(node: Node) -> None:
+    node.client().ts().add("power:1", 1_768_519_800_000, 1)  # 23:30 on 15 January in UTC; it has no labels
+    counted = "SELECT count(*), min(ts)::text FROM power WHERE ts >= '2026-01-16 00:00:00+01' AND ts < now()"
+    with connected(node) as client:
+        again(lambda: client.execute("CREATE TABLE IF NOT EXISTS power () WITH (prefix = 'power:', type = 'series')"))
+        for zone, shown in {
+            "UTC": "15 23:30:00",
+            "Europe/Berlin": "16 00:30:00+01",
+            "GMT+02:30": "15 21:00:00-02:30",
+        }.items():
+            client.execute(f"SET TIME ZONE '{zone}'")
+            assert rows(client, counted) == [(1, f"2026-01-{shown}")]
+
+
 def test_the_port_is_back_after_its_process_has_died(node: Node) -> None:
     client, worker = connected(node), node.pids()["worker-0"]
     children = Path(f"/proc/{worker}/task/{worker}/children").read_text().split()

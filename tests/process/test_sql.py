@@ -4,8 +4,11 @@ import json
 import os
 import random
 import signal
+import threading
 import urllib.request
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -117,6 +120,51 @@ def test_totals_are_those_of_all_rows_while_a_process_dies(node: Node) -> None:
         assert found == [[0, 12_000, 143_988_000, b"many:9998"], [1, 12_000, 144_000_000, b"many:9999"]]
         if turn % 2:
             os.kill(children(node.pids()[f"worker-{turn // 2 % 2}"])[0], signal.SIGKILL)
+
+
+def test_a_statement_sees_each_transaction_whole(node: Node) -> None:
+    """Transfers between workers, and within one vShard over more rows than the feed sends at once."""
+    client, stop = node.client(), threading.Event()
+    apart, together = [f"bank:{n}" for n in range(20)], [f"bank:{{one}}{n}" for n in range(600)]
+    sql(client, "CREATE TABLE IF NOT EXISTS bank (balance bigint) WITH (prefix = 'bank:')")
+    script = "for i, key in ipairs(KEYS) do redis.call('HINCRBY', key, 'balance', i <= #KEYS / 2 and -1 or 1) end"
+
+    def transfer(keys: list[str], count: int, scripted: bool) -> None:
+        writer, rng = node.client(), random.Random(run_seed())
+        while not stop.is_set():
+            chosen, pipe = rng.sample(keys, count), writer.pipeline()
+            for place, key in enumerate(() if scripted else chosen):
+                pipe.hincrby(key, "balance", -1 if place < count / 2 else 1)
+            with suppress(redis.RedisError):  # whether it was done or not, the total stays
+                writer.eval(script, count, *chosen) if scripted else pipe.execute()
+
+    kinds = [(apart, 2, False), (apart, 8, False), (apart, 4, True), (together, 600, True)]
+    with ThreadPoolExecutor(len(kinds)) as threads:
+        writers, states = [threads.submit(transfer, *kind) for kind in kinds], set()
+        try:
+            for turn in range(30):
+                ((total, state),) = sql(client, "SELECT coalesce(sum(balance), 0), sum(balance * balance) FROM bank")
+                assert total == 0
+                states.add(state)
+                if turn == 20:
+                    os.kill(node.pids()["worker-0"], signal.SIGKILL)  # it has the sequencer
+        finally:
+            stop.set()
+    assert [writer.result() for writer in writers] and len(states) > 5, "the transfers went on meanwhile"
+
+
+def test_series_without_labels_have_rows(node: Node) -> None:
+    """The first statement finds the index complete, so the later ones rely on it alone."""
+    client, keys = node.client(), "SELECT key FROM bare ORDER BY key"
+    sql(client, "CREATE TABLE IF NOT EXISTS bare (host text) WITH (prefix = 'bare:', type = 'series')")
+    assert sql(client, keys) == []
+    for name in "abcd":
+        client.ts().add(f"bare:{name}", 1, 1, labels={"host": "x"} if name == "c" else None)
+    client.ts().alter("bare:b", labels={"host": "x"})
+    client.execute_command("TS.ALTER", "bare:c", "LABELS")
+    client.rename("bare:d", "bare:e")
+    client.copy("bare:a", "bare:f")
+    assert sql(client, keys) == [[b"bare:" + name] for name in (b"a", b"b", b"c", b"e", b"f")]
 
 
 # Proves: M15, M17

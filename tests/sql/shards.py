@@ -22,7 +22,7 @@ from workers.sql.execute import Query
 from workers.sql.peers import Home
 from workers.sql.table import Column, Table
 from workers.sql.tables import Tables
-from workers.sql.wire import Fragment, Gather, Question, Scan, Series, Told, Visible
+from workers.sql.wire import DUCKDB, Fragment, Gather, Question, Scan, Series, Told, Visible
 
 KINDS = {"string": "VARCHAR", "int64": "BIGINT", "int32": "INTEGER", "double": "DOUBLE", "date32[day]": "DATE"}
 DB = open_database(256 << 20)
@@ -50,7 +50,7 @@ class Shards:
     def __init__(self, tables: list[Table], count: int, bytes_max: int = 1 << 30) -> None:
         self.now_ms = 1000
         self.tables = tables
-        self.shelves = [Tables(bytes_max, bytes(16), DB.cursor(), lambda: self.now_ms) for _ in range(count)]
+        self.shelves = [Tables(bytes_max, bytes(16), lambda: self.now_ms) for _ in range(count)]
         self.homes = [Home((node, 0), DB, shelf, self) for node, shelf in enumerate(self.shelves)]
         self.stores: Sequence[Harness] = ()  # with time series: each has an equal run of the vShards
         self.serving = self.homes  # those that answer for vShards
@@ -59,11 +59,11 @@ class Shards:
         for shelf in self.shelves:
             shelf.open(dict(enumerate(table for table in tables if table.kept)))
 
-    def ask(self, text: str, hidden: list[str] | None = None) -> Any:
+    def ask(self, text: str, hidden: list[str] | None = None, parameters=(), dialect=DUCKDB) -> Any:
         """The answer as a table of Arrow; raises SqlError."""
 
         async def run() -> Any:
-            query = Query(self.homes[0], Visible(self.tables, hidden or []), text, 1000)
+            query = Query(self.homes[0], Visible(self.tables, hidden or []), text, 1000, parameters, dialect)
             try:
                 return await asyncio.to_thread(query.run)
             finally:

@@ -3,7 +3,7 @@
 import pytest
 
 from workers.sql.ddl import Create, Drop, parse
-from workers.sql.lexer import Pieces, SqlError, filled, pieces, unqualified
+from workers.sql.lexer import Pieces, SqlError, pieces, unqualified
 from workers.sql.table import Column
 
 
@@ -42,6 +42,8 @@ def test_tables_are_dropped_by_name() -> None:
         ("CREATE TABLE a (b text) WITH (color = 'a')", "22023"),
         (f"CREATE TABLE {'a' * 64} (b text) WITH (prefix = 'a')", "42622"),
         ("CREATE VIEW a AS SELECT 1", "0A000"),
+        ("CREATE TABLE a (b bigint UNIT 's') WITH (prefix = 'a')", "22023"),
+        ("CREATE TABLE a (b timestamp UNIT 'days') WITH (prefix = 'a')", "22023"),
         ("DROP TABLE", "42601"),
         ("CREATE TABLE other.a (b text) WITH (prefix = 'a')", "3F000"),
     ],
@@ -52,13 +54,6 @@ def test_what_cannot_be_declared_says_why(text: str, code: str) -> None:
     assert refused.value.code == code
 
 
-def test_parameters_take_their_places_but_in_texts() -> None:
-    text = "SELECT '$1', \"$1\", a$1, /* $1 */ $1, $2 -- $2"
-    assert filled(text, ["it's", None]) == "SELECT '$1', \"$1\", a$1, /* $1 */ 'it''s', NULL -- $2"
-    with pytest.raises(SqlError, match=r"\$3"):
-        filled("SELECT $3", ["a"])
-
-
 @pytest.mark.parametrize("begun", ["/*", "$a$ $b", "'", '"', "e'", "$"])
 def test_what_has_no_end_takes_no_time(begun: str) -> None:
     """One that looked for each end anew would take an hour."""
@@ -67,6 +62,7 @@ def test_what_has_no_end_takes_no_time(begun: str) -> None:
 
 def test_a_second_statement_is_seen() -> None:
     texts = {"SELECT 1;": False, "SELECT ';' /* ; */ ; ;": False, "SELECT 1; SELECT 2": True, "SELECT 1 --\r; x": True}
+    texts |= {"SELECT 1 /* /* */ ; */": False, "SELECT 1 /* /* */ ' */; SELECT 2 --'": True}
     assert {text: Pieces(text).several for text in texts} == texts
 
 

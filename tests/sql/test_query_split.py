@@ -172,7 +172,7 @@ def test_a_join_may_have_more_rows_than_one_process_takes(joined: Shards, monkey
     whole = answers(joined, text, False, monkeypatch)
     monkeypatch.setattr(exchange, "MOVED_BYTES_MAX", 15_000)
     assert answers(joined, text, True, monkeypatch) == whole
-    with pytest.raises(SqlError, match="other processes' rows"):
+    with pytest.raises(SqlError, match="rows from other processes"):
         answers(joined, text, False, monkeypatch)
 
 

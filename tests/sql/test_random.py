@@ -10,7 +10,7 @@ from tests.seeds import run_seed
 from tests.sql import statements
 from tests.sql.shards import holding
 from workers.sql import execute, series, snapshot
-from workers.sql.database import named
+from workers.sql.statement import default_name
 
 
 @pytest.mark.slow
@@ -28,7 +28,7 @@ def test_random_statements_answer_what_duckdb_does_on_all_rows(tmp_path: Path, m
             text = statements.statement(rng)
             monkeypatch.setattr(execute, "SPLIT_BYTES", rng.choice((0, 0, 0, 0, 1 << 30)))
             found, wanted = shards.ask(text), plain.sql(text).to_arrow_table()
-            assert found.schema.equals(wanted.rename_columns(named(wanted.schema)).schema), text
+            assert found.schema.equals(wanted.rename_columns([*map(default_name, wanted.column_names)]).schema), text
             assert statements.agree(text, statements.rows_of(found), statements.rows_of(wanted)), text
             assert shards.way != "again", text
     assert all(shards.ways[way] > 10 for way in ("pulled", "split", "broadcast", "shuffled")), shards.ways

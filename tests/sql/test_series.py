@@ -78,7 +78,7 @@ def test_samples_are_added_up_where_they_are(cpu: Shards, monkeypatch: pytest.Mo
     monkeypatch.setattr(execute, "SPLIT_BYTES", 1 << 30)
     monkeypatch.setattr(exchange, "MOVED_BYTES_MAX", 5000)
     assert rows_of(cpu.ask("SELECT avg(value) FROM cpu")) == [(49.5,)]
-    with pytest.raises(SqlError, match="other processes' rows"):
+    with pytest.raises(SqlError, match="rows from other processes"):
         cpu.ask("SELECT median(value) FROM cpu")
 
 
@@ -112,3 +112,14 @@ def test_series_are_listed_some_at_a_time(tmp_path: Any) -> None:
 )
 def test_only_what_must_hold_bounds_the_times(condition: str, found: tuple[int, int]) -> None:
     assert series.bounds(condition) == found
+
+
+def test_series_without_labels_have_rows_and_stale_markers_are_null(tmp_path) -> None:
+    """The store writes at no apply level here, so these series are like those of older versions: not in the index."""
+    shards = Shards([], 1)
+    with shards.with_series(tmp_path, "host"):
+        for key, value in ((b"cpu:1", b"3"), (b"cpu:2", b"nan"), (b"other:1", b"9")):
+            shards.stores[0].run(b"TS.ADD", key, b"1", value)
+        shards.stores[0].run(b"TS.ADD", b"cpu:3", b"1", b"1", b"LABELS", b"host", b"a")
+        assert rows_of(shards.ask("SELECT count(*), count(value), max(value), count(host) FROM cpu")) == [(3, 2, 3, 1)]
+        assert rows_of(shards.ask("SELECT count(*) FROM cpu WHERE value > 100")) == [(0,)]

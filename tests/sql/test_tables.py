@@ -3,19 +3,21 @@
 import asyncio
 import random
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import Mock
 
 import duckdb
 import pytest
 
 from tests.seeds import run_seed
-from tests.sql.shards import Shards, emptied, record
+from tests.sql.shards import LOOP, Shards, emptied, record
 from workers import resp
 from workers.sql import cancellation, columns, reply
 from workers.sql.database import open_database
 from workers.sql.lexer import SqlError
-from workers.sql.session import Answer
+from workers.sql.session import Answer, Session
 from workers.sql.table import Column, Table
+from workers.sql.wire import Visible
 
 PEOPLE = [Column("name", "VARCHAR", "name"), Column("age", "BIGINT", "age"), Column("seen", "DATE", "seen")]
 
@@ -88,6 +90,23 @@ def test_errors_have_the_codes_of_postgresql() -> None:
         with pytest.raises(SqlError) as refused:
             shards.ask(text if people_ else "", hidden=["secret"])
         assert refused.value.code == code, text
+
+
+def test_a_client_cannot_raise_its_timeout_above_the_node_s(monkeypatch: pytest.MonkeyPatch) -> None:
+    threads = ThreadPoolExecutor(1)
+    monkeypatch.setattr("workers.sql.session.THREADS", threads)
+
+    async def visible(*_):
+        return Visible([], [])
+
+    async def run() -> None:
+        session = Session(Mock(home=Shards([], 1).homes[0], timeout_ms=50, visible=visible), b"ann")
+        await session.answer("SET statement_timeout = 999999999")
+        with pytest.raises(SqlError, match="statement timeout"):
+            await session.answer("SELECT count(*) FROM range(10000000000) a(x), range(1000) b(y) WHERE x%7=y%13")
+        await asyncio.to_thread(threads.shutdown)
+
+    LOOP.run(run())
 
 
 def test_an_error_is_short_whatever_duckdb_says() -> None:

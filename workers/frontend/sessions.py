@@ -28,6 +28,7 @@ from nodedb_node.native.clients import ClientsEngine
 from nodedb_node.native.engine import Engine, PythonCommand
 from nodedb_node.native.page import Page
 from nodedb_node.native.scripts import Scripts
+from nodedb_node.native.sequencer import SequencerEngine
 from nodedb_node.native.shm import SharedMemory
 from nodedb_node.native.store import Store
 from nodedb_node.native.tracking import Receiver, Tracking, Tracks
@@ -352,6 +353,8 @@ class Sessions:
         self.cold = Cold(host, self.call, self._go_on)
         tables = sql.Tables(host.access, self.sql, self.indexes)
         self.sql.visible, self.sql.declare = tables.visible, tables.declare
+        host.access.on_deleted = self.sql.user_deleted
+        self.sql.sequencer = SequencerEngine(host.engine, self.flush)
         self.sql.enter = partial(enter, host.access, clients.protected_mode)
         self._sessions: dict[int, Session] = {}
         self._calls: dict[int, asyncio.Future[bytes]] = {}

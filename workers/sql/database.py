@@ -5,8 +5,6 @@ Invariant: no question reads files, settings or Python's variables, whatever its
 
 from __future__ import annotations
 
-import re
-from collections.abc import Sequence
 from typing import Any
 
 import duckdb
@@ -14,21 +12,27 @@ import pyarrow as pa
 
 from workers.sidecar.link import Refused
 from workers.sql.cancellation import CANCELLED
-from workers.sql.lexer import SqlError
+from workers.sql.lexer import SqlError, literal
+from workers.sql.wire import Dialect
 
 ROWS_MAX = 1_000_000  # of an answer
 ANSWER_BYTES_MAX = 256 << 20
 BATCH_ROWS = 10_000
 MESSAGE_MAX = 1_000  # letters of an error, in which duckdb may quote any value
 # Processes run each other's fragments only if this is equal: hashes and the states of aggregates change with duckdb.
-ENGINE = f"fragments 2, duckdb {duckdb.__version__}"
+ENGINE = f"fragments 3, duckdb {duckdb.__version__}"
 CLOSED: dict[str, str | bool | int | float | list[str]] = {
     "threads": 1,  # or one query would take the workers' cores
     "enable_external_access": "false",
     "python_enable_replacements": "false",
+    "autoinstall_known_extensions": "false",
+    "autoload_known_extensions": "false",
     "temp_directory": "",
 }
-UTC = "SET GLOBAL TimeZone = 'UTC'"  # or times would depend on where the node is
+POSTGRES = {"integer_division": "true", "ieee_floating_point_ops": "false", "default_null_order": "'postgres'"}
+# The default zone must not depend on where the node runs. Only `connect` changes the settings that stay unlocked.
+LOCK = f"SET GLOBAL TimeZone = 'UTC'; SET allowed_configs = {['TimeZone', *POSTGRES]}; SET lock_configuration = true"
+READ_ONLY = "0A000", "SQL is read-only: write rows as keys, with commands such as HSET"
 STATES = {
     duckdb.ParserException: "42601",
     duckdb.SyntaxException: "42601",
@@ -59,14 +63,22 @@ WORDS = {  # by SQLSTATE; all others are ERR
     "57P03": "CLUSTERDOWN",
 }
 PASSING = ("40001", "57P03")  # to be asked again in a moment
-CALL = re.compile(r'"?([a-z_]\w*)"?\(.*\)$', re.DOTALL)
 
 
 def open_database(bytes_max: int) -> duckdb.DuckDBPyConnection:
     """One for all queries of a process."""
     db = duckdb.connect(config=CLOSED | {"memory_limit": f"{max(64, bytes_max >> 20)}MiB"})
-    db.execute(f"{UTC}; SET lock_configuration = true")
+    db.execute(LOCK)
     return db
+
+
+def connect(db: duckdb.DuckDBPyConnection, dialect: Dialect) -> duckdb.DuckDBPyConnection:
+    """A new cursor with the dialect's settings."""
+    settings = POSTGRES | {"TimeZone": literal(dialect.zone)} if dialect.postgres else {}
+    cursor = db.cursor()
+    if settings:
+        cursor.execute("; ".join(f"SET SESSION {name} = {value}" for name, value in settings.items()))
+    return cursor
 
 
 def explained(error: Exception) -> SqlError:
@@ -82,12 +94,14 @@ def explained(error: Exception) -> SqlError:
     code = next((code for kind_, code in STATES.items() if isinstance(error, kind_)), "XX000")
     if code == "42883" and message.startswith("Table with name"):
         return SqlError("42P01", f'relation "{message.split()[3]}" does not exist')
+    if message.startswith("Division by zero"):
+        return SqlError("22012", "division by zero")
+    if message.startswith("More than one row returned by a subquery"):
+        return SqlError("21000", "more than one row returned by a subquery used as an expression")
     if code == "57014":
         return SqlError(*CANCELLED)
     if code == "53200":
-        return SqlError(
-            code, "the query needs more memory than it may have: ask for less, or raise [index] memory_bytes_max"
-        )
+        return SqlError(code, "the query ran out of memory: read less data, or raise [index] memory_bytes_max")
     return SqlError(code, message or kind, hint)
 
 
@@ -96,19 +110,13 @@ def refusal(error: SqlError) -> str:
     return f"{WORDS.get(error.code, 'ERR')} {error.message}" + (f" ({error.hint})" if error.hint else "")
 
 
-def named(schema: pa.Schema) -> list[str]:
-    """The names of an answer's columns, where the client gave none as PostgreSQL has them: `count`, not
-    `count_star()`."""
-    calls = (CALL.match(name) for name in schema.names)
-    return [call[1].removesuffix("_star") if call else name for call, name in zip(calls, schema.names, strict=True)]
-
-
-def bound(cursor: duckdb.DuckDBPyConnection, text: str, parameters: Sequence[str | None] = ()) -> Any:
-    """A question as duckdb understands it. What it would write is refused: all clients share the database."""
+def bound(cursor: duckdb.DuckDBPyConnection, text: str) -> Any:
+    """The relation of a query that statement.py has prepared. All clients share the database, so the query runs in a
+    read-only transaction, which a single query cannot end."""
     cursor.execute("BEGIN TRANSACTION READ ONLY")
-    found = cursor.sql(text, params=list(parameters) or None)
+    found = cursor.sql(text)
     if found is None:
-        raise SqlError("0A000", "this statement has no rows: this SQL reads, and rows are written as keys")
+        raise SqlError(*READ_ONLY)
     return found
 
 
@@ -119,7 +127,7 @@ def collected(reader: Any) -> pa.Table:
         rows, size = rows + batch.num_rows, size + batch.nbytes
         if rows > ROWS_MAX or size > ANSWER_BYTES_MAX:
             raise SqlError(
-                "54000", f"the answer has more than {ROWS_MAX} rows or {ANSWER_BYTES_MAX >> 20} MiB", "add a LIMIT"
+                "54000", f"the result has more than {ROWS_MAX} rows or {ANSWER_BYTES_MAX >> 20} MiB", "add a LIMIT"
             )
         found.append(batch)
-    return pa.Table.from_batches(found, schema=reader.schema).rename_columns(named(reader.schema))
+    return pa.Table.from_batches(found, schema=reader.schema)

@@ -2,10 +2,23 @@
 
 from __future__ import annotations
 
-from msgspec import Struct
+import json
+
+from msgspec import Struct, structs
 
 from workers.sql.lexer import Pieces, SqlError
-from workers.sql.table import KEY, ROW_TYPES, SAMPLE, SERIES, Column, Table
+from workers.sql.table import (
+    DIGITS_MAX,
+    FIELDS_MAX,
+    KEY,
+    NUMERIC_SCALE,
+    ROW_TYPES,
+    SAMPLE,
+    SERIES,
+    UNITS,
+    Column,
+    Table,
+)
 
 COLUMNS_MAX = 200
 NAME_BYTES_MAX = 63  # as in PostgreSQL
@@ -50,7 +63,7 @@ def parse(text: str) -> Create | Drop:
     pieces = Pieces(text)
     creates = pieces.word("CREATE", "DROP") == "CREATE"
     if not pieces.word("TABLE"):
-        raise SqlError("0A000", f"{'CREATE' if creates else 'DROP'} is known for tables only, not for {pieces.near()}")
+        raise SqlError("0A000", f"{'CREATE' if creates else 'DROP'} supports only TABLE, not {pieces.near()}")
     found = _create(pieces) if creates else _drop(pieces)
     if pieces:
         raise SqlError("42601", f"syntax error at {pieces.near()}")
@@ -60,17 +73,17 @@ def parse(text: str) -> Create | Drop:
 def _name(pieces: Pieces, what: str) -> str:
     name = pieces.name(what)
     if len(name.encode(errors="replace")) > NAME_BYTES_MAX:
-        raise SqlError("42622", f"{what} has at most {NAME_BYTES_MAX} bytes")
+        raise SqlError("42622", f"{what} can have at most {NAME_BYTES_MAX} bytes")
     return name
 
 
 def _table(pieces: Pieces) -> str:
     """It may stand behind the schema `public`."""
-    name = _name(pieces, "the table's name")
+    name = _name(pieces, "a table name")
     if pieces.word("."):
         if name != "public":
-            raise SqlError("3F000", f'schema "{name}" does not exist: tables are in the schema public')
-        name = _name(pieces, "the table's name")
+            raise SqlError("3F000", f'schema "{name}" does not exist: all tables are in the schema public')
+        name = _name(pieces, "a table name")
     return name
 
 
@@ -90,52 +103,73 @@ def _create(pieces: Pieces) -> Create:
     if unless_there:
         pieces.expect("NOT")
         pieces.expect("EXISTS")
-    name, columns = _table(pieces), list[tuple[str, str, str]]()
+    name, columns = _table(pieces), list[Column]()
     pieces.expect("(")
     while pieces.peek() != ")" and (not columns or pieces.word(",")):
-        column = _name(pieces, "a column's name")
-        columns.append((column, _type(pieces), pieces.string("PATH") if pieces.word("PATH") else ""))
+        columns.append(_column(pieces))
     pieces.expect(")")
     options = _options(pieces)
     kind, prefix = options.get("type", "hash"), options.get("prefix")
     if prefix is None:
-        raise SqlError("42601", "WITH (prefix = 'some:') is missing: it says which keys are the rows of the table")
+        raise SqlError("42601", "WITH (prefix = 'some:') is missing: it selects the keys that become rows")
     if kind not in (*ROW_TYPES, SERIES):
-        raise SqlError("22023", f"type = '{kind[:64]}' is not known: there are {', '.join((*ROW_TYPES, SERIES))}")
-    if kind == SERIES and any(type_ != "VARCHAR" for _, type_, _ in columns):
-        raise SqlError("22023", "columns of series are their labels, which are text: ts and value come by themselves")
+        raise SqlError("22023", f"unknown table type '{kind[:64]}': use {', '.join((*ROW_TYPES, SERIES))}")
+    if kind == SERIES and any(column.type != "VARCHAR" for column in columns):
+        raise SqlError("22023", "columns of a series table are labels and must be text; ts and value are automatic")
     if kind != SERIES and not columns:
-        raise SqlError("42601", "a table needs a column beside its key")
-    found = [Column(name, type_, path or _path(name, kind)) for name, type_, path in columns]
-    _check(name, kind, prefix, found)
-    return Create(Table(name, 0, kind, prefix, found), unless_there)
+        raise SqlError("42601", "a table needs at least one column besides key")
+    table = Table(name, 0, kind, prefix, [_with_paths(column, kind) for column in columns])
+    _check(table)
+    return Create(table, unless_there)
+
+
+def _column(pieces: Pieces) -> Column:
+    """Its path is empty unless PATH gives one, and its typed path is the spelling of its name."""
+    spelling, name = pieces.spelling(), _name(pieces, "a column name")
+    kind, options = _type(pieces), dict[str, str]()
+    while option := pieces.word(*{"PATH", "UNIT"} - options.keys()):
+        options[option] = pieces.string(option)
+    if "UNIT" in options and (options["UNIT"] not in UNITS or not kind.startswith("TIMESTAMP")):
+        raise SqlError("22023", f"UNIT applies to timestamp columns, and must be one of {', '.join(UNITS)}")
+    return Column(name, kind, options.get("PATH", ""), options.get("UNIT", ""), spelling)
+
+
+def _with_paths(column: Column, kind: str) -> Column:
+    """Without PATH, the unquoted name `userId` reads the field `userId`, or `userid` if a key has only that."""
+    if column.path:
+        return structs.replace(column, typed_path="")
+    typed = "" if column.typed_path == column.name else _path(column.typed_path, kind)
+    return structs.replace(column, path=_path(column.name, kind), typed_path=typed)
 
 
 def _path(column: str, kind: str) -> str:
-    return f'$["{column}"]' if kind == "json" else column
+    return f"$[{json.dumps(column, ensure_ascii=False)}]" if kind == "json" else column
 
 
-def _check(table: str, kind: str, prefix: str, columns: list[Column]) -> None:
+def _check(table: Table) -> None:
+    kind, columns = table.kind, table.columns
     own = (KEY, *SAMPLE) if kind == SERIES else (KEY,)
     names = [*own, *(column.name.lower() for column in columns)]  # statements know no case
     twice = next((name for name in names if names.count(name) > 1), None)
     if twice in own:
-        raise SqlError("42701", f'the table has a column "{twice}" by itself: leave it out')
+        raise SqlError("42701", f'column "{twice}" is added automatically: leave it out')
     if twice is not None:
         raise SqlError("42701", f'column "{twice}" specified more than once')
     if len(columns) > COLUMNS_MAX:
-        raise SqlError("54011", f"tables have at most {COLUMNS_MAX} columns")
-    for text in (table, prefix, *names, *(column.path for column in columns)):
+        raise SqlError("54011", f"tables can have at most {COLUMNS_MAX} columns")
+    if len(table.paths) > FIELDS_MAX:
+        raise SqlError("54011", "too many column names have capitals", "put the names in double quotes")
+    for text in (table.name, table.prefix, *names, *table.paths):
         try:
             fits = len(text.encode()) <= TEXT_BYTES_MAX
         except UnicodeEncodeError:
             fits = False
         if not fits:
-            raise SqlError("22023", f"names, prefixes and paths are UTF-8 of at most {TEXT_BYTES_MAX} bytes")
+            raise SqlError("22023", f"names, prefixes and paths must be UTF-8 of at most {TEXT_BYTES_MAX} bytes")
 
 
 def _type(pieces: Pieces) -> str:
-    name = pieces.name("a column's type")
+    name = pieces.name("a column type")
     if more := pieces.word(*ENDINGS.get(name, ())):
         name += f" {more.lower()}"
         if more in ("WITH", "WITHOUT"):
@@ -145,7 +179,7 @@ def _type(pieces: Pieces) -> str:
     kind = TYPE_OF.get(name)
     if kind is None:
         raise SqlError(
-            "42704", f'type "{name}" does not exist', f"there are {', '.join(names[0] for names in TYPES.values())}"
+            "42704", f'type "{name}" does not exist', f"the types are {', '.join(names[0] for names in TYPES.values())}"
         )
     sizes = list[int]()
     if pieces.word("("):
@@ -155,9 +189,9 @@ def _type(pieces: Pieces) -> str:
         pieces.expect(")")
     if kind != "DECIMAL":
         return kind  # the length of a text is not looked at
-    digits, scale = (*sizes, 0)[:2] if sizes else (18, 3)
-    if not 0 < digits <= 38 or scale > digits:
-        raise SqlError("22023", "numeric has 1 to 38 digits, and no more of them behind the point")
+    digits, scale = (*sizes, 0)[:2] if sizes else (DIGITS_MAX, NUMERIC_SCALE)
+    if not 0 < digits <= DIGITS_MAX or scale > digits:
+        raise SqlError("22023", f"the precision of numeric must be from 1 to {DIGITS_MAX}, and at least its scale")
     return f"DECIMAL({digits},{scale})"
 
 
@@ -167,9 +201,9 @@ def _options(pieces: Pieces) -> dict[str, str]:
         return found
     pieces.expect("(")
     while not found or pieces.word(","):
-        name = pieces.name("an option's name")
+        name = pieces.name("an option name")
         if name not in ("prefix", "type"):
-            raise SqlError("22023", f'unrecognized parameter "{name}": there are prefix and type')
+            raise SqlError("22023", f'unrecognized parameter "{name}": use prefix and type')
         pieces.expect("=")
         found[name] = pieces.string(name)
     pieces.expect(")")

@@ -117,7 +117,7 @@ class Exchange(Stoppable):
         if self.moved > MOVED_BYTES_MAX:
             raise SqlError(
                 "54000",
-                f"the query needs more than {MOVED_BYTES_MAX >> 20} MiB of other processes' rows",
+                f"the query needs more than {MOVED_BYTES_MAX >> 20} MiB of rows from other processes",
                 "read fewer columns, or add conditions that compare a column with a value",
             )
 

@@ -7,6 +7,8 @@ World file: queries run in threads.
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from datetime import UTC, datetime
 from typing import NamedTuple
 
@@ -14,17 +16,18 @@ import duckdb
 import pyarrow as pa
 
 from workers.sidecar.link import Refused
-from workers.sql.database import BATCH_ROWS, PASSING, bound, collected, explained, named
+from workers.sql.database import BATCH_ROWS, PASSING, bound, collected, connect, explained
 from workers.sql.exchange import Exchange
 from workers.sql.join_placement import placed
 from workers.sql.joins import Shown, input_name
-from workers.sql.lexer import SqlError, explaining, pieces
+from workers.sql.lexer import SqlError, pieces
 from workers.sql.peers import Held, Home, Peers
 from workers.sql.query_split import PARTIALS, Halves, split
+from workers.sql.statement import Prepared, prepare
 from workers.sql.table import Table
 from workers.sql.tables import schema_of
 from workers.sql.time_zones import without_zones
-from workers.sql.wire import Fragment, Input, Visible
+from workers.sql.wire import DUCKDB, Dialect, Fragment, Input, Visible
 
 QUERIES_MAX = 8  # at once: others wait
 SPLIT_BYTES = 4 << 20  # of other processes' rows: fewer come sooner than a statement is split
@@ -42,7 +45,16 @@ class Split(NamedTuple):
 class Query:
     """One statement with rows. It runs in a thread, and may be stopped from the loop."""
 
-    def __init__(self, home: Home, visible: Visible, text: str, timeout_ms: int) -> None:
+    def __init__(
+        self,
+        home: Home,
+        visible: Visible,
+        text: str,
+        timeout_ms: int,
+        parameters: Sequence[str | None] = (),
+        dialect: Dialect = DUCKDB,
+    ) -> None:
+        self._parameters, self._dialect = parameters, dialect
         self._db, self._visible, self._text, self._keep_ms = home.db, visible, text, timeout_ms + KEPT_MS
         self._peers = Peers(home)
         self._exchange = Exchange(self._peers, 0)
@@ -61,15 +73,25 @@ class Query:
         """The whole answer; raises SqlError."""
         exchange, tables = self._exchange, self.tables()
         try:
+            prepared = self._prepared(tables)
             if not tables:
-                return self._pulled(self._text, [])
+                return prepared.named(self._pulled(prepared.text, []))
             kept = [table.number for table in tables if table.kept]
-            return self._answer(tables, exchange.end(exchange.begin(self._peers.hold(kept, self._keep_ms))))
+            try:
+                held = exchange.end(exchange.begin(self._peers.hold(kept, self._keep_ms, self._dialect)))
+                return prepared.named(self._answer(prepared, tables, held))
+            finally:
+                exchange.begin(self._peers.release())
         except Exception as error:  # noqa: BLE001 - the client gets it, whatever it is
             raise self._why(error) from None
-        finally:
-            if tables:
-                exchange.begin(self._peers.release())
+
+    def _cursor(self) -> AbstractContextManager[duckdb.DuckDBPyConnection]:
+        return self._exchange.running(connect(self._db, self._dialect))
+
+    def _prepared(self, tables: list[Table]) -> Prepared:
+        schemas = {table.name: schema_of(table) for table in tables}
+        with self._cursor() as cursor:
+            return prepare(cursor, self._text, self._parameters, self._dialect, schemas)
 
     def _why(self, error: Exception) -> SqlError:
         why = self._exchange.why(error)
@@ -80,21 +102,27 @@ class Query:
     def describe(self) -> pa.Schema:
         """The columns of the answer, without running it."""
         try:
-            with self._exchange.running(self._db.cursor()) as cursor:
+            prepared = self._prepared(self.tables())
+            with self._cursor() as cursor:
                 for table in self.tables():
                     cursor.register(table.name, schema_of(table).empty_table())
-                found = bound(cursor, self._text).limit(0).to_arrow_table()
-                return found.rename_columns(named(found.schema)).schema
+                found = bound(cursor, prepared.text)
+                return prepared.named(found.limit(0).to_arrow_table()).schema
         except Exception as error:  # noqa: BLE001 - the client gets it, whatever it is
             raise self._why(error) from None
 
-    def _answer(self, tables: list[Table], held: Held) -> pa.Table:
-        explain, text = explaining(self._text)
+    def _answer(self, prepared: Prepared, tables: list[Table], held: Held) -> pa.Table:
+        explain, text = prepared.explain, prepared.query
         inputs = [Input(table.name, table, held.rows.get(table.number, SERIES_ROWS)) for table in tables]
         samples = not all(table.kept for table in tables)
-        if samples:
-            text = without_zones(self._db, text)
-        if held.alike and self._peers.others and (samples or held.bytes_elsewhere >= SPLIT_BYTES):
+        if samples and self._dialect.zone == "UTC":  # in other zones the times of samples have a zone themselves
+            text = without_zones(self._db, self._dialect, text)
+        if (
+            held.alike
+            and "(" not in explain
+            and self._peers.others
+            and (samples or held.bytes_elsewhere >= SPLIT_BYTES)
+        ):
             plan = self._split(text, inputs)
             found = None if plan is None else self._explained(plan, explain) if explain else self._merged(plan)
             if found is not None:
@@ -103,7 +131,7 @@ class Query:
 
     def _pulled(self, text: str, inputs: list[Input]) -> pa.Table:
         """The answer to the statement as it was typed."""
-        with self._exchange.running(self._db.cursor()) as cursor:
+        with self._cursor() as cursor:
             self._exchange.register(cursor, inputs)
             return collected(bound(cursor, text).to_arrow_reader(BATCH_ROWS))
 
@@ -113,7 +141,7 @@ class Query:
         """None: the statement has to run as it was typed."""
         now = datetime.now(UTC).strftime("%Y-%m-%d %H:%M:%S.%f")
         shown = tuple(Shown(one.name, schema_of(one.table), one.table.kept) for one in whole)
-        halves = split(self._db, text, shown, now)
+        halves = split(self._db, self._dialect, text, shown, now)
         if halves is None:
             return None
         used = [next(one for one in whole if one.name == name) for name in halves.tables]
@@ -133,9 +161,9 @@ class Query:
         asked = Fragment(peers.moment, next(exchange.scans), halves.fragment, plan.inputs, peers.places)
         try:
             partials = [*exchange.received(asked, exchange.begin(peers.begin(asked, peers.places)))]
-            with exchange.running(self._db.cursor()) as cursor:
+            with self._cursor() as cursor:
                 cursor.register(PARTIALS, pa.concat_tables(partials or [halves.partials.empty_table()]))
-                return collected(cursor.sql(halves.merged).to_arrow_reader(BATCH_ROWS))
+                return collected(bound(cursor, halves.merged).to_arrow_reader(BATCH_ROWS))
         except (duckdb.Error, SqlError, Refused) as error:
             if exchange.stopped or explained(error).code in PASSING:
                 raise

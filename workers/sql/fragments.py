@@ -19,7 +19,7 @@ from workers.sidecar.link import Refused
 from workers.sql import shuffle
 from workers.sql.cancellation import unheard
 from workers.sql.columns import scanned
-from workers.sql.database import BATCH_ROWS, collected, refusal
+from workers.sql.database import BATCH_ROWS, bound, collected, connect, refusal
 from workers.sql.exchange import Exchange
 from workers.sql.lexer import SqlError
 from workers.sql.peers import Home, Peers
@@ -86,9 +86,9 @@ def _fragment(home: Home, moment: Snapshot, asked: Fragment) -> Work:
 
     def run() -> Iterable[pa.Table]:
         try:
-            with exchange.running(home.db.cursor()) as cursor:
+            with exchange.running(connect(home.db, moment.dialect)) as cursor:
                 exchange.register(cursor, asked.inputs)
-                return [collected(cursor.sql(asked.text).to_arrow_reader(BATCH_ROWS))]
+                return [collected(bound(cursor, asked.text).to_arrow_reader(BATCH_ROWS))]
         except Exception as error:  # noqa: BLE001 - the query gets it, whatever it is
             raise exchange.why(error) from None
 

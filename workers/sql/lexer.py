@@ -1,17 +1,19 @@
-"""Tokenizes SQL text, as far as the node needs before duckdb parses it. Pure.
+"""Splits SQL text into tokens, for what the node must know before duckdb parses it. Pure.
 
-Invariant: the time is linear in the length of the text. An unterminated comment extends to the end.
+Access control never depends on this lexer: statement.py asks duckdb's parser what a query contains. Invariant: the time
+is linear in the length of the text; a comment without an end takes all that follows.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator
+from typing import NamedTuple
 
-STATEMENT_BYTES_MAX = 1 << 20  # one is looked at in some tenths of a second
+STATEMENT_BYTES_MAX = 1 << 20  # the lexer needs some tenths of a second for so much
 
 PIECE = re.compile(
-    r"""(?P<space>\s+|--[^\n\r]*|/\*.*?(?:\*/|\Z))
+    r"""(?P<space>\s+|--[^\n\r]*|/\*)
     |(?P<string>[eE]'(?:[^'\\]|\\.|'')*'|'(?:[^']|'')*'|\$(?P<tag>(?:[^\W\d]\w*)?)\$.*?(?:\$(?P=tag)\$|\Z))
     |(?P<quoted>"(?:[^"]|"")+")
     |(?P<parameter>\$\d+)
@@ -20,42 +22,66 @@ PIECE = re.compile(
     |(?P<sign>.)""",
     re.DOTALL | re.VERBOSE,
 )
+COMMENT_MARK = re.compile(r"/\*|\*/")
+EXPLAIN_OPTION = re.compile(r"\w+|'\w+'|[(,)]")
+QUERY_STARTS = ("SELECT", "WITH", "VALUES", "TABLE", "FROM", "(")
 
 
 class SqlError(Exception):
-    """An answer that is none: an SQLSTATE, and what to do about it."""
+    """An error for the client: its SQLSTATE, a message, and optionally a hint at what to do."""
 
     def __init__(self, code: str, message: str, hint: str = "") -> None:
         super().__init__(message)
         self.code, self.message, self.hint = code, message, hint
 
 
+class Token(NamedTuple):
+    """One token. Its kind is the name of a group in PIECE; comments are "space"."""
+
+    kind: str
+    text: str
+    start: int
+    end: int
+
+
+def tokens(text: str) -> Iterator[Token]:
+    """All tokens, which together are the text."""
+    at = 0
+    while piece := PIECE.match(text, at):
+        end = _comment_end(text, at) if piece[0] == "/*" else piece.end()
+        yield Token(piece.lastgroup or "", text[at:end], at, end)
+        at = end
+
+
+def _comment_end(text: str, start: int) -> int:
+    """Comments nest, in duckdb as in PostgreSQL."""
+    depth = 0
+    for mark in COMMENT_MARK.finditer(text, start):
+        depth += 1 if mark[0] == "/*" else -1
+        if not depth:
+            return mark.end()
+    return len(text)
+
+
 def pieces(text: str) -> list[tuple[str, str]]:
-    """(kind, text) of all that is no space or comment."""
-    return [(piece.lastgroup or "", piece[0]) for piece in PIECE.finditer(text) if piece.lastgroup != "space"]
+    """The kind and text of each token, without white space and comments."""
+    return [(token.kind, token.text) for token in tokens(text) if token.kind != "space"]
+
+
+def unquoted(word: str) -> str:
+    """A name or a string without its quotes."""
+    if len(word) > 1 and word[0] == word[-1] and word[0] in "'\"":
+        return word[1:-1].replace(word[0] * 2, word[0])
+    return word
 
 
 def literal(value: str | None) -> str:
     return "NULL" if value is None else "'" + value.replace("'", "''") + "'"
 
 
-def filled(text: str, parameters: Sequence[str | None]) -> str:
-    """The text with values in the places of $1, $2 …"""
-
-    def value(piece: re.Match[str]) -> str:
-        if piece.lastgroup != "parameter":
-            return piece[0]
-        number = int(piece[0][1:7])
-        if not 0 < number <= len(parameters):
-            raise SqlError("08P01", f"there is no value for the parameter {piece[0][:8]}")
-        return literal(parameters[number - 1])
-
-    return PIECE.sub(value, text)
-
-
 def unqualified(text: str) -> str:
     """Without the schema `public`, in which all tables are."""
-    found = [(piece.lastgroup, piece[0]) for piece in PIECE.finditer(text)]
+    found = [(token.kind, token.text) for token in tokens(text)]
     told = [number for number, (kind, _) in enumerate(found) if kind != "space"]
     for before, at, behind in zip([-1, *told], told, told[1:], strict=False):
         word = found[at][1].strip('"')
@@ -66,13 +92,23 @@ def unqualified(text: str) -> str:
 
 
 def explaining(text: str) -> tuple[str, str]:
-    """EXPLAIN, EXPLAIN ANALYZE or nothing, and the statement behind it."""
+    """EXPLAIN with its options, or nothing, and the statement after it. The first part has only words, commas and
+    parentheses, so it cannot change how the second one is parsed."""
     words, at = list[str](), 0
-    found = (piece for piece in PIECE.finditer(text) if piece.lastgroup != "space")
-    for word, piece in zip(("EXPLAIN", "ANALYZE"), found, strict=False):
-        if piece[0].upper() != word:
+    found = (token for token in tokens(text) if token.kind != "space")
+    token = next(found, None)
+    for expected in (("EXPLAIN",), ("ANALYZE", "ANALYSE")):
+        if token is None or token.text.upper() not in expected:
             break
-        words, at = [*words, word], piece.end()
+        words, at, token = [*words, expected[0]], token.end, next(found, None)
+    if words and token is not None and token.text == "(":
+        options = ["("]
+        for token in found:
+            if not EXPLAIN_OPTION.fullmatch(token.text) or token.text.upper() in QUERY_STARTS:
+                break  # the parenthesis belongs to the query
+            options.append(token.text)
+            if token.text == ")":
+                return " ".join(words + options), text[token.end :]
     return " ".join(words), text[at:]
 
 
@@ -102,16 +138,20 @@ class Pieces:
 
     def expect(self, word: str) -> None:
         if not self.word(word):
-            raise SqlError("42601", f"syntax error at {self.near()}: {word} is missing")
+            raise SqlError("42601", f"syntax error at {self.near()}: expected {word}")
 
     def near(self) -> str:
-        return f'"{self._left[-1][1][:64]}"' if self._left else "the end"
+        return f'"{self._left[-1][1][:64]}"' if self._left else "end of input"
+
+    def spelling(self) -> str:
+        """The next name as it was typed, without taking it."""
+        return unquoted(self._left[-1][1]) if self._left else ""
 
     def name(self, what: str) -> str:
-        """As it stands in quotes, else in small letters."""
+        """Takes a name, which is folded to lower case unless it is quoted."""
         kind, text = self._left[-1] if self._left else ("", "")
         if kind not in ("word", "quoted"):
-            raise SqlError("42601", f"syntax error at {self.near()}: {what} is missing")
+            raise SqlError("42601", f"syntax error at {self.near()}: expected {what}")
         self._left.pop()
         return text[1:-1].replace('""', '"') if kind == "quoted" else text.lower()
 
@@ -123,13 +163,13 @@ class Pieces:
     def string(self, what: str) -> str:
         kind, text = self._left[-1] if self._left else ("", "")
         if kind != "string" or text[0] != "'":
-            raise SqlError("42601", f"syntax error at {self.near()}: {what} is a text in single quotes")
+            raise SqlError("42601", f"syntax error at {self.near()}: {what} must be a string in single quotes")
         self._left.pop()
         return text[1:-1].replace("''", "'")
 
     def integer(self, what: str) -> int:
         kind, text = self._left[-1] if self._left else ("", "")
         if kind != "number" or not text.isdecimal() or len(text) > 9:
-            raise SqlError("42601", f"syntax error at {self.near()}: {what} is a number")
+            raise SqlError("42601", f"syntax error at {self.near()}: {what} must be a number")
         self._left.pop()
         return int(text)

@@ -30,7 +30,7 @@ CLOCKS = {  # constants for one question, with their types
 }
 FUNCTIONS = """SELECT function_name FROM duckdb_functions() WHERE function_type = 'scalar' GROUP BY 1
 HAVING bool_and(stability = 'CONSISTENT' OR (stability = 'CONSISTENT_WITHIN_QUERY' AND len(parameters) > 0))"""
-MACROS = {"nullif", "if", "split_part", "date_add", "days_in_month", "fdiv"}
+MACROS = {"nullif", "if", "split_part", "date_add", "days_in_month", "fdiv", "round_even"}
 TELLING = {"current_setting", "current_schemas", "getvariable", "in_search_path", "age"}  # of more than their arguments
 NAMING = {"alias", "struct_pack", "struct_insert", "struct_update", "union_value"}  # of their arguments' names
 
@@ -113,7 +113,7 @@ class Reader:
     def _clock(self, name: str) -> Node:
         if name not in CLOCKS or not self._now:
             raise NotUnderstood
-        return cast(constant("STRING", self._now), CLOCKS[name])
+        return cast(cast(constant("STRING", f"{self._now}+00"), CLOCKS["now"]), CLOCKS[name])
 
     def ordered(self, node: Node) -> Any:
         """An expression to order by: a single name is one of the answer's columns, if there is one."""

@@ -20,7 +20,7 @@ from workers.sidecar.wire import Share
 from workers.sql.database import ENGINE
 from workers.sql.snapshot import Snapshot
 from workers.sql.tables import Tables
-from workers.sql.wire import Counted, Fragment, Gather, Hold, Piece, Place, Release, Scan, Series, Told
+from workers.sql.wire import Counted, Dialect, Fragment, Gather, Hold, Piece, Place, Release, Scan, Series, Told
 
 NO_VSHARDS = bytes(128)
 
@@ -71,9 +71,9 @@ class Peers:
         told: list[Told] = await self.home.worker.call(asked, list[Told])
         return told
 
-    async def hold(self, tables: Sequence[int], keep_ms: int) -> Held:
+    async def hold(self, tables: Sequence[int], keep_ms: int, dialect: Dialect) -> Held:
         """Each process that answers for vShards keeps the rows of these tables as they are now. Raises Refused."""
-        told = await self._gather(Hold(self.moment, [*tables], keep_ms, ENGINE), [], tables)
+        told = await self._gather(Hold(self.moment, [*tables], keep_ms, ENGINE, dialect), [], tables)
         self.places = [(one.node, one.worker) for one in told]
         answers = [msgspec.msgpack.decode(one.answer, type=Counted | list[int]) for one in told]
         counts = [one if isinstance(one, Counted) else Counted(one) for one in answers]

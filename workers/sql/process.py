@@ -23,10 +23,11 @@ from workers.sql import fragments, reply
 from workers.sql.cancellation import begin_anew
 from workers.sql.database import explained, open_database, refusal
 from workers.sql.peers import Home
+from workers.sql.pgwire.server import Server
 from workers.sql.pgwire.service import served
 from workers.sql.session import Session, SqlError
 from workers.sql.tables import Tables
-from workers.sql.wire import Ask, Declare, Look, Measure, Open, Part, ToSql, Visible
+from workers.sql.wire import Ask, Declare, Disconnect, Look, Measure, Open, Part, ToSql, Visible
 
 SPARE_BYTES = 1 << 30
 ANSWERED_S = 1.0  # until whoever dropped a table has heard of it
@@ -42,7 +43,8 @@ class Process:
     def __init__(self, begin: Begin) -> None:
         db = open_database(begin.bytes_max // 4)
         self.timeout_ms = begin.deadline_ms
-        self.shelf = Tables(begin.bytes_max, os.urandom(16), db.cursor(), now_ms)
+        self.shelf = Tables(begin.bytes_max, os.urandom(16), now_ms)
+        self.port: Server | None = None  # for PostgreSQL's clients
         self.ended = asyncio.Event()
         self.link = Link(self._answer, self.shelf.take, self.ended.set)
         self.home = Home((begin.node, begin.worker), db, self.shelf, self.link)
@@ -63,6 +65,8 @@ class Process:
                 return None
             case Ask() as asked:
                 return self._command(asked)
+            case Disconnect() as wanted:
+                return 0 if self.port is None else self.port.disconnect(wanted)
             case Measure(table):
                 return self.shelf.figure(table)
             case Part(raw, vshards):
@@ -112,5 +116,5 @@ async def serve(fd: int, begin: Begin) -> None:
     process = Process(begin)
     bound_memory(begin.bytes_max)
     await asyncio.get_running_loop().create_unix_connection(lambda: process.link, sock=socket.socket(fileno=fd))
-    async with served(process, process.link):
+    async with served(process, process.link) as process.port:
         await process.ended.wait()

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 import duckdb
 import pyarrow as pa
 
+from workers.sql.database import connect
 from workers.sql.join_placement import Shape
 from workers.sql.joins import Inputs, Shown, input_name
 from workers.sql.lexer import literal, pieces
@@ -33,6 +34,7 @@ from workers.sql.syntax_tree import (
     types_of,
     written,
 )
+from workers.sql.wire import Dialect
 
 PARTIALS = "partials"
 KEPT_MAX = 256  # halves of texts that may be asked again
@@ -65,16 +67,20 @@ class Select(NamedTuple):
     names: Sequence[str]  # of the answer's columns
 
 
-def split(db: duckdb.DuckDBPyConnection, text: str, tables: tuple[Shown, ...], now: str) -> Halves | None:
+def split(
+    db: duckdb.DuckDBPyConnection, dialect: Dialect, text: str, tables: tuple[Shown, ...], now: str
+) -> Halves | None:
     """The halves of a question about some of these tables. None: it runs as it was typed. now: the time in UTC."""
     asks_time = any(word.strip('"').lower() in CLOCKS for _, word in pieces(text))
-    return _halves(db, text, tables, now) if asks_time else _kept_halves(db, text, tables, "")
+    return _halves(db, dialect, text, tables, now) if asks_time else _kept_halves(db, dialect, text, tables, "")
 
 
-def _halves(db: duckdb.DuckDBPyConnection, text: str, tables: tuple[Shown, ...], now: str) -> Halves | None:
+def _halves(
+    db: duckdb.DuckDBPyConnection, dialect: Dialect, text: str, tables: tuple[Shown, ...], now: str
+) -> Halves | None:
     if len(text) > TEXT_MAX:
         return None
-    cursor = db.cursor()
+    cursor = connect(db, dialect)
     try:
         return _split(cursor, steady(db), text, tables, now)
     except UNREAD:

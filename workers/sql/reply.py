@@ -8,6 +8,7 @@ from typing import Any
 import pyarrow as pa
 
 from workers import resp
+from workers.sql.conversion import with_infinities
 from workers.sql.lexer import SqlError
 from workers.sql.session import Answer
 
@@ -26,7 +27,7 @@ def value(found: Any, version: int) -> bytes:
         return b":%d\r\n" % found
     if isinstance(found, float):
         return b",%s\r\n" % repr(found).encode() if version == 3 else resp.bulk(repr(found).encode())
-    return resp.bulk(str(found).encode())
+    return resp.bulk((format(found, "f") if isinstance(found, Decimal) else str(found)).encode())
 
 
 def listed(column: pa.Array) -> list[Any]:
@@ -34,7 +35,7 @@ def listed(column: pa.Array) -> list[Any]:
     try:
         return list(column.to_pylist())
     except (ValueError, OverflowError):
-        return list(column.cast(pa.string()).to_pylist())
+        return list(with_infinities(column, lambda finite: finite.cast(pa.string())).to_pylist())
 
 
 def encoded(answer: Answer, version: int, bytes_max: int) -> bytes:
@@ -49,5 +50,5 @@ def encoded(answer: Answer, version: int, bytes_max: int) -> bytes:
             parts.append(head + b"".join(value(one, version) for one in row))
             size += len(parts[-1])
         if size > bytes_max:
-            raise SqlError("54000", "the answer is more than output_bytes_max", "add a LIMIT")
+            raise SqlError("54000", "the result is larger than [clients] output_bytes_max", "add a LIMIT")
     return b"".join(parts)

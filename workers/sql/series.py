@@ -26,7 +26,7 @@ PAGE_KEYS = 512
 PAGE_KEY_BYTES = 1 << 17
 TIME_MAX = 253_402_300_799_999  # ms: the end of the year 9999, behind which there are no timestamps
 VALUES = re.compile(r'"(?:[^"\\]|\\.)*"|\{value_set=.*?\], null_matching_behavior=\w+\}', re.DOTALL)
-BOUND = re.compile(r"\(ts (>=|>|<=|<|==) ((?!0000)\d{4}-\d\d-\d\d \d\d:\d\d:\d\d)[.\d]*\)")
+BOUND = re.compile(r"\(ts (>=|>|<=|<|==) ((?!0000)\d{4}-\d\d-\d\d \d\d:\d\d:\d\d)[.\d]*Z?\)")
 OF_SAMPLES = re.compile(r"\b(ts|value)\b")
 COMPARED = re.compile(r"\(\w+ [<>=!]+ [^()]*\)|invert\(|[()]| and | or ")
 
@@ -76,7 +76,10 @@ def scanned(
         places = chosen(listed, condition)
         wanted = listed.take(pa.array(places, pa.int64()))
         for series, times, values in _pages(ask, vshard, [keys[place] for place in places], *bounds(asked)):
-            samples = {SAMPLE[0]: pa.array(times * 1000, pa.timestamp("us")), SAMPLE[1]: pa.array(values)}
+            samples = {
+                SAMPLE[0]: pa.array(times * 1000, schema.field(SAMPLE[0]).type),
+                SAMPLE[1]: pa.array(values, mask=np.isnan(values)),  # such as Prometheus' staleness markers
+            }
             rows = pa.table({name: samples[name] if name in samples else wanted[name].take(series) for name in names})
             rows = rows if condition is None else rows.filter(condition)
             yield rows if columns is None else rows.select(columns)
@@ -92,7 +95,7 @@ def _items(reply: bytes) -> list[Any]:
 
 def _listed(ask: Ask, table: Table, schema: pa.Schema, vshards: int) -> Iterator[tuple[int, list[bytes], pa.Table]]:
     """The series, some at a time: a vShard of their group, their keys, and their rows without times and values."""
-    words = [text.encode() for text in (table.prefix, *(column.path for column in table.columns))]
+    words = [text.encode() for text in (table.prefix, *table.paths)]
     vshard = 0
     while vshard < VSHARDS:
         if not vshards >> vshard & 1:
@@ -101,6 +104,9 @@ def _listed(ask: Ask, table: Table, schema: pa.Schema, vshards: int) -> Iterator
         *items, behind = _items(ask(vshard, [b"list", b"%d" % vshard, *words]))
         if items:
             key, *labels = (pa.array(map(_text, items[at :: len(words)]), pa.string()) for at in range(len(words)))
+            typed = iter(labels[len(table.columns) :])
+            pairs = zip(table.columns, labels, strict=False)
+            labels = [pc.coalesce(next(typed), label) if column.typed_path else label for column, label in pairs]
             unknown = [pa.nulls(len(key), schema.field(name).type) for name in SAMPLE]
             yield vshard, items[:: len(words)], pa.table([key, *unknown, *labels], schema=schema)
         vshard = behind

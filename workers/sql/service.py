@@ -6,27 +6,34 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
 from typing import Any, ClassVar, Protocol
 
 import msgspec
 
 from nodedb_node import log
 from nodedb_node._native import lib
+from nodedb_node.membership import levels
 from nodedb_node.native.feed import FeedEngine
 from nodedb_node.native.metrics import IndexRow, show_tables
 from nodedb_node.routing.partition import VSHARDS, worker_of_vshard
 from workers.sidecar.dependencies import SQL, lacking
+from workers.sidecar.link import Link, Refused
 from workers.sidecar.manager import Host, Program, Sidecar
 from workers.sidecar.metrics import MetricsPoller, row_of, state_of
 from workers.sidecar.router import Peers
 from workers.sidecar.wire import Share
+from workers.sql.isolation import Sequencer, between_transactions, serve_pause
 from workers.sql.lexer import SqlError
 from workers.sql.table import Table
 from workers.sql.wire import (
     Ask,
     AskTables,
     Declare,
+    Disconnect,
     Door,
+    EndSqlClients,
     Enter,
     Entered,
     Figure,
@@ -36,13 +43,14 @@ from workers.sql.wire import (
     Measure,
     Open,
     Part,
+    PauseTransactions,
     Series,
     Told,
     ToWorker,
     Visible,
 )
 
-UNKNOWN = "TRYAGAIN the table has just been made or dropped: try again in a moment"
+UNKNOWN = "TRYAGAIN the table was just created or dropped: try again in a moment"
 
 
 TABLES = Program("workers.sql", "sql", "table", UNKNOWN, base_bytes=72 << 20)
@@ -59,7 +67,7 @@ class Sql:
     """The SQL of one worker, done by its process."""
 
     FEED: ClassVar[int] = lib.ND_FEED_SQL
-    REQUESTS: ClassVar[tuple[type, ...]] = (AskTables,)
+    REQUESTS: ClassVar[tuple[type, ...]] = (AskTables, EndSqlClients, PauseTransactions)
 
     def __init__(self, host: Host, feed: FeedEngine, peers: Peers) -> None:
         self._host, self._call, self._ask, self._shares = host, peers.call, peers.ask, peers.shares
@@ -67,9 +75,16 @@ class Sql:
         self.declared = list[Table]()  # all tables, including those over time series
         self._tables = list[Table]()  # whose rows the process holds
         self._poller = MetricsPoller(self.sidecar.spawn, self._rows, show_tables)
+        self.sequencer: Sequencer
         self.visible: Callable[[bytes], Awaitable[Visible]]  # what a user may read
         self.declare: Callable[[bytes, str], Awaitable[None]]  # raises SqlError
         self.enter: Callable[[Enter], Awaitable[str]]  # a client of the PostgreSQL protocol; raises SqlError
+
+    @property
+    def level(self) -> int:
+        """The apply level that all nodes understand."""
+        cluster = self._host.boot.cluster
+        return levels.OWN if cluster is None else cluster.level
 
     def adopt(self, catalog: TableCatalog) -> None:
         """The tables of all nodes."""
@@ -84,11 +99,46 @@ class Sql:
         link = await self.sidecar.ready()
         return bytes(await link.call(Ask(user, text, version, bytes_max), bytes))
 
-    async def answer(self, request: AskTables) -> msgspec.Raw:
-        """The reply of this worker's SQL process to another one; raises Refused."""
+    async def kill_clients(self, wanted: Disconnect) -> int:
+        """Ends connections to this node's SQL port, and returns their number. Any worker may call it."""
+        if not self._host.boot.ports.sql:
+            return 0
+        request = EndSqlClients(wanted, Share(self._host.boot.node_number, 0, b""))
+        return msgspec.msgpack.decode(await self._ask(0, request), type=int)
+
+    def user_deleted(self, user: bytes) -> None:
+        """Ends the user's connections. The SQL process hears of it before any later reply of this worker."""
+        if self._door() is not None:
+            with suppress(Refused):  # without a process there are no connections
+                self.sidecar.spawn(self.sidecar.link().call(Disconnect(user), int))
+
+    async def answer(self, request: AskTables | EndSqlClients | PauseTransactions) -> Any:
+        """The reply to another worker's request; raises Refused."""
+        if isinstance(request, PauseTransactions):
+            return await serve_pause(self.sequencer, request)
+        if isinstance(request, EndSqlClients):
+            with suppress(Refused):  # as above
+                return await self.sidecar.link().call(request.wanted, int)
+            return 0
         vshards = request.share.vshards
-        link = await self.sidecar.fresh(request.tables, vshards) if request.tables else self.sidecar.link()
+        link = await self._caught_up(request.tables, vshards) if request.tables else self.sidecar.link()
         return msgspec.Raw(bytes(await link.call(Part(request.question, vshards), msgspec.Raw)))
+
+    async def _caught_up(self, tables: list[int], vshards: bytes) -> Link:
+        """Returns when the process has been sent every change so far. The caller must ask it without awaiting anything
+        first: then it sees the rows of one instant, although a transaction's rows may have been sent in several pieces.
+
+        Tables that are still loading are refused at once, since distributed transactions wait meanwhile."""
+        sidecar = self.sidecar
+        while not (left := sum(map(sidecar.left, tables))):
+            link = await sidecar.fresh(tables, vshards)
+            behind = -1
+            while sidecar.behind not in (0, behind):  # no progress: the stream is full
+                behind = sidecar.behind
+                sidecar.pump()
+            if not sidecar.behind and not any(map(sidecar.left, tables)):
+                return link
+        raise Refused(f"TRYAGAIN the table is still loading, with {left} vShards to go: try again in a moment")
 
     def copy_metrics(self, metrics: Any) -> None:
         """Into the worker's nd_metrics."""
@@ -110,6 +160,10 @@ class Sql:
                 return self.visible(user)
             case Declare(user, text):
                 return self._declared(user, text)
+            case Gather(tables, question, []) if tables and self.level >= levels.SQL_PAUSES:
+                shares, deadline_ms = self._shares(), self._host.boot.config.clients.deadline_ms
+                snapshot = partial(self._gathered, tables, question, shares)
+                return between_transactions(self._ask, shares, deadline_ms, snapshot)
             case Gather(tables, question, shares):
                 return self._gathered(tables, question, shares or self._shares())
             case Series(vshard, words):

@@ -14,15 +14,17 @@ from dataclasses import dataclass
 from typing import Protocol
 
 import pyarrow as pa
+from msgspec import structs
 
 from workers.sidecar.manager import MOVED_S, PATIENCE
 from workers.sql.cancellation import CANCELLED
-from workers.sql.database import PASSING
+from workers.sql.database import PASSING, READ_ONLY
 from workers.sql.execute import QUERIES_MAX, Query
-from workers.sql.lexer import Pieces, SqlError, filled, unqualified
+from workers.sql.lexer import Pieces, SqlError, unqualified
 from workers.sql.peers import Home
+from workers.sql.statement import SEVERAL
 from workers.sql.tables import schema_of
-from workers.sql.wire import Visible
+from workers.sql.wire import DUCKDB, Visible
 
 __all__ = ["Answer", "Listed", "Node", "Session", "SqlError"]
 
@@ -32,6 +34,7 @@ TRANSACTIONS = {  # without effect: each statement sees one moment, and nothing 
 }  # fmt: skip
 READS = ("SELECT", "WITH", "VALUES", "TABLE", "FROM", "(", "DESCRIBE", "EXPLAIN", "SUMMARIZE")
 TIMEOUT = "statement_timeout"
+TIMED_OUT = "57014", "canceling statement due to statement timeout", "[clients] deadline_ms is the upper limit"
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +58,7 @@ class Node(Protocol):
     """The process that sessions are in."""
 
     home: Home
-    timeout_ms: int  # of a statement, unless the client sets another
+    timeout_ms: int  # of a statement; a client can only lower it
 
     async def visible(self, user: bytes) -> Visible: ...
     async def declare(self, user: bytes, text: str) -> None:
@@ -68,15 +71,16 @@ class Session:
     def __init__(self, node: Node, user: bytes) -> None:
         self._node, self._user = node, user
         self.settings = dict[str, str]()
+        self.dialect = DUCKDB
+        self.timeout_max_ms = node.timeout_ms
         self._query: Query | None = None
         self._cancelled = False
 
     async def answer(self, text: str, parameters: Sequence[str | None] = ()) -> Answer:
         """The answer to one statement, with values for $1, $2 … Raises SqlError."""
-        text = filled(text, parameters)
         pieces, self._cancelled = Pieces(text), False
         if pieces.several:
-            raise SqlError("42601", "one statement is answered at a time: send the next one behind its answer")
+            raise SqlError(*SEVERAL)
         word = pieces.peek()
         if word in ("CREATE", "DROP"):
             await self._node.declare(self._user, text)
@@ -88,23 +92,26 @@ class Session:
         if word == "SHOW":
             found = await self._show(pieces)
         elif word in READS:
-            found = await self._rows(text)
+            found = await self._rows(text, parameters)
         elif not word:
             return Answer("", None)
         else:
-            raise SqlError("0A000", f"{word[:64]} is not known: this SQL reads; rows are written as keys")
+            raise SqlError(READ_ONLY[0], f"{word[:64]} is not supported. {READ_ONLY[1]}")
         return Answer(f"SELECT {found.num_rows}", found)
 
     async def describe(self, text: str) -> pa.Schema | None:
         """The columns of the answer, without running it; None: it has no rows. A parameter counts as NULL."""
-        text = filled(text, [None] * 0xFFFF)
         pieces = Pieces(text)
         if pieces.peek() == "SHOW":
             return (await self._show(pieces)).schema
         if pieces.peek() not in READS:
             return None
-        query = Query(self._node.home, await self._node.visible(self._user), unqualified(text), 0)
-        return await self._run(query, query.describe)
+        query = Query(self._node.home, await self._visible(), unqualified(text), 0, [None] * 0xFFFF, self.dialect)
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                return await self._run(query, query.describe)
+        except TimeoutError:
+            raise SqlError(*TIMED_OUT) from None
 
     def cancel(self) -> None:
         """The answer that is being made ends with SQLSTATE 57014."""
@@ -114,11 +121,18 @@ class Session:
 
     async def tables(self) -> list[Listed]:
         """Those that this user may read."""
-        visible = await self._node.visible(self._user)
+        visible = await self._visible()
         return [
             Listed(table.name, table.shown, schema_of(table))
             for table in sorted(visible.tables, key=lambda table: table.name)
         ]
+
+    async def _visible(self) -> Visible:
+        """Outside UTC a time without a zone would be taken for local time, so the times of samples get one."""
+        found = await self._node.visible(self._user)
+        if self.dialect.zone == "UTC":
+            return found
+        return Visible([structs.replace(table, zoned=not table.kept) for table in found.tables], found.hidden)
 
     # ---- settings ----
 
@@ -126,21 +140,21 @@ class Session:
         """Kept, and shown again; only statement_timeout does something."""
         verb = pieces.word("SET", "RESET")
         pieces.word("SESSION", "LOCAL")
-        name, value = pieces.name("a setting's name"), ""
+        name, value = pieces.name("a parameter name"), ""
         if verb == "RESET":
             self.settings.pop(name, None)
             return Answer(verb, None)
         pieces.word("=", "TO")
         while pieces:
             value += pieces.any()
-        if name == TIMEOUT and not value.isdecimal():
-            raise SqlError("22023", f"{TIMEOUT} is a number of milliseconds; 0 = as the node has it")
+        if name == TIMEOUT and not (value.isdecimal() and len(value) < 20):
+            raise SqlError("22023", f"{TIMEOUT} must be a number of milliseconds, or 0 for the node's limit")
         self.settings[name] = value
         return Answer(verb, None)
 
     async def _show(self, pieces: Pieces) -> pa.Table:
         pieces.word("SHOW")
-        name = pieces.name("a setting's name")
+        name = pieces.name("a parameter name")
         if name == "tables":
             return pa.table({"name": pa.array([table.name for table in await self.tables()], pa.string())})
         if name not in self.settings:
@@ -151,9 +165,9 @@ class Session:
 
     @property
     def _timeout_s(self) -> float:
-        return (int(self.settings.get(TIMEOUT, "0")) or self._node.timeout_ms) / 1000
+        return min(int(self.settings.get(TIMEOUT, "0")) or self.timeout_max_ms, self.timeout_max_ms) / 1000
 
-    async def _rows(self, text: str) -> pa.Table:
+    async def _rows(self, text: str, parameters: Sequence[str | None]) -> pa.Table:
         """The rows of a question. A change of leaders, and all else that passes by itself, is waited for."""
         text, loop = unqualified(text), asyncio.get_running_loop()
         begun = loop.time()
@@ -161,11 +175,11 @@ class Session:
             left = begun + self._timeout_s - loop.time()
             try:
                 async with asyncio.timeout(left):
-                    visible = await self._node.visible(self._user)
-                    query = Query(self._node.home, visible, text, int(left * 1000))
+                    visible = await self._visible()
+                    query = Query(self._node.home, visible, text, int(left * 1000), parameters, self.dialect)
                     return await self._run(query, query.run)
             except TimeoutError:
-                raise SqlError("57014", "canceling statement due to statement timeout", "ask for less") from None
+                raise SqlError(*TIMED_OUT) from None
             except SqlError as error:
                 if error.code not in PASSING or loop.time() > begun + self._timeout_s * PATIENCE:
                     raise

@@ -18,11 +18,11 @@ import pyarrow as pa
 
 from workers.sql.cancellation import Stoppable, unheard
 from workers.sql.columns import Part, scanned
-from workers.sql.database import explained
+from workers.sql.database import connect, explained
 from workers.sql.dataset import Dataset
 from workers.sql.snapshot import Rows, Snapshot
 from workers.sql.tables import schema_of
-from workers.sql.wire import Bucket
+from workers.sql.wire import Bucket, Dialect
 
 THREADS = ThreadPoolExecutor(4, "shuffle")
 STAYS, UNSEEN = -1, -2  # in the place of a bucket: the row's key is NULL; the row is not of this moment
@@ -31,12 +31,12 @@ STAYS, UNSEEN = -1, -2  # in the place of a bucket: the row's key is NULL; the r
 class Hashing(Stoppable):
     """The buckets of one input's rows."""
 
-    def run(self, db: duckdb.DuckDBPyConnection, rows: Rows, bucket: Bucket) -> list[Any]:
+    def run(self, db: duckdb.DuckDBPyConnection, dialect: Dialect, rows: Rows, bucket: Bucket) -> list[Any]:
         """For a thread: of each part the buckets of all its rows. Raises SqlError."""
         hashed = f"(hash(k) >> 32) % {bucket.count}"  # the join's own table goes by the lowest and the highest bits
         text = f"SELECT (CASE WHEN k IS NULL THEN {STAYS} ELSE {hashed} END)::SMALLINT FROM ({bucket.key}) AS keys(k)"
         try:
-            with self.running(db.cursor()) as cursor:
+            with self.running(connect(db, dialect)) as cursor:
                 cursor.register(bucket.name, Dataset(schema_of(rows.table), partial(scanned, rows.parts)))
                 numbers = cursor.sql(text).to_arrow_table().column(0).to_numpy()  # in the order of the rows
         except duckdb.Error as error:
@@ -57,7 +57,7 @@ async def share(db: duckdb.DuckDBPyConnection, moment: Snapshot, table: int, buc
     if bucket.name not in moment.buckets:
         hashing = Hashing()
         moment.stops.append(hashing.stop)
-        work = asyncio.get_running_loop().run_in_executor(THREADS, hashing.run, db, rows, bucket)
+        work = asyncio.get_running_loop().run_in_executor(THREADS, hashing.run, db, moment.dialect, rows, bucket)
         moment.buckets[bucket.name] = unheard(work)
     buckets = await asyncio.shield(moment.buckets[bucket.name])
     masks = ((numbers == bucket.number) | (own & (numbers == STAYS)) for numbers in buckets)

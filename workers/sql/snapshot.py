@@ -13,10 +13,10 @@ import pyarrow.compute as pc
 
 from workers.sql.columns import Part, scanned
 from workers.sql.table import Table
-from workers.sql.wire import Piece, Scan
+from workers.sql.wire import Dialect, Piece, Scan
 
 PIECE_BYTES = 1 << 18
-GONE = "TRYAGAIN the rows that this query reads are gone: ask again"
+GONE = "TRYAGAIN the snapshot of this query is gone: try again"
 
 
 class Rows(NamedTuple):
@@ -29,9 +29,10 @@ class Rows(NamedTuple):
 class Snapshot:
     """All that a query sees of this process."""
 
-    def __init__(self, tables: dict[int, Rows], vshards: bytes, until_ms: int) -> None:
+    def __init__(self, tables: dict[int, Rows], vshards: bytes, until_ms: int, dialect: Dialect) -> None:
         """vshards: those that it answers for, as 1024 bits; until_ms: nobody may hear of the query's end."""
         self.tables, self.vshards, self.until_ms = tables, vshards, until_ms
+        self.dialect = dialect
         self.stops = list[Callable[[], None]]()  # they stop what works on the rows
         self.working = dict[int, Any]()  # the work of scans that have no rows yet: fragments.py
         self.buckets = dict[str, Any]()  # the futures of inputs that are shuffled: shuffle.py

@@ -54,9 +54,20 @@ def column(*names: str) -> Node:
     return {"class": "COLUMN_REF", "type": "COLUMN_REF", "alias": "", "column_names": [*names]}
 
 
-def cast(node: Node, kind: str) -> Node:
-    type_ = {"class": "TYPE", "type": "TYPE", "type_name": kind, "children": [], "catalog": "", "schema": ""}
+def cast(node: Node, kind: str, *sizes: int) -> Node:
+    type_: Node = {"class": "TYPE", "type": "TYPE", "type_name": kind, "catalog": "", "schema": ""}
+    type_["children"] = [*map(number, sizes)]
     return {"class": "CAST", "type": "OPERATOR_CAST", "alias": "", "try_cast": False, "child": node, "type_expr": type_}
+
+
+def function(name: str, *arguments: Node) -> Node:
+    return {
+        "class": "FUNCTION",
+        "type": "FUNCTION",
+        "function_name": name,
+        "arguments": [{"name": "", "expression": argument} for argument in arguments],
+        "order_bys": {"type": "ORDER_MODIFIER", "orders": []},
+    }
 
 
 def selecting(picked: list[Node], source: Node | None = None, where: Node | None = None, groups: int = 0) -> Node:

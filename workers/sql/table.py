@@ -15,6 +15,10 @@ ROW_TYPES = {"hash": 3, "json": 9}  # csrc/store/store.h
 SERIES = "series"
 SAMPLE = ("ts", "value")  # the next columns of a table of series
 KEY = "key"  # the first column of each table
+FIELDS_MAX = 255  # that the feed can follow for one table
+DIGITS_MAX = 38  # of a numeric
+NUMERIC_SCALE = 15  # of a numeric that names none; duckdb has no type with a variable scale
+UNITS = {"s": 6, "ms": 3, "us": 0, "ns": -3}  # of Unix times, as powers of ten of a microsecond
 
 
 class Column(Struct, frozen=True, array_like=True):
@@ -23,9 +27,11 @@ class Column(Struct, frozen=True, array_like=True):
     name: str
     type: str  # duckdb's name
     path: str  # a hash's field, a JSONPath, or a series' label
+    unit: str = ""  # of the Unix times in a timestamp column
+    typed_path: str = ""  # the path with the capitals of an unquoted column name; it is tried before `path`
 
 
-class Table(Struct, frozen=True):
+class Table(Struct, frozen=True, omit_defaults=True):
     """One table."""
 
     name: str
@@ -33,6 +39,12 @@ class Table(Struct, frozen=True):
     kind: str  # hash, json, series
     prefix: str
     columns: list[Column]
+    zoned: bool = False  # never stored: a session outside UTC sees a sample's time as timestamptz
+
+    @property
+    def paths(self) -> list[str]:
+        """What is read of each key: the path of each column, then the typed paths."""
+        return [column.path for column in self.columns] + [one.typed_path for one in self.columns if one.typed_path]
 
     @property
     def kept(self) -> bool:
@@ -42,12 +54,13 @@ class Table(Struct, frozen=True):
     @property
     def shown(self) -> list[tuple[str, str]]:
         """All columns, with duckdb's types."""
-        samples = [] if self.kept else [(SAMPLE[0], "TIMESTAMP"), (SAMPLE[1], "DOUBLE")]
+        time = "TIMESTAMP WITH TIME ZONE" if self.zoned else "TIMESTAMP"
+        samples = [] if self.kept else [(SAMPLE[0], time), (SAMPLE[1], "DOUBLE")]
         return [(KEY, "VARCHAR"), *samples, *((column.name, column.type) for column in self.columns)]
 
     def feed(self) -> bytes:
         """The rows and fields that the worker follows: nd_engine_feed_open (csrc/groups/feed.h)."""
-        texts = [column.path for column in self.columns] + [self.prefix]
+        texts = [*self.paths, self.prefix]
         parts = [len(name).to_bytes(2, "little") + name for name in map(str.encode, texts)]
         kind = ROW_TYPES[self.kind] | (lib.ND_FEED_PRINTED if self.kind == "json" else 0)
-        return struct.pack("<BBH", kind, len(self.columns), 1) + b"".join(parts)
+        return struct.pack("<BBH", kind, len(self.paths), 1) + b"".join(parts)

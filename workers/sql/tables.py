@@ -6,42 +6,27 @@ Invariant: records are applied in order, and all that arrived before a request a
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any
 
-import duckdb
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nodedb_node.native.columns import Batch, ColumnReader
+from nodedb_node.native.columns import Batch, ColumnReader, places_in
 from nodedb_node.routing.partition import VSHARDS
 from workers.sidecar.link import Refused
 from workers.sql.columns import Columns
+from workers.sql.conversion import arrow_type, converted
 from workers.sql.database import ENGINE
 from workers.sql.snapshot import GONE, Rows, Snapshot
 from workers.sql.table import Table
-from workers.sql.wire import Counted, Figure, Hold, Release
+from workers.sql.wire import Counted, Dialect, Figure, Hold, Release
 
 WAITING_BYTES = 1 << 18  # of records, until they are taken in without a question
 MOMENTS_MAX = 256
-UNKNOWN = "TRYAGAIN the table has just been made or dropped: try again in a moment"
-FULL = (
-    "OVERLOAD the tables have no more memory, and do not hold all rows: give them more by [index] memory_bytes_max, or "
-    "drop a table"
-)
-ANEW = "TRYAGAIN the tables are filled anew, as one has gone: try again in a moment"
-PLAIN = {"BIGINT": pa.int64(), "INTEGER": pa.int32(), "SMALLINT": pa.int16(), "DOUBLE": pa.float64()}
-PLAIN |= {"FLOAT": pa.float32()}
-
-
-def arrow_type(kind: str) -> pa.DataType:
-    """Arrow's type for one of duckdb's that columns may have."""
-    if kind.startswith("DECIMAL"):
-        digits, scale = kind[8:-1].split(",")
-        return pa.decimal128(int(digits), int(scale))
-    others = {"VARCHAR": pa.string(), "BOOLEAN": pa.bool_(), "DATE": pa.date32(), "TIMESTAMP": pa.timestamp("us")}
-    return (PLAIN | others).get(kind, pa.timestamp("us", "UTC"))
+UNKNOWN = "TRYAGAIN the table was just created or dropped: try again in a moment"
+FULL = "OVERLOAD the tables are out of memory and miss rows: raise [index] memory_bytes_max, or drop a table"
+ANEW = "TRYAGAIN the tables are being reloaded because one was dropped: try again in a moment"
 
 
 def schema_of(table: Table) -> pa.Schema:
@@ -51,9 +36,9 @@ def schema_of(table: Table) -> pa.Schema:
 class Held:
     """One table and its rows."""
 
-    def __init__(self, table: Table, secret: bytes, db: duckdb.DuckDBPyConnection) -> None:
-        self.table, self._db = table, db
-        self.columns, self.reader = Columns(schema_of(table)), ColumnReader(len(table.columns), secret)
+    def __init__(self, table: Table, secret: bytes) -> None:
+        self.table = table
+        self.columns, self.reader = Columns(schema_of(table)), ColumnReader(len(table.paths), secret)
 
     def take(self, place: int, records: bytes) -> None:
         for batch in self.reader.read(place, records):
@@ -62,34 +47,27 @@ class Held:
 
     def _typed(self, batch: Batch) -> tuple[pa.Table, Any]:
         """The rows with the table's types, and how many values of each did not fit: they are NULL."""
-        found, refused = list[Any](), np.zeros(batch.rows, np.uint8)
-        for kind, texts in zip(
-            ["VARCHAR", *(column.type for column in self.table.columns)], batch.columns, strict=True
-        ):
-            buffers = [pa.py_buffer(part) for part in texts]
-            column = pa.StringArray.from_buffers(batch.rows, buffers[1], buffers[2], buffers[0])
-            found.append(column if kind == "VARCHAR" else self._cast(column, kind))
-            if found[-1].null_count > column.null_count:
-                refused += pc.and_not(found[-1].is_null(), column.is_null()).to_numpy(zero_copy_only=False)
+        texts = [_strings(batch.rows, *buffers) for buffers in batch.columns]
+        found, typed = [texts[0]], iter(texts[1 + len(self.table.columns) :])
+        refused = np.frombuffer(batch.refused, np.uint8).copy()
+        for column, stored in zip(self.table.columns, texts[1:], strict=False):
+            stored = pc.coalesce(next(typed), stored) if column.typed_path else stored
+            found.append(converted(stored, column.type, column.unit))
+            if found[-1].null_count > stored.null_count:
+                refused += pc.and_not(found[-1].is_null(), stored.is_null()).to_numpy(zero_copy_only=False)
         return pa.table(found, schema=self.columns.schema), refused
 
-    def _cast(self, column: Any, kind: str) -> Any:
-        wanted = arrow_type(kind)
-        if kind in PLAIN:
-            with suppress(pa.ArrowInvalid):  # one text is no number: duckdb leaves it out
-                return pc.cast(column, wanted)
-        self._db.register("texts", pa.table({"x": column}))
-        typed = self._db.sql(f"SELECT TRY_CAST(x AS {kind}) AS x FROM texts").to_arrow_table()["x"]
-        self._db.unregister("texts")
-        return pc.cast(typed, wanted).combine_chunks()
+
+def _strings(rows: int, valid: bytes, offsets: bytes, data: bytes) -> pa.Array:
+    return pa.StringArray.from_buffers(rows, pa.py_buffer(offsets), pa.py_buffer(data), pa.py_buffer(valid))
 
 
 class Tables:
     """The tables of one process."""
 
-    def __init__(self, bytes_max: int, secret: bytes, db: duckdb.DuckDBPyConnection, now_ms: Callable[[], int]) -> None:
-        """db: for casts; secret: 16 random bytes."""
-        self._bytes_max, self._secret, self._db, self._now_ms = bytes_max, secret, db, now_ms
+    def __init__(self, bytes_max: int, secret: bytes, now_ms: Callable[[], int]) -> None:
+        """secret: 16 random bytes."""
+        self._bytes_max, self._secret, self._now_ms = bytes_max, secret, now_ms
         self._held = dict[int, Held]()  # by place
         self._waiting, self._waiting_bytes = list[bytes](), 0
         self._moments = dict[int, Snapshot]()
@@ -104,7 +82,7 @@ class Tables:
             del self._held[place]
         for place, table in wanted.items():
             if place not in self._held:
-                self._held[place] = Held(table, self._secret, self._db)
+                self._held[place] = Held(table, self._secret)
         self.stale = self.stale or (self.full and bool(gone))
 
     def take(self, records: bytes) -> None:
@@ -118,22 +96,26 @@ class Tables:
         records, self._waiting, self._waiting_bytes = b"".join(self._waiting), [], 0
         if not records or self.full:
             return
-        for place, held in self._held.items():
-            held.take(place, records)
+        places, empties = places_in(records)
+        if empties:
+            places = [*{*places, *(place for place, held in self._held.items() if held.columns.bytes)}]
+        for place in places:
+            if place in self._held:
+                self._held[place].take(place, records)
         self.full = sum(held.columns.bytes for held in self._held.values()) > self._bytes_max
 
     def answer(self, question: Hold | Release, vshards: bytes) -> Counted | list[int] | None:
         """Raises Refused."""
         match question:
-            case Hold(moment, tables, keep_ms, engine):
-                counted = self._hold(moment, tables, keep_ms, vshards)
+            case Hold(moment, tables, keep_ms, engine, dialect):
+                counted = self._hold(moment, tables, keep_ms, vshards, dialect)
                 return counted if engine == ENGINE else counted.rows
             case Release(moment):
                 if held := self._moments.pop(moment, None):
                     held.end()
                 return None
 
-    def _hold(self, moment: int, tables: list[int], keep_ms: int, vshards: bytes) -> Counted:
+    def _hold(self, moment: int, tables: list[int], keep_ms: int, vshards: bytes, dialect: Dialect) -> Counted:
         self._take_in()
         if self.full and tables:
             raise Refused(ANEW if self.stale else FULL)
@@ -148,7 +130,7 @@ class Tables:
         if not set(tables) <= set(numbers):
             raise Refused(UNKNOWN)
         found = {n: Rows(numbers[n].table, numbers[n].columns.moment(served, now_ms)) for n in tables}
-        self._moments[moment] = Snapshot(found, vshards, now_ms + keep_ms)
+        self._moments[moment] = Snapshot(found, vshards, now_ms + keep_ms, dialect)
         rows = [sum(part.size for part in found[number].parts) for number in tables]
         size = sum(count * numbers[number].columns.row_bytes for number, count in zip(tables, rows, strict=True))
         return Counted(rows, ENGINE, size)

@@ -6,11 +6,13 @@ scan. All times are in UTC here, so the value can be converted instead.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import suppress
 
 import duckdb
 
+from workers.sql.database import connect
 from workers.sql.syntax_tree import (
     TEXT_MAX,
     UNREAD,
@@ -24,10 +26,13 @@ from workers.sql.syntax_tree import (
     written,
 )
 from workers.sql.table import SAMPLE
+from workers.sql.wire import Dialect
 
 ORDERING = {f"COMPARE_{sign}THAN{equal}" for sign in ("LESS", "GREATER") for equal in ("", "OREQUALTO")}
+ORDERING |= {"COMPARE_EQUAL", "COMPARE_NOTEQUAL"}
 SIDES = ("left", "right"), ("right", "left")
 ZONED = "TIMESTAMP WITH TIME ZONE"
+WITH_OFFSET = re.compile(r"\d{4}-.*:\d\d(\.\d*)? ?[+-]\d\d(:?\d\d)?")  # as a timestamp it would lose the offset
 
 
 def _is_time(node: Node) -> bool:
@@ -46,7 +51,9 @@ def _bounds(tree: Node) -> Iterator[tuple[Node, list[str]]]:
 
 
 def _is_zoned(cursor: duckdb.DuckDBPyConnection, value: Node) -> bool:
-    if value["class"] == "CONSTANT" or expressions(value, "SUBQUERY"):
+    if value["class"] == "CONSTANT":
+        return bool(WITH_OFFSET.fullmatch(value["literal"]["text"]))
+    if expressions(value, "SUBQUERY"):
         return False
     try:
         return types_of(cursor, [value]) == [ZONED]
@@ -54,9 +61,9 @@ def _is_zoned(cursor: duckdb.DuckDBPyConnection, value: Node) -> bool:
         return False
 
 
-def without_zones(db: duckdb.DuckDBPyConnection, text: str) -> str:
+def without_zones(db: duckdb.DuckDBPyConnection, dialect: Dialect, text: str) -> str:
     """The statement with such values converted; the text itself if it has none."""
-    with db.cursor() as cursor, suppress(*UNREAD):
+    with connect(db, dialect) as cursor, suppress(*UNREAD):
         tree, changed = parsed(cursor, text) if len(text) <= TEXT_MAX else {}, False
         for condition, sides in [*_bounds(tree)]:
             if any(_is_zoned(cursor, condition[side]) for side in sides):  # then duckdb reads all bounds with a zone

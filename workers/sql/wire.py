@@ -49,7 +49,16 @@ class Figure(Struct, frozen=True, array_like=True):
     full: bool
 
 
-ToSql = Open | Ask | Part | Measure
+class Disconnect(Struct, frozen=True, tag="disconnect"):
+    """End this user's connections to the SQL port. Answer: their number."""
+
+    user: bytes
+    address: str = ""  # the other fields narrow it down, as in CLIENT KILL
+    local_address: str = ""
+    age_s: int = 0
+
+
+ToSql = Open | Ask | Part | Measure | Disconnect
 
 # ---- from the SQL process ----
 
@@ -134,6 +143,16 @@ ToWorker = Look | Declare | Gather | Series | Listen | Enter
 Place = tuple[int, int]  # of a process: its node and its worker
 
 
+class Dialect(Struct, frozen=True):
+    """The settings that change what a statement means. All processes of a query use the same ones."""
+
+    postgres: bool = False  # PostgreSQL's semantics instead of duckdb's
+    zone: str = "UTC"  # as duckdb names it
+
+
+DUCKDB = Dialect()  # of the command SQL
+
+
 class Hold(Struct, frozen=True, tag="hold"):
     """Keep the rows of these tables as they are now, for one query. Answer: Counted; for a process of another engine
     only its list, which makes every version do without fragments."""
@@ -142,6 +161,7 @@ class Hold(Struct, frozen=True, tag="hold"):
     tables: list[int]
     keep_ms: int
     engine: str = ""
+    dialect: Dialect = DUCKDB
 
 
 class Counted(Struct, frozen=True):
@@ -210,6 +230,21 @@ Question = Hold | Scan | Fragment | Release
 
 
 # ---- between workers ----
+
+
+class EndSqlClients(Struct, frozen=True, tag="sql-end"):
+    """To worker 0 of the same node, whose SQL process has the port. Answer: the number of connections that ended."""
+
+    wanted: Disconnect
+    share: Share
+
+
+class PauseTransactions(Struct, frozen=True, tag="sql-pause"):
+    """To the leader of vShard 0, from apply level 8 on (isolation.py). Answer: the sequencer's position, as bytes."""
+
+    token: int
+    duration_ms: int  # 0 ends the pause
+    share: Share
 
 
 class AskTables(Struct, frozen=True, tag="sql"):

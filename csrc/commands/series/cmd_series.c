@@ -142,7 +142,7 @@ static void make(nd_cmd *c, series *s, const options *o)
     series_extra x = {0};
     s->meta = o->meta;
     take_labels(c, o, &x);
-    if (series_keep(c, s, &x) && x.n_labels)
+    if (series_keep(c, s, &x))
         series_list(c, &s->h.key);
     series_extra_free(&x);
 }

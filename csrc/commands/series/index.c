@@ -65,6 +65,24 @@ static bool look(nd_cmd *c, uint32_t vshard, const nd_arg *key, series *s, serie
     return s->h.exists;
 }
 
+static const series_label no_label = {{(const uint8_t *)"", 0}, {(const uint8_t *)"", 0}};
+
+/* Whether an entry with this label is still true of the series. */
+static bool is_listed_by(const series_extra *x, const series_label *label)
+{
+    if (!x->n_labels)
+        return !label->name.len && !label->value.len;
+    const nd_arg *value = series_label_of(x, &label->name);
+    return value && nd_same(value, &label->value);
+}
+
+/* The labels under which a write lists the series; returns their number. */
+static uint32_t listing_labels(const nd_cmd *c, const series_extra *x, const series_label **labels)
+{
+    *labels = x->n_labels ? x->labels : &no_label;
+    return x->n_labels ? x->n_labels : c->level >= ND_LEVEL_UNLABELLED;
+}
+
 /* ---- changes ---- */
 
 /* Some entries from the place on may name series that are gone. */
@@ -82,8 +100,7 @@ static void clean(nd_cmd *c, nd_coll *h, uint64_t rank)
         memcpy(copy, p.elem.key.ptr, p.elem.key.len);
         const nd_arg entry = {copy, p.elem.key.len}, key = take_entry(&entry, &label);
         const bool there = look(c, c->vshard, &key, &s, &x);
-        const nd_arg *value = there ? series_label_of(&x, &label.name) : NULL;
-        if (value && nd_same(value, &label.value))
+        if (there && (x.n_labels || c->level >= ND_LEVEL_UNLABELLED) && is_listed_by(&x, &label))
             rank++;
         else if (nd_coll_find(h, ND_TREE_MAIN, &entry, &p))
             nd_coll_remove(h, &p, 1);
@@ -103,12 +120,16 @@ void series_list(nd_cmd *c, const nd_arg *key)
     if (c->fatal || !look(c, c->vshard, key, &s, &x))
         return;
     nd_reply_init(&entry);
-    if (x.n_labels && !open_index(c, c->vshard, &h)) {
+    const series_label *labels;
+    const uint32_t n = listing_labels(c, &x, &labels);
+    if (!n && c->all_indexed) /* an entry that was written before the upgrade finished */
+        c->all_indexed[c->vshard] = false;
+    if (n && !open_index(c, c->vshard, &h)) {
         nd_coll_find(&h, ND_TREE_MAIN, &first_key, &p);
         nd_coll_put(&h, &p, &first_key, &(nd_arg){NULL, 0});
     }
-    for (uint32_t i = 0; i < x.n_labels; i++) {
-        entry_begin(&entry, &x.labels[i].name, &x.labels[i].value);
+    for (uint32_t i = 0; i < n; i++) {
+        entry_begin(&entry, &labels[i].name, &labels[i].value);
         nd_reply_raw(&entry, key->ptr, key->len);
         const nd_arg whole = {entry.buf, (uint32_t)entry.len};
         if (!nd_coll_find(&h, ND_TREE_MAIN, &whole, &p)) {
@@ -138,9 +159,11 @@ void series_unlist(nd_cmd *c, const nd_arg *key)
     if (!found)
         return;
     nd_reply_init(&entry);
-    const bool there = x.n_labels && open_index(c, c->vshard, &h);
-    for (uint32_t i = 0; i < x.n_labels && there; i++) {
-        entry_begin(&entry, &x.labels[i].name, &x.labels[i].value);
+    const series_label *labels;
+    const uint32_t n = listing_labels(c, &x, &labels);
+    const bool there = n && open_index(c, c->vshard, &h);
+    for (uint32_t i = 0; i < n && there; i++) {
+        entry_begin(&entry, &labels[i].name, &labels[i].value);
         nd_reply_raw(&entry, key->ptr, key->len);
         const nd_arg whole = {entry.buf, (uint32_t)entry.len};
         if (nd_coll_find(&h, ND_TREE_MAIN, &whole, &p))
@@ -307,13 +330,53 @@ static void walk(search *w, nd_coll *h, const nd_arg *begin, bool once)
         w->entries++;
         if (nd_db_of(&key) != w->db || !begins_with(&shown, &w->f->prefix) || !look(w->c, w->vshard, &key, &s, &x))
             continue;
-        const nd_arg *value = series_label_of(&x, &label.name);
-        if (value && nd_same(value, &label.value) && (!once || nd_same(&x.labels[0].name, &label.name)) &&
-            passes(w->f, &x))
+        const bool wanted = x.n_labels ? !once || nd_same(&x.labels[0].name, &label.name) : w->f->unlabelled;
+        if (wanted && is_listed_by(&x, &label) && passes(w->f, &x))
             w->fn(w->ctx, &s, &x);
         series_extra_free(&x);
     }
     nd_walker_end(&entries);
+}
+
+static bool has_entry(nd_coll *index, const nd_arg *key)
+{
+    nd_place p;
+    nd_reply entry;
+    nd_reply_init(&entry);
+    entry_begin(&entry, &no_label.name, &no_label.value);
+    nd_reply_raw(&entry, key->ptr, key->len);
+    const bool found = nd_coll_find(index, ND_TREE_MAIN, &(nd_arg){entry.buf, (uint32_t)entry.len}, &p);
+    nd_reply_free(&entry);
+    return found;
+}
+
+/* Finds the series without labels that the index lacks. index is NULL if the vShard has none. */
+static void scan_unindexed(search *w, nd_coll *index)
+{
+    nd_cmd *c = w->c;
+    series_keys keys = {0};
+    bool complete = true;
+    const int rows = nd_store_scan(c->store, w->vshard, &(uint64_t){0}, UINT32_MAX, c->now_ms, note_series, &keys);
+    if (rows < 0)
+        cmd_failed(c, rows);
+    else
+        w->entries += (uint64_t)rows;
+    for (size_t i = 0; i < keys.n; i++) {
+        series s;
+        series_extra x;
+        const nd_arg *key = &keys.v[i], shown = nd_db_name(key);
+        if (!cmd_stopped(c) && look(c, w->vshard, key, &s, &x)) {
+            const bool missing = !x.n_labels && !(index && has_entry(index, key));
+            if (missing && nd_db_of(key) == w->db && begins_with(&shown, &w->f->prefix))
+                w->fn(w->ctx, &s, &x);
+            complete &= !missing;
+            series_extra_free(&x);
+        }
+        free((void *)key->ptr);
+    }
+    free(keys.v);
+    if (c->all_indexed)
+        c->all_indexed[w->vshard] = complete && !cmd_stopped(c);
 }
 
 uint64_t series_find(nd_cmd *c, uint32_t vshard, uint32_t db, const series_filters *f, series_fn fn, void *ctx)
@@ -322,8 +385,11 @@ uint64_t series_find(nd_cmd *c, uint32_t vshard, uint32_t db, const series_filte
     nd_coll h;
     nd_reply begin;
     const series_filter *by = NULL;
-    if (c->fatal || !open_index(c, vshard, &h))
-        return 0;
+    const bool has_index = !c->fatal && open_index(c, vshard, &h);
+    if (f->unlabelled && !c->fatal && !(c->all_indexed && c->all_indexed[vshard]))
+        scan_unindexed(&w, has_index ? &h : NULL);
+    if (!has_index || c->fatal)
+        return w.entries;
     for (uint32_t i = 0; i < f->n; i++)
         by = !by && f->v[i].n && !f->v[i].not ? &f->v[i] : by;
     nd_reply_init(&begin);

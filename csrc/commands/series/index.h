@@ -2,6 +2,9 @@
  *
  * The index is a collection beside clients' rows. Its entries are hints: what a series says of itself decides, so that whoever deletes a
  * series in another way than series_unlist leaves nothing wrong behind. Such entries go when others are added near them.
+ *
+ * A series without labels has one entry with an empty label and value, from ND_LEVEL_UNLABELLED on. Older ones have none, so a search for
+ * them scans the vShard's keys, until one scan has shown that the index lists all.
  */
 #ifndef ND_COMMANDS_SERIES_INDEX_H
 #define ND_COMMANDS_SERIES_INDEX_H
@@ -21,14 +24,15 @@ typedef struct series_filter {
 typedef struct series_filters {
     series_filter *v;
     uint32_t n;
-    nd_arg prefix; /* of the keys */
+    nd_arg prefix;   /* of the keys */
+    bool unlabelled; /* a search without filters also finds series without labels */
 } series_filters;
 
 /* The expressions argv[from, end); an error unless one of them names values that a label has. */
 series_filters series_filters_of(nd_cmd *c, uint32_t from, uint32_t end);
 void series_filters_free(series_filters *f);
 
-/* Calls fn for each series of the vShard and the database that passes all filters. No filters: for each that has labels. Returns how
+/* Calls fn for each series of the vShard and the database that passes all filters. Without filters all pass. Returns how
  * many entries of the index it has looked at. */
 typedef void (*series_fn)(void *ctx, series *s, const series_extra *x);
 uint64_t series_find(nd_cmd *c, uint32_t vshard, uint32_t db, const series_filters *f, series_fn fn, void *ctx);

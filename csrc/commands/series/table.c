@@ -44,7 +44,7 @@ void series_table_list(nd_cmd *c)
         return;
     }
     uint32_t vshard = (uint32_t)cmd_arg_within(c, LIST_VSHARD, c->vshard_first, c->vshard_last, ERR_SYNTAX);
-    const series_filters filters = {.prefix = *cmd_arg(c, LIST_PREFIX)};
+    const series_filters filters = {.prefix = *cmd_arg(c, LIST_PREFIX), .unlabelled = true};
     uint64_t entries = 0;
     for (; vshard <= c->vshard_last && l.listed < LISTED_MAX && entries < ENTRIES_MAX && !cmd_stopped(c); vshard++)
         entries += series_find(c, vshard, 0, &filters, list_one, &l);

@@ -190,10 +190,11 @@ static void sim_options(nd_cmd *c, uint32_t i, search *s)
     }
 }
 
-/* The vector that the others are compared with; of a set that projects, both as it was sent and as it is kept. */
+/* The vector that the others are compared with; of a set that projects, both as it was sent and as it is kept. If both
+ * have the same size, it is taken as sent. */
 static float *sim_vector(nd_cmd *c, nd_coll *h, const vset_form *form, float *v, uint32_t n)
 {
-    if (!v || !h->exists || n == form->dimension)
+    if (!v || !h->exists || (n == form->dimension && n != form->given))
         return v;
     if (n != form->given) {
         cmd_errorf(c, "ERR Vector dimension mismatch - got %u but set has %u", n, form->dimension);

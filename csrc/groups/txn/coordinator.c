@@ -616,6 +616,50 @@ bool coordinator_take(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const
     return true;
 }
 
+/* ---- pauses ---- */
+
+static int tell_position(nd_engine *e, nd_position *position)
+{
+    const group *g = &e->groups[0];
+    if (!e->rings || e->fatal || !leads_orders(e) || e->coordinator->stale || (g->shared && !is_leased(g)))
+        return -1;
+    *position = (nd_position){e->life, g->term, e->coordinator->reigns, nd_sequencer_begun(e->coordinator->orders)};
+    return 1;
+}
+
+/* Before it has an epoch, the sequencer does not know the transactions that its predecessor left unfinished. */
+static bool inherits_orders(nd_engine *e)
+{
+    uint64_t epoch;
+    nd_tx *kept = NULL;
+    const int n = nd_sequencer_leads(e->coordinator->orders) ? 0 : nd_orders_kept(e->store, &epoch, &kept);
+    free(kept);
+    if (n < 0)
+        e->fatal = n;
+    if (n > 0)
+        lead(e);
+    return n != 0;
+}
+
+int nd_engine_pause_transactions(nd_engine *e, uint64_t token, uint32_t duration_ms, nd_position *position)
+{
+    if (tell_position(e, position) < 0)
+        return -1;
+    const uint64_t now_ms = dist_txn_now(e);
+    return nd_sequencer_pause(e->coordinator->orders, token, now_ms, now_ms + duration_ms) && !inherits_orders(e);
+}
+
+int nd_engine_resume_transactions(nd_engine *e, uint64_t token, nd_position *position)
+{
+    const int state = tell_position(e, position);
+    if (!e->coordinator->orders)
+        return state;
+    nd_sequencer_resume(e->coordinator->orders, token);
+    e->coordinator->due |= nd_sequencer_count(e->coordinator->orders) != 0;
+    coordinator_look(e);
+    return state;
+}
+
 /* ---- time ---- */
 
 /* A former life of this worker may have ordered what is not done everywhere; asked once. */

@@ -36,6 +36,19 @@
 #include "groups/txn/txn.h"
 #include "sequencer/sequencer.h"
 
+/* cffi:begin */
+/* Pauses let SQL take snapshots in which no distributed transaction is partly applied (workers/sql/isolation.py). A position changes
+ * when a transaction begins, and when the sequencer restarts or is led by someone else in between. */
+typedef struct nd_position {
+    uint64_t life, term, reign, begun;
+} nd_position;
+/* Begins or continues a pause of at most duration_ms. Returns 1 and the position when no transaction is under way, 0 while some are, and
+ * -1 if this worker does not lead group 0. */
+int nd_engine_pause_transactions(nd_engine *e, uint64_t token, uint32_t duration_ms, nd_position *position);
+/* Ends the pause. Returns 1 and the position at its end, or -1 if this worker cannot be sure that it still leads group 0. */
+int nd_engine_resume_transactions(nd_engine *e, uint64_t token, nd_position *position);
+/* cffi:end */
+
 #define GLANCE_BYTES 25 /* of an answer to nd.glance, before the results */
 #define CLAIM_BYTES 17  /* the same of nd.claim */
 

@@ -14,6 +14,7 @@ from workers.sql.pgwire.dispatch import Asker
 from workers.sql.pgwire.server import Server
 from workers.sql.pgwire.tls import Certificate
 from workers.sql.session import Answer, Listed
+from workers.sql.wire import Dialect
 
 SCRIPT = """
 CREATE TABLE users AS SELECT 'user:' || i AS key, 'name' || i AS name, i::BIGINT AS age, i * 1.5::DOUBLE AS score,
@@ -28,7 +29,7 @@ class Session:
     """One client's."""
 
     def __init__(self, db):
-        self.db, self.settings = db.cursor(), {}
+        self.db, self.settings, self.dialect, self.timeout_max_ms = db.cursor(), {}, Dialect(True), 60_000
 
     running = 0  # questions of all clients
 

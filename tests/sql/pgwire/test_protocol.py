@@ -57,7 +57,7 @@ def test_a_request_to_cancel_is_no_session() -> None:
 
 
 def test_a_newer_client_is_told_which_protocol_there_is() -> None:
-    assert kinds(Talk().say(greeting(196_610, user="ann"))).startswith("vR")
+    assert Talk().say(greeting(196_610, user="ann"))[0] == (b"v", struct.pack(">ii", 196_608, 0))
 
 
 def test_a_simple_query_gives_columns_rows_and_its_tag() -> None:
@@ -124,7 +124,9 @@ def test_settings_are_kept_and_those_that_would_change_answers_are_refused() -> 
     said = talk.say(query("set application_name = 'two'"))
     assert said[0] == (b"S", b"application_name\0two\0")
     assert b"two" in talk.say(query("show application_name"))[1][1]
-    assert code(talk.say(query("set time zone 'Europe/Rome'"))) == "0A000"
+    assert talk.protocol.settings.dialect.zone == "Europe/Rome"
+    assert code(talk.say(query("set time zone 'Europe/Nowhere'"))) == "22023"
+    assert code(talk.say(query("set client_encoding to 'latin1'"))) == "0A000"
     assert kinds(talk.say(query("set client_encoding to 'utf-8'"))) == "CZ"
     talk.say(query("show tables"))
     assert talk.asked[-2].text == "show tables"  # what is no setting of the protocol is the session's
@@ -136,6 +138,8 @@ def test_settings_are_kept_and_those_that_would_change_answers_are_refused() -> 
     ("data", "state"),
     [
         (parse("select 1; select 2"), "42601"),
+        (parse("select $99999"), "42P02"),
+        (query("declare c cursor for select 1; fetch " + "9" * 5000 + " from c"), "22003"),
         (bind(name="none"), "26000"),
         (execute(portal="none"), "34000"),
         (parse("select $1") + bind(), "08P01"),

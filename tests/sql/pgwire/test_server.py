@@ -104,6 +104,33 @@ def test_a_reader_that_pauses_gets_all_rows() -> None:
     run(work)
 
 
+def test_a_revoked_certificate_ends_its_connection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("workers.sql.pgwire.tls.LOOK_S", 0)
+    monkeypatch.setattr("workers.sql.pgwire.server.REVOCATIONS_S", 0.01)
+    authority = Authority(tmp_path)
+    leaves = {name: authority.leaf(name) for name in ("localhost", "stolen", "honest")}
+    files = dict(zip(("tls_cert", "tls_key"), map(str, leaves["localhost"]), strict=True))
+    files |= {"tls_ca": str(authority.ca), "tls_crl": str(authority.revoke())}
+    shown = Certificate(ClientsSection(tls="only", tls_auth_clients="yes", **files))
+
+    async def client(port, name):
+        cert, key = leaves[name]
+        key.chmod(0o600)
+        return await connect(port, sslmode="require", sslcert=str(cert), sslkey=str(key))
+
+    async def work(port, server):
+        watching = asyncio.create_task(server.watch_revocations(shown.revoked))
+        async with await client(port, "stolen") as stolen, await client(port, "honest") as honest:
+            authority.revoke(leaves["stolen"][0])
+            with pytest.raises(psycopg.OperationalError):
+                while True:
+                    await stolen.execute("SHOW timezone")
+            assert await value(honest, "SHOW timezone") == "UTC"
+        watching.cancel()
+
+    run(work, tls=shown.context)
+
+
 def test_clients_speak_tls_where_it_is_offered(tmp_path: Path) -> None:
     cert, key = Authority(tmp_path).leaf("localhost")
     shown = Certificate(ClientsSection(tls="only", tls_cert=str(cert), tls_key=str(key)))

@@ -21,6 +21,8 @@ TEXTS = {
     "-1.50::decimal(5, 2)": b"-1.50",
     "0.0000001::decimal(20, 10)": b"0.0000001000",
     "date '2026-01-02'": b"2026-01-02",
+    "date 'infinity'": b"infinity",
+    "timestamptz '-infinity'": b"-infinity",
     "time '12:00:01.5'": b"12:00:01.5",
     "timestamp '2026-01-02 00:00:00'": b"2026-01-02 00:00:00",
     "timestamptz '2026-01-02 00:00:00.25+01'": b"2026-01-01 23:00:00.25+00",
@@ -50,6 +52,7 @@ def test_a_value_in_binary_form_comes_back_the_same(text) -> None:
     """As a parameter, which duckdb casts to the type that the value had."""
     data, oid = cell(text, True)
     back, kind = text_of(oid, True, data), types.duck_of(oid)
+    kind = "DECIMAL(38, 10)" if kind == "DECIMAL" else kind  # a statement gets the size from the value
     same = duckdb.connect().execute(f"SELECT CAST($1 AS {kind or 'VARCHAR'}) = {text}", [back]).fetchone()
     assert same in [(True,), (None,)] or "NULL" in text, back
 
@@ -77,7 +80,7 @@ def test_rows_are_the_same_in_one_piece_and_in_many(monkeypatch) -> None:
 
 @pytest.mark.parametrize(
     ("oid", "data"),
-    [(23, b"x"), (1082, b"\x7f\xff\xff\xff"), (1700, b"\0"), (1007, b"\0\0\0\2" + bytes(16)), (600, b"")],
+    [(23, b"x"), (1082, b"\x7f\xff\xff\xfe"), (1700, b"\0"), (1007, b"\0\0\0\2" + bytes(16)), (600, b"")],
 )
 def test_parameters_that_are_not_what_they_say_are_refused(oid, data) -> None:
     with pytest.raises(SqlError):

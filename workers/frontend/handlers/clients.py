@@ -10,6 +10,7 @@ from workers.frontend.context import Context
 from workers.frontend.handlers.auth import AsyncHandler
 from workers.frontend.handlers.connection import client_id_of
 from workers.frontend.requests import EndClients, Filter, ListClients, Pause, Unblock
+from workers.sql.wire import Disconnect
 
 TYPES = {b"normal": "normal", b"pubsub": "pubsub", b"master": "master", b"replica": "replica", b"slave": "replica"}
 SYNTAX = resp.error(Kind.SYNTAX.value)
@@ -96,6 +97,8 @@ async def client_kill(ctx: Context, argv: list[bytes]) -> bytes:
     wanted = Filter(address=argv[2].decode("latin-1")) if by_address else _ended(ctx, argv[2:])
     found = await ctx.ask_all(EndClients(wanted, own), tuple[int, bool])
     ended = sum(count for count, _ in found)
+    if wanted.user is not None and wanted.ids is None and wanted.kind in ("", "normal"):
+        ended += await ctx.sql.kill_clients(Disconnect(wanted.user, wanted.address, wanted.local_address, wanted.age_s))
     ctx.closing = any(itself for _, itself in found)
     if by_address:
         return resp.OK if ended else resp.error("ERR No such client")

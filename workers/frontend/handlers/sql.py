@@ -4,6 +4,7 @@ to the SQL process. World file: it waits.
 
 from __future__ import annotations
 
+from nodedb_node.membership import levels
 from nodedb_node.native.access import OK
 from workers import resp
 from workers.acl.access import Access
@@ -66,7 +67,7 @@ class Tables:
         known, prefix = self._access.find(user), table.prefix
         writes = known is not None and self._access.judge(known, [b"hset", prefix.encode(), b"", b""])[0] == OK
         if not (writes and self._may(user, prefix, READ) and self._may(user, prefix, WRITE)):
-            raise SqlError("42501", f"permission denied: all keys {table.prefix}* must be yours to read and write")
+            raise SqlError("42501", f"permission denied: you need read and write access to all keys {table.prefix}*")
 
     def _created(self, user: bytes, schemas: EngineCatalog, wanted: Create) -> EngineCatalog:
         table = wanted.table
@@ -79,8 +80,11 @@ class Tables:
             raise SqlError("54000", f"the limit of {most} tables is reached", "drop one")
         if why := self._service.sidecar.refusal():
             raise SqlError("53200", why.removeprefix("OOM "))
+        if self._service.level < levels.SQL_COLUMNS and any(one.unit or one.typed_path for one in table.columns):
+            hint = "finish the upgrade, or leave out UNIT and put the names in double quotes"
+            raise SqlError("0A000", "older nodes support neither UNIT nor capitals in unquoted column names", hint)
         if table.kept and not self._service.sidecar.understands(table):
-            raise SqlError("22023", "the path of a column is none")
+            raise SqlError("22023", "a column's PATH is not a valid JSONPath")
         return schemas.with_table(table)
 
     def _dropped(self, user: bytes, schemas: EngineCatalog, wanted: Drop) -> EngineCatalog:
@@ -96,13 +100,13 @@ class Tables:
 async def sql(ctx: Context, argv: list[bytes]) -> bytes:
     """SQL "statement"."""
     if ctx.db:
-        return resp.error("ERR SQL is about database 0")
+        return resp.error("ERR SQL is available only in database 0")
     if len(argv[1]) > STATEMENT_BYTES_MAX:
-        return resp.error(f"ERR a statement is too long: {STATEMENT_BYTES_MAX} bytes are the most")
+        return resp.error(f"ERR the statement is too long: the limit is {STATEMENT_BYTES_MAX} bytes")
     try:
         text = argv[1].decode()
     except UnicodeDecodeError:
-        return resp.error("ERR the statement is no UTF-8")
+        return resp.error("ERR the statement is not valid UTF-8")
     return await ctx.sql.command(ctx.user, text, ctx.resp, ctx.output_bytes_max)
 
 

@@ -14,8 +14,8 @@ from workers.acl.user import DEFAULT
 from workers.sql.lexer import SqlError
 from workers.sql.wire import Enter
 
-PROTECTED = "protected mode: no password is set for the user default, so clients come from this machine only"
-HINT = "PostgreSQL's clients send the name of the system's user unless they are told one: psql -U default"
+PROTECTED = "protected mode: the user default has no password, so only clients on this machine are accepted"
+HINT = "PostgreSQL clients send the operating system's user name unless you give one: psql -U default"
 
 
 async def enter(access: Access, protected: bool, client: Enter) -> str:
@@ -25,7 +25,7 @@ async def enter(access: Access, protected: bool, client: Enter) -> str:
     default = access.find(DEFAULT)
     everybody = default is not None and default.user.enabled and default.user.nopass
     if everybody and protected and not client.local:
-        raise SqlError("28000", PROTECTED, "give it one: ACL SETUSER default resetpass >PASSWORD")
+        raise SqlError("28000", PROTECTED, "set a password: ACL SETUSER default resetpass >PASSWORD")
     name = client.user.encode()
     known = access.find(name)
     if known is None and everybody:

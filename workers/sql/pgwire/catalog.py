@@ -17,14 +17,18 @@ import pyarrow as pa
 from sqlglot import exp
 
 from workers.sql.cancellation import Stoppable
-from workers.sql.database import BATCH_ROWS, UTC, bound, collected, explained
+from workers.sql.database import BATCH_ROWS, LOCK, bound, collected, connect, explained
+from workers.sql.lexer import literal
 from workers.sql.pgwire.catalog_tables import INFORMATION, KINDS, MACROS, PG, VIEWS
 from workers.sql.pgwire.dialect import Tables, translated
 from workers.sql.pgwire.types import TYPES, oid_of
+from workers.sql.statement import prepare
+from workers.sql.wire import Dialect
 
 CATALOGS_MAX = 16  # of different users at one time: some megabytes each
 MEMORY = "64MB"
 SEARCH = "SET search_path = 'pg,public'"
+NULLS_LAST = "SET SESSION default_null_order = 'nulls_last'"  # sqlglot spells out every other order
 FIRST_OID = 16_384
 CONFIG: dict[str, str | bool | int | float | list[str]] = {
     "threads": 1,
@@ -44,14 +48,14 @@ class Catalogs:
     def __init__(self) -> None:
         self._made: OrderedDict[Any, Catalog] = OrderedDict()
 
-    def view(self, tables: Tables, user: str, database: str) -> View:
+    def view(self, tables: Tables, user: str, database: str, dialect: Dialect) -> View:
         """Cheap, once there is one for these tables."""
         key = tuple((name, tuple(schema.names), tuple(map(str, schema.types))) for name, schema in tables.items())
         found = self._made.pop(key, None) or Catalog(tables)
         self._made[key] = found
         if len(self._made) > CATALOGS_MAX:
             self._made.popitem(last=False)
-        return View(found, user, database)
+        return View(found, user, database, dialect)
 
 
 class Catalog:
@@ -61,29 +65,31 @@ class Catalog:
         self._tables, self._lock = tables, threading.Lock()
         self._db: Any = None
 
-    def connect(self) -> Any:
+    def connect(self, dialect: Dialect) -> Any:
         with self._lock:
             if self._db is None:
                 self._db = _made(self._tables)
-            return self._db.cursor()
+            return connect(self._db, dialect)
 
 
 class View(Stoppable):
     """A catalog as one user sees it, for one question."""
 
-    def __init__(self, catalog: Catalog, user: str, database: str) -> None:
+    def __init__(self, catalog: Catalog, user: str, database: str, dialect: Dialect) -> None:
         super().__init__()
-        self._catalog, self._user, self._database = catalog, user, database
+        self._catalog, self._user, self._database, self._dialect = catalog, user, database, dialect
 
     def answer(self, question: exp.Expr, parameters: Sequence[str | None]) -> pa.Table:
         """For a thread; raises SqlError."""
-        text, cursor = translated(question), self._catalog.connect()
+        text, cursor = translated(question), self._catalog.connect(self._dialect)
         try:
             with self.running(cursor):
-                for name, value in (("user", self._user), ("database", self._database)):
-                    cursor.execute(f"SET VARIABLE {name} = {exp.Literal.string(value).sql('duckdb')}")
-                cursor.execute(SEARCH)
-                return collected(bound(cursor, text, parameters).to_arrow_reader(BATCH_ROWS))
+                variables = {"user": self._user, "database": self._database, "zone": self._dialect.zone}
+                for name, value in variables.items():
+                    cursor.execute(f"SET VARIABLE {name} = {literal(value)}")
+                cursor.execute(f"{SEARCH}; {NULLS_LAST}")
+                prepared = prepare(cursor, text, parameters, self._dialect, {})
+                return prepared.named(collected(bound(cursor, prepared.text).to_arrow_reader(BATCH_ROWS)))
         except duckdb.Error as error:
             raise explained(error) from None
 
@@ -119,7 +125,7 @@ class Script:
         rows = [f"INSERT INTO pg.{table} VALUES {', '.join(rows)}" for table, rows in self._rows.items()]
         macros = [f"CREATE MACRO pg.{macro.strip()}" for macro in MACROS.split(";\n")]
         views = [f"CREATE VIEW {view.strip()}" for view in VIEWS.split(";\n")]
-        return "; ".join([UTC, *self.statements, *rows, *macros, *views, "SET lock_configuration = true"])
+        return "; ".join([*self.statements, *rows, *macros, *views, LOCK])
 
 
 def _literal(value: object) -> str:

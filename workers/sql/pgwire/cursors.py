@@ -9,11 +9,10 @@ from dataclasses import dataclass
 
 import pyarrow as pa
 
-from workers.sql.lexer import PIECE, SqlError
-from workers.sql.pgwire.statements import plain
+from workers.sql.lexer import QUERY_STARTS, SqlError, tokens, unquoted
+from workers.sql.pgwire.statements import words
 
 CURSORS_MAX = 100
-ROWS = ("select", "with", "values", "table", "from", "(")  # the beginnings of questions
 
 
 @dataclass
@@ -47,17 +46,19 @@ class Cursors:
     def declared(self, text: str) -> tuple[str, str]:
         """The name, and the question behind FOR."""
         said = list[str]()
-        for piece in PIECE.finditer(text):
-            if piece.lastgroup == "space":
+        for token in tokens(text):
+            if token.kind == "space":
                 continue
-            word = piece[0].lower() if piece.lastgroup == "word" else piece[0]
+            word = token.text.lower() if token.kind == "word" else token.text
             if word == "for" and "cursor" in said:
-                self._holds, question = "hold" in said and "without" not in said, text[piece.end() :].strip()
-                if not question.lower().startswith(ROWS):
+                self._holds, question = "hold" in said and "without" not in said, text[token.end :].strip()
+                if "binary" in said[2:]:
+                    raise SqlError("0A000", "binary cursors are not supported")
+                if next(words(question), "").upper() not in QUERY_STARTS:
                     break
-                return plain(said[1]), question
+                return unquoted(said[1]), question
             said.append(word)
-        raise SqlError("42601", "DECLARE needs a name and a question: DECLARE name CURSOR FOR SELECT …")
+        raise SqlError("42601", "DECLARE needs a name and a query: DECLARE name CURSOR FOR SELECT …")
 
     def open(self, name: str, portal: Portal) -> None:
         if name in self._open:
@@ -83,17 +84,19 @@ class Cursors:
         """The transaction has ended."""
         self._open = {name: portal for name, portal in self._open.items() if portal.holds}
 
-    def command(self, first: str, words: list[str]) -> Portal:
+    def command(self, first: str, rest: list[str]) -> Portal:
         """CLOSE name, FETCH or MOVE [FORWARD] [count | ALL] [FROM | IN] name; raises SqlError."""
-        if not words:
+        if not rest:
             raise SqlError("42601", f"{first.upper()} needs the name of a cursor")
-        name = plain(words[-1])
+        name = unquoted(rest[-1])
         if first == "close":
             self.close(name)
             return Portal("CLOSE CURSOR")
-        how = [word for word in words[:-1] if word not in ("forward", "next", "from", "in")]
+        how = [word for word in rest[:-1] if word not in ("forward", "next", "from", "in")]
         if len(how) > 1 or (how and how[0] != "all" and not how[0].isdecimal()):
-            raise SqlError("0A000", "cursors go forward only: FETCH 100 FROM name, or FETCH ALL FROM name")
+            raise SqlError("0A000", "cursors can only move forward: use FETCH 100 FROM name, or FETCH ALL FROM name")
+        if how and len(how[0]) > 20:
+            raise SqlError("22003", f"the count of {first.upper()} is out of range")
         portal = self.find(name)
         count = portal.left if how == ["all"] else int(how[0]) if how else 1
         part = portal.next(count)

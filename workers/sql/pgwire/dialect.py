@@ -39,7 +39,7 @@ def about(text: str, tables: Tables) -> exp.Expr | None:
     own = {name for name in named if name in tables}
     looks = any(is_catalog(table.db) or is_catalog(table.name) for table in question.find_all(exp.Table))
     if own and looks:
-        hint = "ask for each in a question of its own"
+        hint = "query them in separate statements"
         raise SqlError("0A000", f"the catalog and the table {min(own)} cannot be joined", hint)
     return None if own else question
 
@@ -48,7 +48,7 @@ def about(text: str, tables: Tables) -> exp.Expr | None:
 def parsed(text: str) -> exp.Expr:
     """In PostgreSQL's dialect; raises SqlError."""
     if len(text) > TEXT_MAX:
-        raise SqlError("54000", f"a question about the catalog has {TEXT_MAX} letters at most")
+        raise SqlError("54000", f"a catalog query can have at most {TEXT_MAX} characters")
     text = re.sub(r"OPERATOR\s*\(\s*pg_catalog\s*\.\s*(\S+?)\s*\)", r"\1", text, flags=re.I)
     text = re.sub(r'COLLATE\s+(pg_catalog\s*\.\s*)?"?(default|C)"?', "", text, flags=re.I)
     text = re.sub(r'::\s*(pg_catalog\s*\.\s*)?"?oid"?(?=\W|\Z)', "::uint", text, flags=re.I)
@@ -72,7 +72,7 @@ def _translated(question: exp.Expr) -> str:
         plain = _plain(node)
         if plain is not node:
             node.replace(plain)
-    return question.sql("duckdb")
+    return question.sql("duckdb", comments=False)
 
 
 def _plain(node: exp.Expr) -> exp.Expr:
@@ -80,6 +80,8 @@ def _plain(node: exp.Expr) -> exp.Expr:
         return copied(node.expression)  # a function of pg_catalog
     if isinstance(node, exp.Column) and is_catalog(node.db):
         node.set("db", None)
+    if isinstance(node, exp.Div):
+        node.set("typed", False)  # duckdb's settings give it the meaning; sqlglot would round the quotient
     if isinstance(node, exp.Cast):
         return _cast(node)
     if variable := _variable(node):
@@ -143,6 +145,8 @@ def _cast(node: exp.Cast) -> exp.Expr:
         return copied(inner)
     if node.to.this == exp.DataType.Type.ARRAY and isinstance(inner, exp.Literal) and inner.name.startswith("{"):
         return exp.cast(exp.Literal.string(listed(inner.name)), node.to.copy())
+    if kind.startswith("varchar(") and node.to.expressions:  # sqlglot would drop the length
+        return exp.func("left", exp.cast(inner.copy(), "VARCHAR"), node.to.expressions[0].this.copy())
     if kind == "oid":
         return exp.cast(inner.copy(), exp.DataType.Type.UINT)
     return exp.cast(inner.copy(), "VARCHAR") if kind in ("name", "char", "xid") else node

@@ -14,10 +14,11 @@ from sqlglot import exp
 from workers.sql.pgwire.catalog import Catalogs, View
 from workers.sql.pgwire.dialect import about, looks_around
 from workers.sql.pgwire.parameter_types import inferred
+from workers.sql.pgwire.statements import PARAMETERS_MAX
 from workers.sql.session import Answer, Session
+from workers.sql.wire import Dialect
 
 AGAIN_S = 0.05  # until a question that has been cancelled is told so again: it may not have begun the first time
-CATALOG_MS = 10_000  # a look at the catalog takes some milliseconds
 
 
 class Asker:
@@ -27,6 +28,10 @@ class Asker:
         self.user, self._database, self._session, self._catalogs = user, database, session, catalogs
         self._view: View | None = None
         self._asked, self._busy = 0, False
+
+    def use(self, dialect: Dialect) -> None:
+        """Sets the dialect of the next statements."""
+        self._session.dialect = dialect
 
     async def answer(self, text: str, parameters: Sequence[str | None], timeout_ms: int) -> Answer:
         """timeout_ms: 0 = as the node has it. Raises SqlError."""
@@ -39,7 +44,7 @@ class Asker:
     async def _answer(self, text: str, parameters: Sequence[str | None], timeout_ms: int) -> Answer:
         question, tables = await self._catalog_question(text)
         if question is not None:
-            return await self._look(question, tables, parameters, timeout_ms or CATALOG_MS)
+            return await self._look(question, tables, parameters, timeout_ms)
         self._session.settings["statement_timeout"] = str(timeout_ms)
         return await self._session.answer(text, parameters)
 
@@ -48,7 +53,7 @@ class Asker:
         question, tables = await self._catalog_question(text)
         if question is None:
             return await self._session.describe(text)
-        answer = await self._look(question, tables, (), CATALOG_MS)  # small: its rows cost nothing
+        answer = await self._look(question, tables, [None] * PARAMETERS_MAX, 0)  # small: its rows cost nothing
         return None if answer.table is None else answer.table.schema
 
     async def infer(self, text: str, count: int) -> list[int]:
@@ -79,7 +84,8 @@ class Asker:
     async def _look(
         self, question: exp.Expr, tables: dict[str, pa.Schema], parameters: Sequence[str | None], timeout_ms: int
     ) -> Answer:
-        self._view = view = self._catalogs.view(tables, self.user, self._database)
+        self._view = view = self._catalogs.view(tables, self.user, self._database, self._session.dialect)
+        timeout_ms = min(timeout_ms or self._session.timeout_max_ms, self._session.timeout_max_ms)
         timer = asyncio.get_running_loop().call_later(timeout_ms / 1000, view.stop)
         try:
             table = await asyncio.to_thread(view.answer, question, parameters)

@@ -6,27 +6,31 @@ is requested only on a connection that cannot be eavesdropped on.
 
 from __future__ import annotations
 
+import re
 import struct
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 import pyarrow as pa
 
-from workers.sql.lexer import STATEMENT_BYTES_MAX, SqlError
+from workers.sql.lexer import STATEMENT_BYTES_MAX, SqlError, unquoted
 from workers.sql.pgwire import rows, wire
 from workers.sql.pgwire.cursors import Cursors, Portal
 from workers.sql.pgwire.requests import Ask, Cancel, Describe, Infer, Login, More, Question, Secure, Sent
 from workers.sql.pgwire.settings import Settings
-from workers.sql.pgwire.statements import parameters, plain, replaced, split, words
-from workers.sql.pgwire.types import TEXT, duck_of
-from workers.sql.pgwire.values import text_of
+from workers.sql.pgwire.statements import parameters, replaced, split, words
+from workers.sql.pgwire.types import TEXT, duck_of, oid_of
+from workers.sql.pgwire.values import needs_type, text_of
 from workers.sql.session import READS
 
 T = TypeVar("T")
 Talk = Generator[Question, Any, T]
 STATEMENTS_MAX, PORTALS_MAX = 1_000, 100
 ANSWERS = {"show", "fetch", *map(str.lower, READS)}  # statements that give rows
+SET_CONFIG = re.compile(  # as Django sets the time zone
+    r"select\s+(?:pg_catalog\.)?set_config\(\s*('[^']*'|\$\d+)\s*,\s*('[^']*'|\$\d+)\s*,\s*(true|false)\s*\)", re.I
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +97,7 @@ class Protocol:
         head = yield from self._read(5)
         size = int.from_bytes(head[1:], signed=True)
         if not 4 <= size <= most:
-            raise SqlError("54000", f"a message of {size} bytes is too long: {most} are the most")
+            raise SqlError("54000", f"a message of {size} bytes is too long: the limit is {most}")
         return head[:1], (yield from self._read(size - 4))
 
     # ---- coming in ----
@@ -118,7 +122,7 @@ class Protocol:
                 return False
             if code == wire.TLS and self._peer.offers_tls and not self._tls:
                 if self._buffer:  # it would be taken for something that came under TLS
-                    raise SqlError("08P01", "something came between the request for TLS and its answer")
+                    raise SqlError("08P01", "received unencrypted data after the request for TLS")
                 self.written.append(b"S")
                 yield Secure()
                 self._tls = True
@@ -127,7 +131,7 @@ class Protocol:
             else:
                 break
         if code >> 16 != 3:
-            raise SqlError("0A000", f"protocol {code >> 16}.{code & 0xFFFF} is not spoken here: 3.0 is")
+            raise SqlError("0A000", f"protocol {code >> 16}.{code & 0xFFFF} is not supported: use 3.0")
         return (yield from self._login(code & 0xFFFF, body))
 
     def _login(self, minor: int, body: bytes) -> Talk[bool]:
@@ -137,17 +141,17 @@ class Protocol:
         unknown = [name for name in given if name.startswith("_pq_.")]
         if minor or unknown:
             names = b"".join(name.encode() + b"\0" for name in unknown)
-            self.written.append(wire.message(b"v", struct.pack(">ii", 0, len(unknown)) + names))
+            self.written.append(wire.message(b"v", struct.pack(">ii", wire.VERSION, len(unknown)) + names))
         if "user" not in given:
-            raise SqlError("28000", "no user's name came with the greeting")
+            raise SqlError("28000", "the startup message has no user name")
         if self._peer.demands_tls and not self._tls:
-            raise SqlError("28000", "this node takes clients with TLS only", "connect with sslmode=require")
+            raise SqlError("28000", "this node requires TLS", "connect with sslmode=require")
         user, database = given["user"], given.get("database") or given["user"]
         name = yield Login(user, database, None)
         if name is None:
             if not (self._tls or self._peer.local):
-                hint = "connect with sslmode=require; the node offers TLS where [clients] tls says so"
-                raise SqlError("28000", "a password is taken over TLS or from this machine only", hint)
+                hint = "connect with sslmode=require; the node offers TLS if [clients] tls is enabled"
+                raise SqlError("28000", "passwords are accepted only over TLS or from this machine", hint)
             self.written.append(wire.PASSWORD)
             kind, password = yield from self._message(wire.START_BYTES_MAX)
             if kind != b"p":
@@ -207,7 +211,7 @@ class Protocol:
             case b"d" | b"c" | b"f":
                 pass  # the rest of a COPY that was refused
             case _:
-                raise SqlError("08P01", f"a message of kind {kind!r} is not known here")
+                raise SqlError("08P01", f"unknown message type {kind!r}")
 
     def _simple(self, text: str) -> Talk[None]:
         statements = split(_checked(text))
@@ -242,14 +246,14 @@ class Protocol:
         name, statement = reader.text(), self._statement(reader.text())
         forms, given, formats = reader.numbers("h"), reader.values(), reader.numbers("h")
         if len(given) != len(statement.oids):
-            raise SqlError("08P01", f"{len(given)} parameters came, and the statement has {len(statement.oids)}")
+            raise SqlError("08P01", f"received {len(given)} parameters, but the statement has {len(statement.oids)}")
         if len(forms) > 1 and len(forms) != len(given):
-            raise SqlError("08P01", f"{len(forms)} formats came for {len(given)} parameters")
+            raise SqlError("08P01", f"received {len(forms)} formats for {len(given)} parameters")
         forms = forms * len(given) if len(forms) == 1 else forms or [0] * len(given)
         if len(self._bound) >= PORTALS_MAX:
             raise SqlError("53400", f"{PORTALS_MAX} portals are open: close some")
-        if any(not oid and value and value[:1] == b"{" for oid, value in zip(statement.oids, given, strict=True)):
-            yield from self._infer(statement)  # it may be an array
+        if any(not oid and value and needs_type(value) for oid, value in zip(statement.oids, given, strict=True)):
+            yield from self._infer(statement)
         values = [
             None if value is None else text_of(oid, bool(form), value)
             for oid, form, value in zip(statement.oids, forms, given, strict=True)
@@ -288,7 +292,10 @@ class Protocol:
     def _schema(self, statement: Statement) -> Talk[pa.Schema | None]:
         if _first(statement.text) not in ANSWERS:
             return None
-        if _first(statement.text) in ("show", "fetch"):
+        if _first(statement.text) == "fetch":  # describing must not move the cursor
+            rows_ = self._cursors.find(unquoted([*words(statement.text)][-1])).table
+            return None if rows_ is None else rows_.schema
+        if _first(statement.text) == "show":
             table = (yield from self._run(statement.text, ())).table
             return None if table is None else table.schema
         return (yield Describe(_cast(statement, "NULL")))
@@ -304,8 +311,8 @@ class Protocol:
         if bound.portal is None:
             bound.portal = portal = yield from self._run(bound.text, bound.values)
             told = bound.statement.schema
-            if told is not None and portal.table is not None and portal.table.schema.types != told.types:
-                raise SqlError("0A000", "cached plan must not change result type", "prepare the statement anew")
+            if told is not None and portal.table is not None and _oids(portal.table.schema) != _oids(told):
+                raise SqlError("0A000", "cached plan must not change result type", "prepare the statement again")
         return bound.portal
 
     def _execute(self, reader: wire.Reader) -> Talk[None]:
@@ -336,7 +343,15 @@ class Protocol:
         self.written.append(wire.complete(tag))
 
     def _run(self, text: str, values: list[str | None] | tuple[()]) -> Talk[Portal]:
-        """One statement; those about the session itself are answered here."""
+        """Runs one statement, and tells the client which settings it has changed."""
+        before = self.settings.reported
+        portal = yield from self._dispatch(text, values)
+        now = self.settings.reported
+        self.written += [wire.parameter(name, now[name]) for name in now if now[name] != before[name]]
+        return portal
+
+    def _dispatch(self, text: str, values: list[str | None] | tuple[()]) -> Talk[Portal]:
+        """Statements about the session itself are answered here."""
         said = words(text)
         first = next(said, "")
         if self._state == "E" and first not in ("rollback", "abort", "commit", "end"):
@@ -345,31 +360,39 @@ class Protocol:
             )
         match first:
             case "begin" | "start":
+                self._warn_of_isolation(text)
+                self.settings.save()
                 self._state = "T"
-                return Portal("BEGIN")
+                return Portal("BEGIN" if first == "begin" else "START TRANSACTION")
             case "commit" | "end" | "rollback" | "abort":
                 return self._end(first, list(said))
-            case "savepoint" | "release" | "unlisten":
-                return Portal(first.upper())
+            case "savepoint":
+                self.settings.save(unquoted([first, *said][-1]))
+                return Portal("SAVEPOINT")
+            case "release":
+                self.settings.release(unquoted([first, *said][-1]), False)
+                return Portal("RELEASE")
+            case "unlisten":
+                return Portal("UNLISTEN")
             case "set":
-                before = self.settings.reported
+                self._warn_of_isolation(text)
                 self.settings.set(list(said))
-                self._report(before)
                 return Portal("SET")
+            case "select" if call := SET_CONFIG.fullmatch(text):
+                return self._set_config(call, values)
             case "reset" | "discard":
-                before = self.settings.reported
-                name = plain(next(said, "all"))
-                self.settings.reset("all" if first == "discard" else name)
+                name = " ".join(map(unquoted, said)).replace(" . ", ".") or "all"
+                if first == "reset" or name == "all":
+                    self.settings.reset(name)
                 if first == "discard" and name == "all":
                     self._statements.clear()
                     self._cursors.close("all")
-                self._report(before)
                 return Portal("DISCARD ALL" if first == "discard" else "RESET")
             case "show":
-                name = " ".join(map(plain, said))
+                name = " ".join(map(unquoted, said))
                 return self._show(name) if self.settings.knows(name) else (yield from self._asked(text, values))
             case "deallocate":
-                names = [plain(word) for word in said if word != "prepare"]
+                names = [unquoted(word) for word in said if word != "prepare"]
                 if names == ["all"]:
                     self._statements.clear()
                 elif not names or self._statements.pop(names[0], None) is None:
@@ -389,16 +412,31 @@ class Protocol:
         return Portal(answer.tag, answer.table)
 
     def _end(self, first: str, rest: list[str]) -> Portal:
-        if "to" in rest:  # a savepoint: nothing is written here, so that all is as it was there
+        if "to" in rest:
+            self.settings.release(unquoted(rest[-1]), True)
             self._state = "T"
             return Portal("ROLLBACK")
-        failed, self._state = self._state == "E", "I"
+        commits, self._state = first in ("commit", "end") and self._state != "E", "I"
         self._cursors.end()
-        return Portal("COMMIT" if first in ("commit", "end") and not failed else "ROLLBACK")
+        self.settings.end(commits)
+        return Portal("COMMIT" if commits else "ROLLBACK")
 
-    def _report(self, before: dict[str, str]) -> None:
-        now = self.settings.reported
-        self.written += [wire.parameter(name, now[name]) for name in now if now[name] != before[name]]
+    def _warn_of_isolation(self, text: str) -> None:
+        if re.search(r"isolation.*(repeatable|serializable)", text[:200], re.IGNORECASE | re.DOTALL):
+            self.written.append(
+                wire.warning("the isolation level is read committed: each statement has a new snapshot")
+            )
+
+    def _set_config(self, call: re.Match[str], values: Sequence[str | None]) -> Portal:
+        def argument(text: str) -> str:
+            number = parameters(text)
+            if number > len(values):
+                raise SqlError("42P02", f"there is no parameter {text}")
+            return values[number - 1] or "" if number else unquoted(text)
+
+        name, value = argument(call[1]), argument(call[2])
+        self.settings.put(name, value, call[3].lower() == "true")
+        return Portal("SELECT 1", pa.table({"set_config": [value]}))
 
     def _show(self, name: str) -> Portal:
         if name.lower() == "all":
@@ -410,8 +448,12 @@ class Protocol:
 
 def _checked(text: str) -> str:
     if len(text) > STATEMENT_BYTES_MAX:
-        raise SqlError("54000", f"a statement is too long: {STATEMENT_BYTES_MAX} bytes are the most")
+        raise SqlError("54000", f"the statement is too long: the limit is {STATEMENT_BYTES_MAX} bytes")
     return text
+
+
+def _oids(schema: pa.Schema) -> list[int]:
+    return [*map(oid_of, schema.types)]
 
 
 def _first(text: str) -> str:
@@ -421,7 +463,7 @@ def _first(text: str) -> str:
 def _forms(formats: list[int] | list[bool], count: int) -> list[bool]:
     """Whether each column is binary; one form counts for all, none means text."""
     if len(formats) > 1 and len(formats) != count:
-        raise SqlError("08P01", f"{len(formats)} formats came for {count} columns")
+        raise SqlError("08P01", f"received {len(formats)} formats for {count} columns")
     return [bool(form) for form in formats] if len(formats) == count else [bool(formats and formats[0])] * count
 
 

@@ -16,7 +16,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from workers.sql.pgwire.types import TIMESTAMPTZ, is_bytes, is_list, is_nested, type_of
+from workers.sql.conversion import INFINITE_DAYS, INFINITE_MICROS, with_infinities
+from workers.sql.pgwire import zones
+from workers.sql.pgwire.types import is_bytes, is_list, is_nested, type_of
 
 ROWS = 5_000  # made at once: some milliseconds
 BYTES = 32 << 20
@@ -100,9 +102,9 @@ def _text(column: pa.Array) -> pa.Array:
     if pa.types.is_decimal(kind) and kind.scale > 6:  # Arrow writes small ones with an exponent
         return _each(column, lambda value: format(value, "f").encode())
     if pa.types.is_timestamp(kind):
-        text = _trimmed(column.cast(pa.timestamp("us", kind.tz), safe=False).cast(pa.timestamp("us")))
-        if type_of(kind) is TIMESTAMPTZ:
-            text = pc.binary_join_element_wise(text, "+00", "")
+        text = with_infinities(column, _timestamps)
+    elif pa.types.is_date(kind):
+        text = with_infinities(column, lambda finite: _with_era(finite.cast(pa.string())))
     elif pa.types.is_time(kind):
         text = _trimmed(column.cast(pa.time64("us"), safe=False))
     else:
@@ -113,21 +115,52 @@ def _text(column: pa.Array) -> pa.Array:
     return text.cast(pa.binary())
 
 
+def _timestamps(column: pa.Array) -> pa.Array:
+    """Those with a zone are shown in it: duckdb gives them the session's."""
+    zone = column.type.tz
+    micros = column.cast(pa.timestamp("us", zone), safe=False).cast(pa.int64())
+    suffixes: Any = "+00" if zone else ""
+    if zone and zone != "UTC":
+        seconds, places = np.unique(micros.fill_null(0).to_numpy() // 1_000_000, return_inverse=True)
+        offsets = [zones.offset_s(zone, second) for second in seconds.tolist()]
+        micros = pc.add(micros, np.array(offsets, np.int64)[places] * 1_000_000)
+        suffixes = pa.array(map(_offset_text, offsets), pa.string()).take(places)
+    return _with_era(pc.binary_join_element_wise(_trimmed(micros.cast(pa.timestamp("us"))), suffixes, ""))
+
+
+def _offset_text(seconds: int) -> str:
+    clock = f"{abs(seconds) // 3600:02}:{abs(seconds) // 60 % 60:02}:{abs(seconds) % 60:02}"
+    return ("-" if seconds < 0 else "+") + clock.removesuffix(":00").removesuffix(":00")
+
+
+def _with_era(dates: pa.Array) -> pa.Array:
+    """Arrow's year 0 is PostgreSQL's 1 BC."""
+    early = pc.less(dates, "0001")
+    if not early.true_count:
+        return dates
+    parts = ((text, text.index("-", 1)) for text in dates.filter(early).to_pylist())
+    texts = pa.array([f"{1 - int(text[:end]):04}{text[end:]} BC" for text, end in parts])
+    return pc.replace_with_mask(dates, early, texts)
+
+
 def _trimmed(column: pa.Array) -> pa.Array:
     """Without zeros at the end of a second's fraction."""
     return pc.utf8_rtrim(pc.utf8_rtrim(column.cast(pa.string()), "0"), ".")
 
 
 def _interval_text(value: Any) -> str:
+    sign = -1 if value.months < 0 else 1
     years, months = divmod(abs(value.months), 12)
-    sign = "-" if value.months < 0 else ""
-    parts = [f"{sign}{years} year{'s' * (years != 1)}"] if years else []
-    parts += [f"{sign}{months} mon{'s' * (months != 1)}"] if months else []
-    parts += [f"{value.days} day{'s' * (abs(value.days) != 1)}"] if value.days else []
+    parts, after_negative = list[str](), False  # a positive part after a negative one shows its sign
+    for count, unit in ((sign * years, "year"), (sign * months, "mon"), (value.days, "day")):
+        if count:
+            parts.append(f"{'+' * (after_negative and count > 0)}{count} {unit}{'s' * (count != 1)}")
+            after_negative = count < 0
     if value.nanoseconds or not parts:
         seconds, micros = divmod(abs(value.nanoseconds) // 1000, 1_000_000)
         clock = f"{seconds // 3600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}"
-        parts.append("-" * (value.nanoseconds < 0) + clock + f".{micros:06}".rstrip("0").rstrip("."))
+        mark = "-" if value.nanoseconds < 0 else "+" * after_negative
+        parts.append(mark + clock + f".{micros:06}".rstrip("0").rstrip("."))
     return " ".join(parts)
 
 
@@ -152,12 +185,17 @@ def _binary(column: pa.Array) -> pa.Array:
     valid = column.is_valid()
     numbers = column.fill_null(False if pa.types.is_boolean(kind) else 0).to_numpy(zero_copy_only=False)
     if pa.types.is_timestamp(kind):
-        numbers = numbers - MICROSECONDS
+        numbers = _since_2000(numbers, MICROSECONDS, INFINITE_MICROS)
     elif pa.types.is_date(kind):
-        numbers = numbers - DAYS
+        numbers = _since_2000(numbers, DAYS, INFINITE_DAYS)
     form = ">f" if pa.types.is_floating(kind) else ">i"
     found = _fixed(numbers, "u1" if pa.types.is_boolean(kind) else f"{form}{shown.length}")
     return pc.if_else(valid, found, pa.scalar(None, pa.binary()))
+
+
+def _since_2000(numbers: Any, start: int, infinite: int) -> Any:
+    """PostgreSQL's infinities are the largest and the smallest integer."""
+    return np.where(numbers == infinite, infinite, np.where(numbers == -infinite, -infinite - 1, numbers - start))
 
 
 def numeric(value: Decimal) -> bytes:

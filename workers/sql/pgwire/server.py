@@ -10,9 +10,12 @@ import asyncio
 import secrets
 import socket
 import ssl
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, cast
+
+from cryptography import x509
 
 from nodedb_node import log
 from workers.sql.lexer import SqlError
@@ -20,12 +23,16 @@ from workers.sql.pgwire.dispatch import Asker
 from workers.sql.pgwire.protocol import Peer, Protocol
 from workers.sql.pgwire.requests import Ask, Cancel, Describe, Infer, Login, More, Question, Secure, Sent
 from workers.sql.pgwire.wire import error
+from workers.sql.wire import Disconnect
 
 INPUT_BYTES_MAX = 1 << 20  # that wait beside what is being read
 UNREAD_BYTES = 1 << 20  # in the connection's buffer, above which rows wait
 HANDSHAKE_S = 4.0
-FULL = "53300", "too many clients are connected already", "close some, or raise [sql] connections_max"
-ENDING = SqlError("57P01", "the node stops: connect again in a moment")
+FULL = "53300", "too many clients are connected", "close some, or raise [sql] connections_max"
+ENDING = SqlError("57P01", "the node is shutting down: reconnect in a moment")
+KILLED = SqlError("57P01", "terminating connection due to administrator command")
+REVOKED = SqlError("28000", "terminating connection because its certificate was revoked")
+REVOCATIONS_S = 0.5  # between checks
 
 Enter = Callable[[str, str, "str | None", str, bool], Awaitable["Asker | None"]]
 
@@ -76,6 +83,20 @@ class Server:
         if client is not None:
             client.cancel()
 
+    def disconnect(self, wanted: Disconnect) -> int:
+        """Ends the matching connections, and returns their number."""
+        found = [client for client in self.clients.values() if client.matches(wanted)]
+        for client in found:
+            client.end(KILLED)
+        return len(found)
+
+    async def watch_revocations(self, revoked: Callable[[x509.Certificate], bool]) -> None:
+        """Ends each connection soon after its certificate is revoked."""
+        while True:
+            await asyncio.sleep(REVOCATIONS_S)
+            for client in [one for one in self.clients.values() if one.certificate and revoked(one.certificate)]:
+                client.end(REVOKED)
+
     def stop(self) -> None:
         """Tell all clients that it ends."""
         if self._server is not None:
@@ -96,6 +117,9 @@ class Client(asyncio.Protocol):
         self._drained.set()
         self._task: asyncio.Task[None] | None = None
         self._paused = self._gone = False
+        self._user: str | None = None  # set when a login begins, since the user may be deleted during it
+        self._opened_s = time.monotonic()
+        self.certificate: x509.Certificate | None = None
 
     # ---- what the loop calls ----
 
@@ -137,8 +161,19 @@ class Client(asyncio.Protocol):
         self.cancel()
 
     def end(self, fault: SqlError) -> None:
-        self._transport.write(error(fault, fatal=True))
-        self._transport.close()
+        """Closes the connection; nothing more is sent or run, even if the client does not read."""
+        if not self._transport.is_closing():
+            self._transport.write(error(fault, fatal=True))
+            self._transport.close()
+        self._protocol.written.clear()
+        self.connection_lost(None)
+
+    def matches(self, wanted: Disconnect) -> bool:
+        if self._user is None or self._user.encode() != wanted.user:
+            return False
+        peer, own = (_spelled(self._transport.get_extra_info(name)) for name in ("peername", "sockname"))
+        old = time.monotonic() - self._opened_s >= wanted.age_s
+        return old and wanted.address in ("", peer) and wanted.local_address in ("", own)
 
     def cancel(self) -> None:
         """End the question that runs now."""
@@ -153,7 +188,7 @@ class Client(asyncio.Protocol):
                 with suppress(Gone):
                     await self._drive()
         except TimeoutError:
-            self.end(SqlError("57014", "the client did not say who it is in time"))
+            self.end(SqlError("57014", "authentication timed out"))
         except Exception as fault:  # noqa: BLE001 - one client's trouble is not that of others
             log.exception("a client of the SQL port met a fault", error=fault)
             self.end(SqlError("XX000", f"internal error: {type(fault).__name__}"))
@@ -174,13 +209,15 @@ class Client(asyncio.Protocol):
         self._flush()
 
     def _flush(self) -> None:
-        if self._protocol.written:
+        if self._protocol.written and not self._gone:
             self._transport.write(b"".join(self._protocol.written))
             self._protocol.written.clear()
 
     async def _world(self, question: Question) -> Any:
         if self._gone:
             raise Gone
+        if self._asker is not None:
+            self._asker.use(self._protocol.settings.dialect)
         match question:
             case More():
                 self._flush()
@@ -199,10 +236,12 @@ class Client(asyncio.Protocol):
             case Login(user, database, password):
                 if self._server.full:  # told now: before its greeting a client would not understand it
                     raise SqlError(*FULL)
+                self._user = user
                 self._asker = await self._server.enter(user, database, password, self._address, self._local)
                 if self._asker is None:
                     return None
                 self._limit.reschedule(None)
+                self._user = self._asker.user
                 return self._asker.user
             case Ask(text, values, timeout_ms):
                 return await self._asking.answer(text, values, timeout_ms)
@@ -229,3 +268,11 @@ class Client(asyncio.Protocol):
             log.debug("TLS with a client of the SQL port failed", why=fault)
             raise Gone from None
         self._transport.set_write_buffer_limits(high=UNREAD_BYTES)
+        if shown := self._transport.get_extra_info("ssl_object").getpeercert(binary_form=True):
+            self.certificate = x509.load_der_x509_certificate(shown)
+
+
+def _spelled(address: tuple[str, int] | None) -> str:
+    """As CLIENT KILL takes it."""
+    host, port = (address or ("", 0))[:2]
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

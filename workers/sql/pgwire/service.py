@@ -4,6 +4,7 @@ World file: it listens.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -20,11 +21,11 @@ from workers.sql.wire import Door, Enter, Entered, Listen
 
 
 @asynccontextmanager
-async def served(node: Node, link: Link) -> AsyncIterator[None]:
+async def served(node: Node, link: Link) -> AsyncIterator[Server | None]:
     """Clients come meanwhile, if the worker has a port for them."""
     door: Door | None = await link.call(Listen(), Door | None)
     if door is None:
-        yield
+        yield None
         return
     catalogs, certificate = Catalogs(), Certificate(door.clients)
 
@@ -43,7 +44,9 @@ async def served(node: Node, link: Link) -> AsyncIterator[None]:
     keep_alive(listening, door.clients.keepalive_s)
     await server.start(listening)
     log.info("PostgreSQL's clients are served", port=door.port)
+    watching = asyncio.create_task(server.watch_revocations(certificate.revoked))
     try:
-        yield
+        yield server
     finally:
+        watching.cancel()
         server.stop()

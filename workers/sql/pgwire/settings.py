@@ -7,15 +7,16 @@ shown, but have no effect.
 from __future__ import annotations
 
 import re
+import shlex
 
-from workers.sql.lexer import SqlError
-from workers.sql.pgwire.statements import plain
+from workers.sql.lexer import SqlError, unquoted
+from workers.sql.pgwire import zones
+from workers.sql.wire import Dialect
 
 VERSION = "15.0"
 NUMBER = "150000"
 FIXED = {  # with the only values that a client may give them
     "client_encoding": ("UTF8", {"utf8", "utf-8", "unicode"}),
-    "timezone": ("UTC", {"utc", "gmt", "etc/utc", "default", "local", "zulu", "0", "+0", "+00", "+00:00"}),
     "standard_conforming_strings": ("on", {"on", "true", "yes", "1"}),
     "integer_datetimes": ("on", {"on"}),
     "server_version": (VERSION, {VERSION}),
@@ -23,6 +24,7 @@ FIXED = {  # with the only values that a client may give them
 }
 GIVEN = {
     "application_name": "",
+    "timezone": "UTC",
     "datestyle": "ISO, MDY",
     "intervalstyle": "postgres",
     "search_path": '"$user", public',
@@ -50,6 +52,7 @@ REPORTED = {  # to the client, at the start and when they change
     "is_superuser": "is_superuser",
     "session_authorization": "session_authorization",
 }
+SAVEPOINTS_MAX = 1_000
 MAX, BYTES_MAX = 200, 1024  # of settings that a client invents
 TIME = re.compile(r"(\d{1,9})\s*(ms|s|min|h|d|)")
 UNITS = {"": 1, "ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
@@ -69,10 +72,16 @@ class Settings:
         self._first = GIVEN | {name: value for name, (value, _) in FIXED.items()}
         self._first |= {"is_superuser": "off", "session_authorization": user}
         self._now = dict(self._first)
-        for name, value in started.items():
+        self._lasting = dict(self._now)  # what is left after COMMIT: the same without SET LOCAL
+        self._saved = list[tuple[str, dict[str, str], dict[str, str]]]()  # both, at BEGIN and at each savepoint
+        for name, value in (_options(started.get("options", "")) | started).items():
             if name.lower() not in FIXED and name.lower() not in ("user", "database", "options", "replication"):
                 self.put(name, value)
         self._first = dict(self._now)
+
+    @property
+    def dialect(self) -> Dialect:
+        return Dialect(True, zones.resolved(self._now["timezone"])[1])
 
     @property
     def reported(self) -> dict[str, str]:
@@ -84,21 +93,51 @@ class Settings:
         found = TIME.fullmatch(self._now["statement_timeout"])
         return int(found[1]) * UNITS[found[2]] if found else 0
 
-    def put(self, name: str, value: str) -> None:
-        """Raises SqlError."""
+    def put(self, name: str, value: str, local: bool = False) -> None:
+        """local: only until the transaction ends. Raises SqlError."""
         name = _plain(name)
         if name in FIXED:
             first, same = FIXED[name]
             if value.lower() not in same:
-                raise SqlError("0A000", f"{name} is always {first} here", "convert the values at the client")
+                raise SqlError("0A000", f"{name} cannot be changed from {first}", "convert the values in the client")
             return
         if len(value) > BYTES_MAX or (name not in self._now and len(self._now) >= MAX):
-            raise SqlError("54000", "too many or too long settings")
+            raise SqlError("54000", "there are too many settings, or the value is too long")
         if name == "statement_timeout" and not TIME.fullmatch(value):
-            raise SqlError("22023", f"statement_timeout is a time such as 5s or 500ms, not {value}")
+            raise SqlError("22023", f"statement_timeout must be a duration such as 5s or 500ms, not {value}")
         if name == "datestyle" and not value.upper().startswith("ISO"):
-            raise SqlError("0A000", "dates are always written as ISO has it")
-        self._now[name] = "ISO, MDY" if name == "datestyle" else value
+            raise SqlError("0A000", "only the ISO date style is supported")
+        if name == "timezone":
+            value = self._first[name] if value.lower() in ("default", "local") else zones.resolved(value)[0]
+        value = "ISO, MDY" if name == "datestyle" else value
+        if self._saved or not local:
+            self._now[name] = value
+        if not local:
+            self._lasting[name] = value
+
+    def save(self, savepoint: str = "") -> None:
+        """Begins a transaction, or sets a savepoint in it. Raises SqlError."""
+        if len(self._saved) > SAVEPOINTS_MAX:
+            raise SqlError("54000", f"a transaction can have at most {SAVEPOINTS_MAX} savepoints")
+        if savepoint and not self._saved:
+            raise SqlError("25P01", "SAVEPOINT can only be used in transaction blocks")
+        if savepoint or not self._saved:
+            self._saved.append((savepoint, dict(self._now), dict(self._lasting)))
+
+    def release(self, savepoint: str, roll_back: bool) -> None:
+        """Forgets a savepoint and all later ones, or rolls back to it. Raises SqlError."""
+        places = [place for place, saved in enumerate(self._saved) if place and saved[0] == savepoint]
+        if not places:
+            raise SqlError("3B001", f'savepoint "{savepoint}" does not exist')
+        if roll_back:
+            self._now, self._lasting = map(dict, self._saved[places[-1]][1:])
+        del self._saved[places[-1] + roll_back :]
+
+    def end(self, commit: bool) -> None:
+        """Ends the transaction."""
+        if self._saved and not commit:
+            self._lasting = self._saved[0][2]
+        self._now, self._saved = dict(self._lasting), []
 
     def knows(self, name: str) -> bool:
         return _plain(name) in self._now or name.lower() == "all"
@@ -109,36 +148,49 @@ class Settings:
     def all(self) -> dict[str, str]:
         return dict(sorted(self._now.items()))
 
-    def reset(self, name: str) -> None:
+    def reset(self, name: str, local: bool = False) -> None:
         if name.lower() == "all":
-            self._now = dict(self._first)
-        elif name.lower() in self._first:
-            self._now[name.lower()] = self._first[name.lower()]
+            self._now, self._lasting = dict(self._first), dict(self._first)
+        elif _plain(name) in self._now:
+            self.put(name, self._first.get(_plain(name), ""), local)
 
     def set(self, words: list[str]) -> None:
-        """SET, from the word behind it on; raises SqlError."""
+        """Runs SET, given the words after it. Raises SqlError."""
+        local = words[:1] == ["local"]
         if words and words[0] in ("session", "local") and len(words) > 1:
             words = words[1:]
         match words:
+            case ["time", "zone", "interval", offset, *_]:  # unlike a zone's name, it counts eastward
+                clock = unquoted(offset)
+                self.put("timezone", "GMT" + ("+" if clock[:1] == "-" else "-") + clock.lstrip("+-"), local)
             case ["time", "zone", *value]:
-                self.put("timezone", plain(value[0]) if value else "")
+                self.put("timezone", _joined(value), local)
             case ["characteristics" | "transaction", *_]:
-                pass  # each question sees one moment, whatever level is asked for
+                pass  # the protocol warns of isolation levels that the node does not provide
             case ["names", *value]:
-                self.put("client_encoding", plain(value[0]) if value else "utf8")
+                self.put("client_encoding", unquoted(value[0]) if value else "utf8")
             case [name, "=" | "to", *value] if value:
                 if value == ["default"]:
-                    self.reset(plain(name))
+                    self.reset(unquoted(name), local)
                 else:
-                    self.put(plain(name), _joined(value))
+                    self.put(unquoted(name), _joined(value), local)
             case [name, ".", rest, "=" | "to", *value] if value:
-                self.put(f"{plain(name)}.{plain(rest)}", _joined(value))
+                self.put(f"{unquoted(name)}.{unquoted(rest)}", _joined(value), local)
             case _:
                 raise SqlError("42601", "SET needs a name and a value: SET name = 'value'")
+
+
+def _options(text: str) -> dict[str, str]:
+    """The settings in the startup parameter `options`: -c name=value, or --name=value."""
+    try:
+        pairs = [word.removeprefix("-c").removeprefix("--").partition("=") for word in shlex.split(text)]
+    except ValueError as error:
+        raise SqlError("42601", f"invalid startup options: {error}") from None
+    return {name.replace("-", "_"): value for name, equals, value in pairs if equals}
 
 
 def _joined(words: list[str]) -> str:
     """A list keeps its commas, a negative number its sign."""
     return "".join(
-        ", " if word == "," else plain(word) if len(words) == 1 or word[0] == "'" else word for word in words
+        ", " if word == "," else unquoted(word) if len(words) == 1 or word[0] == "'" else word for word in words
     )

@@ -7,44 +7,41 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from workers.sql.lexer import PIECE
+from workers.sql.lexer import SqlError, tokens
+
+PARAMETERS_MAX = 65_535
 
 
 def split(text: str) -> list[str]:
     """The statements of a text, without empty ones."""
     found, at, filled = list[str](), 0, False
-    for piece in PIECE.finditer(text):
-        if piece[0] == ";":
-            found += [text[at : piece.start()].strip()] * filled
-            at, filled = piece.end(), False
-        elif piece.lastgroup != "space":
+    for token in tokens(text):
+        if token.text == ";":
+            found += [text[at : token.start].strip()] * filled
+            at, filled = token.end, False
+        elif token.kind != "space":
             filled = True
     return found + [text[at:].strip()] * filled
 
 
 def words(text: str) -> Iterator[str]:
     """Words, signs and quoted things, one after the other; words in small letters."""
-    for piece in PIECE.finditer(text):
-        if piece.lastgroup != "space":
-            yield piece[0].lower() if piece.lastgroup == "word" else piece[0]
+    for token in tokens(text):
+        if token.kind != "space":
+            yield token.text.lower() if token.kind == "word" else token.text
 
 
 def replaced(text: str, parameter: Callable[[int], str]) -> str:
     """The text with other words for its parameters."""
-    return PIECE.sub(lambda piece: parameter(_number(piece[0])) if piece.lastgroup == "parameter" else piece[0], text)
+    return "".join(parameter(_number(one.text)) if one.kind == "parameter" else one.text for one in tokens(text))
 
 
 def parameters(text: str) -> int:
-    """The highest number of a parameter."""
-    return max((_number(piece[0]) for piece in PIECE.finditer(text) if piece.lastgroup == "parameter"), default=0)
+    """The highest number of a parameter; raises SqlError."""
+    return max((_number(token.text) for token in tokens(text) if token.kind == "parameter"), default=0)
 
 
 def _number(parameter: str) -> int:
-    return int(parameter[1:6])  # there are no more than 65535
-
-
-def plain(word: str) -> str:
-    """A name or a string without its quotes."""
-    if len(word) > 1 and word[0] == word[-1] and word[0] in "'\"":
-        return word[1:-1].replace(word[0] * 2, word[0])
-    return word
+    if len(parameter) > 9 or not 0 < int(parameter[1:]) <= PARAMETERS_MAX:
+        raise SqlError("42P02", f"there is no parameter {parameter[:64]}")
+    return int(parameter[1:])

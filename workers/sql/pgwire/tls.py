@@ -1,19 +1,24 @@
 """The TLS certificate of the SQL port, which is the one configured in [clients]. World file: it reads files.
 
-Invariant: the files are checked when a client connects, at most once a second. Open connections keep their certificate,
-and unusable files change nothing.
+Invariant: the files are checked when a client connects, at most once a second. Open connections keep their certificate
+unless a new list revokes it, and unusable files change nothing.
 """
 
 from __future__ import annotations
 
+import re
 import ssl
 import time
+from pathlib import Path
+
+from cryptography import x509
 
 from nodedb_node import log
 from nodedb_node.config import ClientsSection
 from nodedb_node.files import Watched
 
 LOOK_S = 1.0
+CRL = re.compile(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.DOTALL)
 MUST = {"no": ssl.CERT_NONE, "optional": ssl.CERT_OPTIONAL, "yes": ssl.CERT_REQUIRED}
 
 
@@ -24,6 +29,7 @@ class Certificate:
         self._clients = clients
         self._files = Watched([clients.tls_cert, clients.tls_key, clients.tls_ca, clients.tls_crl])
         self._looked = time.monotonic()
+        self._revoked = set[tuple[x509.Name, int]]()  # issuer and serial number
         self._context = None if clients.tls == "off" else self._read()
 
     def context(self) -> ssl.SSLContext | None:
@@ -34,6 +40,11 @@ class Certificate:
             if self._files.changed():
                 self._context = self._read() or self._context
         return self._context
+
+    def revoked(self, certificate: x509.Certificate) -> bool:
+        """Whether the current revocation lists name a client's certificate."""
+        self.context()
+        return (certificate.issuer, certificate.serial_number) in self._revoked
 
     def _read(self) -> ssl.SSLContext | None:
         clients = self._clients
@@ -48,7 +59,9 @@ class Certificate:
                 if clients.tls_crl:
                     context.load_verify_locations(clients.tls_crl)
                     context.verify_flags |= ssl.VERIFY_CRL_CHECK_CHAIN
-        except (OSError, ssl.SSLError) as error:
+                    lists = map(x509.load_pem_x509_crl, CRL.findall(Path(clients.tls_crl).read_bytes()))
+                    self._revoked = {(crl.issuer, entry.serial_number) for crl in lists for entry in crl}
+        except (OSError, ValueError) as error:
             log.error("the SQL port cannot use the certificate of [clients]", reason=error)
             return None
         return context

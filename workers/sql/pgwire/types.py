@@ -40,7 +40,7 @@ TIME = Type(1083, "time", "time without time zone", "TIME", 8, "D", 1183)
 TIMESTAMP = Type(1114, "timestamp", "timestamp without time zone", "TIMESTAMP", 8, "D", 1115)
 TIMESTAMPTZ = Type(1184, "timestamptz", "timestamp with time zone", "TIMESTAMP WITH TIME ZONE", 8, "D", 1185)
 INTERVAL = Type(1186, "interval", "interval", "INTERVAL", 16, "T", 1187)
-NUMERIC = Type(1700, "numeric", "numeric", "DECIMAL(38, 10)", -1, "N", 1231)
+NUMERIC = Type(1700, "numeric", "numeric", "DECIMAL", -1, "N", 1231)
 UUID = Type(2950, "uuid", "uuid", "UUID", 16, "U", 2951)
 
 TYPES = (

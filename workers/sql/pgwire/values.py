@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import struct
 import uuid
 from collections.abc import Callable
@@ -14,6 +15,15 @@ NUMBERS = {types.INT2.oid: ">h", types.INT4.oid: ">i", types.INT8.oid: ">q", typ
 NUMBERS |= {types.FLOAT4.oid: ">f", types.FLOAT8.oid: ">d"}
 TEXTS = (0, types.TEXT.oid, types.VARCHAR.oid, types.BPCHAR.oid, types.NAME.oid, types.JSON.oid)
 START = datetime(2000, 1, 1)
+DATES = (types.DATE.oid, types.TIMESTAMP.oid, types.TIMESTAMPTZ.oid)
+ZONED_DATE = re.compile(rb"(\d{4}-\d\d-\d\d) ([+-]\d\d(?::\d\d){0,2})")  # as JDBC's setDate sends it
+INFINITIES = {b"\x7f" + b"\xff" * size: "infinity" for size in (3, 7)}
+INFINITIES |= {b"\x80" + bytes(size): "-infinity" for size in (3, 7)}
+
+
+def needs_type(data: bytes) -> bool:
+    """Whether the text of an untyped parameter must be converted if it is an array or a date."""
+    return data[:1] == b"{" or bool(ZONED_DATE.fullmatch(data))
 
 
 def text_of(oid: int, binary: bool, data: bytes) -> str:
@@ -21,11 +31,15 @@ def text_of(oid: int, binary: bool, data: bytes) -> str:
     try:
         if oid in types.BY_ARRAY:
             return _list(_elements(data), types.BY_ARRAY[oid].oid) if binary else listed(data.decode())
+        if oid in DATES and binary and data in INFINITIES:
+            return INFINITIES[data]
+        if oid in DATES and not binary and (date_ := ZONED_DATE.fullmatch(data)):
+            return date_.expand(rb"\1 00:00:00\2").decode()
         if not binary:
             return _blob(bytes.fromhex(data[2:].decode())) if _is_hex(oid, data) else data.decode()
         return _binary(oid)(data)
     except (ValueError, struct.error, OverflowError, IndexError) as error:
-        raise SqlError("22P03", f"a parameter is not what its type says: {error}") from None
+        raise SqlError("22P03", f"invalid value for the type of a parameter: {error}") from None
 
 
 def _is_hex(oid: int, data: bytes) -> bool:
@@ -53,7 +67,7 @@ def _binary(oid: int) -> Callable[[bytes], str]:
         types.NUMERIC.oid: _numeric,
     }
     if oid not in readers:
-        raise SqlError("0A000", f"parameters of type {oid} are taken as text only")
+        raise SqlError("0A000", f"parameters of type {oid} must be sent in text format")
     return readers[oid]
 
 
@@ -64,7 +78,9 @@ def _micros(data: bytes) -> timedelta:
 def _numeric(data: bytes) -> str:
     count, weight, sign, places = struct.unpack_from(">hhHh", data)
     if sign not in (0, 0x4000):
-        raise ValueError("numeric has no value for NaN here")
+        raise ValueError("numeric cannot be NaN or infinite")
+    if abs(weight) > 100:
+        raise ValueError("the number has too many digits")
     groups = struct.unpack_from(f">{count}h", data, 8)
     whole = sum(group * 10_000 ** max(weight - i, 0) for i, group in enumerate(groups) if i <= weight)
     part = "".join(f"{group:04}" for i, group in enumerate(groups) if i > weight)
@@ -89,7 +105,7 @@ def _list(values: list[str | bytes | None], oid: int) -> str:
 def _elements(data: bytes) -> list[str | bytes | None]:
     dimensions, _, _ = struct.unpack_from(">iii", data)
     if dimensions > 1:
-        raise ValueError("arrays have one dimension")
+        raise ValueError("only one-dimensional arrays are supported")
     values, at = list[str | bytes | None](), 20
     for _ in range(struct.unpack_from(">i", data, 12)[0] if dimensions else 0):
         (size,) = struct.unpack_from(">i", data, at)
@@ -101,7 +117,7 @@ def _elements(data: bytes) -> list[str | bytes | None]:
 def _array(text: str) -> list[str | bytes | None]:
     """{1,NULL,"a b"}"""
     if not text.startswith("{") or not text.endswith("}"):
-        raise ValueError(f"{text[:64]} is no array")
+        raise ValueError(f"{text[:64]} is not an array")
     values, at, end = list[str | bytes | None](), 1, len(text) - 1
     while at < end:
         if text[at] == '"':
@@ -115,7 +131,7 @@ def _array(text: str) -> list[str | bytes | None]:
         comma = text.find(",", at, end)
         word = text[at : comma if comma >= 0 else end].strip()
         if "{" in word:
-            raise ValueError("arrays have one dimension")
+            raise ValueError("only one-dimensional arrays are supported")
         values.append(None if word.upper() == "NULL" else word)
         at = comma + 1 if comma >= 0 else end
     return values

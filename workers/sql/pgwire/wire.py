@@ -10,6 +10,7 @@ import pyarrow as pa
 from workers.sql.lexer import SqlError
 from workers.sql.pgwire.types import is_list, is_nested, type_of
 
+VERSION = 3 << 16  # 3.0
 CANCEL, TLS, GSS = 80_877_102, 80_877_103, 80_877_104
 START_BYTES_MAX = 10_000
 BYTES_MAX = 32 << 20
@@ -38,8 +39,12 @@ def complete(tag: str) -> bytes:
 def error(fault: SqlError, fatal: bool = False) -> bytes:
     severity = "FATAL" if fatal else "ERROR"
     text = fault.message.replace("\0", "")
-    hint = f"H{fault.hint}\0" if fault.hint else ""
+    hint = "H" + fault.hint.replace("\0", "") + "\0" if fault.hint else ""
     return message(b"E", f"S{severity}\0V{severity}\0C{fault.code}\0M{text}\0{hint}\0".encode("utf-8", "replace"))
+
+
+def warning(text: str) -> bytes:
+    return message(b"N", f"SWARNING\0VWARNING\0C01000\0M{text}\0\0".encode())
 
 
 def parameters(oids: Sequence[int]) -> bytes:
@@ -66,16 +71,16 @@ class Reader:
     def text(self) -> str:
         end = self._body.find(b"\0", self._at)
         if end < 0:
-            raise SqlError("08P01", "a text in a message has no end")
+            raise SqlError("08P01", "a string in a message is not terminated")
         text, self._at = self._body[self._at : end], end + 1
         try:
             return text.decode()
         except UnicodeDecodeError:
-            raise SqlError("22021", "a text is not UTF-8") from None
+            raise SqlError("22021", "a string is not valid UTF-8") from None
 
     def take(self, count: int) -> bytes:
         if count < 0 or self._at + count > len(self._body):
-            raise SqlError("08P01", "a message is shorter than it says")
+            raise SqlError("08P01", "a message is truncated")
         self._at += count
         return self._body[self._at - count : self._at]
 

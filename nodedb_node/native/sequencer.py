@@ -1,0 +1,29 @@
+"""csrc/groups/txn/coordinator.h: pausing distributed transactions. World file: it changes the engine's state."""
+
+from collections.abc import Callable
+
+from nodedb_node._native import ffi, lib
+from nodedb_node.native.engine import Engine
+
+
+class SequencerEngine:
+    """The sequencer of one worker. A position is empty if the worker does not lead group 0."""
+
+    def __init__(self, engine: Engine, flush: Callable[[], None]) -> None:
+        """flush sends what the engine has queued."""
+        self._engine, self._flush = engine, flush
+        self._position = ffi.new("nd_position *")
+
+    def pause(self, token: int, duration_ms: int) -> bytes | None:
+        """Begins or continues a pause. Returns the position, or None while transactions are still under way."""
+        state = lib.nd_engine_pause_transactions(self._engine.handle, token, duration_ms, self._position)
+        if state == 0:
+            return None
+        return bytes(ffi.buffer(self._position)) if state > 0 else b""
+
+    def resume(self, token: int) -> bytes:
+        """Ends a pause, and returns the position at its end."""
+        state = lib.nd_engine_resume_transactions(self._engine.handle, token, self._position)
+        position = bytes(ffi.buffer(self._position)) if state > 0 else b""
+        self._flush()
+        return position

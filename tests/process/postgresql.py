@@ -1,0 +1,52 @@
+"""Debian's PostgreSQL as a private server: a temporary directory, a free loopback port, and no password."""
+
+import os
+import pwd
+import signal
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import psycopg
+
+from tests.process.node import free_ports, wait_for
+
+
+def programs() -> Path:
+    """Version 15 if it is there: that is what the node calls itself."""
+    found = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"), key=lambda path: path.parts[-3] != "15")
+    assert found, "PostgreSQL is not installed: run tools/setup"
+    return found[0].parent
+
+
+@contextmanager
+def postgresql() -> Iterator[str]:
+    """Yields the connection string. PostgreSQL refuses to run as root, so root runs it as nobody."""
+    with tempfile.TemporaryDirectory(prefix="postgresql-", dir="/tmp") as directory:  # pytest's own is private
+        options = {"cwd": directory, "stdin": subprocess.DEVNULL, "stdout": subprocess.DEVNULL}
+        if os.geteuid() == 0:
+            nobody = pwd.getpwnam("nobody")
+            os.chown(directory, nobody.pw_uid, nobody.pw_gid)
+            options |= {"user": nobody.pw_uid, "group": nobody.pw_gid, "extra_groups": []}
+        create = ["--no-sync", "--auth=trust", "--username=test", "--no-locale", "--encoding=UTF8", "data"]
+        subprocess.run([programs() / "initdb", *create], check=True, **options)
+        port = free_ports(1)
+        settings = ["--listen_addresses=127.0.0.1", f"--port={port}", "--unix_socket_directories=", "--fsync=off"]
+        settings += ["--timezone=UTC", "--jit=off", "--shared_buffers=8MB", "--log_min_messages=panic"]
+        server = subprocess.Popen([programs() / "postgres", "-D", "data", *settings], **options)
+        address = f"host=127.0.0.1 port={port} user=test dbname=postgres"
+
+        def serves() -> bool:
+            assert server.poll() is None, "PostgreSQL has ended"
+            with suppress(psycopg.OperationalError), psycopg.connect(address):
+                return True
+            return False
+
+        try:
+            wait_for(serves, "PostgreSQL", 60)
+            yield address
+        finally:
+            server.send_signal(signal.SIGQUIT)
+            server.wait()

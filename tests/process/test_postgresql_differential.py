@@ -1,0 +1,166 @@
+"""The same statements go to a real PostgreSQL and to the SQL port, and must give the same rows or the same error."""
+
+import asyncio
+import datetime
+from collections.abc import Iterator
+from decimal import Decimal
+from typing import Any
+
+import asyncpg
+import psycopg
+import pytest
+
+from tests.process.node import Node
+from tests.process.postgresql import postgresql
+from tests.process.test_postgresql import again, connected
+
+pytestmark = pytest.mark.process
+
+COLUMNS = "n bigint, i integer, f double precision, p numeric(30, 18), s text, d date, t timestamp, z timestamptz"
+ROWS = [
+    ("7", "7", "2.5", "0.000000000012", "my_table", "2026-01-01", "2026-01-15 23:30:10.25", "2026-01-15 23:30:00+00"),
+    ("-2", "2", "0.1", "1.5", "myXtable", "2026-07-31", "2026-07-01 00:00:00", "2026-07-01 22:00:00.5+00"),
+    ("4", "4", "-3.5", "0", "50%\\", "infinity", "-infinity", "infinity"),
+    (None, None, None, None, "", None, None, None),
+]
+CONSTANTS = r"""7 / 2; -7 / 2; 7.0 / 2; (1767225661 / 60) * 60; 1 / 0; 1.0 / 0; 1::float8 / 0; 1 % 0; -7 % 2; 2 ^ 3;
+0.000451::numeric; '123456789012345678.123456789'::numeric; 1.005::numeric(4, 2); 2.5::int; '12.7'::int; round(2.5);
+round(2.5::float8); 2147483647 + 1; 'a_b' LIKE 'a\_b'; 'axb' LIKE 'a\_b'; 'A%' NOT ILIKE 'a\%'; 'abc' ~ 'b';
+'abc' SIMILAR TO 'a_c'; 'abc' SIMILAR TO 'a.c'; 'abc'::varchar(2); 'a' || NULL; concat('a', NULL); greatest(1, NULL);
+substring('hello' from 2 for 3); date '2026-03-01' - date '2026-01-01'; date '2026-01-31' + interval '1 month';
+extract(month from date '2026-05-01') / 3; 'infinity'::date; '-infinity'::timestamptz; date '0001-01-01' - 1;
+'2026-01-15T23:30:00Z'::timestamptz::date; '2026-01-16 00:00'::timestamptz; 1 /* /* */ ' */ + 1;
+round(7) / 2; sign(-7) / 2; substring('hello', -1, 3); substr('hello', -2); 16777217::float; CAST(16777217 AS float);
+16777217::real::int; interval '-1 day 2 hours'"""
+EXPRESSIONS = r"""n / 2; i / 2; n / 2.0; f / 2; n / (i - i); round(f); p::numeric; f::numeric; n::numeric / 2;
+round(f::numeric / 3, 2); s LIKE 'my\_table'; s LIKE '%\%\\'; 'my_table' LIKE s || '%'; d; t; z; z::date;
+date_trunc('day', z); z::timestamp; t::timestamptz; z AT TIME ZONE 'Asia/Tokyo'; z > '2026-01-16'; ARRAY[n, i];
+sum(n) OVER (ORDER BY key) / 2; rank() OVER (ORDER BY n DESC); n = '7.4'; n IN ('7', '4.1');
+f::numeric(3, 1) >= '2.54'; s = '7.4'; substr(s, n::int); substr(s, n::int, 4)"""
+QUERIES = r"""SELECT n FROM a ORDER BY n DESC; SELECT n FROM a ORDER BY n; SELECT n FROM a ORDER BY n DESC NULLS LAST;
+SELECT array_agg(n ORDER BY n DESC) FROM a; SELECT sum(n) / 2, sum(i) / 2, count(*) / 3, avg(n), sum(p) FROM a;
+WITH b AS (SELECT sum(n) AS total, sum(i) AS small FROM a) SELECT total / 2, small / 2, (SELECT sum(total) / 2 FROM b)
+FROM b; SELECT i / 3, sum(n) FROM a GROUP BY i / 3 HAVING sum(n) / 2 < 3.5 ORDER BY sum(n) / 5, 1;
+SELECT extract(second from t), extract(hour from z), extract(epoch from z), extract(dow from d) / 7 FROM a WHERE n = 7;
+SELECT relname FROM pg_class WHERE relname LIKE 'pg\_class'; SELECT (SELECT n FROM a); SELECT missing FROM a;
+SELECT x FROM (VALUES (1), (NULL)) AS v (x), pg_namespace WHERE nspname = 'public' ORDER BY x DESC NULLS LAST;
+SELECT x FROM (VALUES (1), (NULL)) AS v (x), pg_namespace WHERE nspname = 'public' ORDER BY x DESC"""
+SESSION = """SET LOCAL statement_timeout = '9s'; SHOW statement_timeout; BEGIN; SET LOCAL statement_timeout = '9s';
+SHOW statement_timeout; SET application_name = 'kept'; COMMIT; SHOW statement_timeout; SHOW application_name; BEGIN;
+SET TIME ZONE 'asia/tokyo'; SAVEPOINT one; SET LOCAL TIME ZONE -7; SELECT z FROM a WHERE n = 7; ROLLBACK TO one;
+SHOW timezone; SELECT current_setting('TimeZone'); ROLLBACK TO two; SELECT 1; ROLLBACK; SHOW timezone;
+SET TIME ZONE 'Nowhere'; SET TIME ZONE INTERVAL '+05:45' HOUR TO MINUTE; SELECT z FROM a WHERE n = 7;
+SELECT set_config('TimeZone', 'America/New_York', false); SELECT z FROM a WHERE n = 7; RESET TIME ZONE;
+SELECT z FROM a WHERE n = 7; BEGIN; DECLARE c CURSOR FOR /* all */ SELECT n FROM a ORDER BY n; MOVE 1 IN c;
+FETCH 2 FROM c; FETCH ALL FROM c; COMMIT; FETCH 1 FROM c"""
+NUMBERS = {20, 21, 23, 700, 701, 1700}  # types whose values are compared as numbers: duckdb's types differ
+
+
+@pytest.fixture(scope="module")
+def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
+    """The connection strings of PostgreSQL and of the node, which have the same table."""
+    with Node(tmp_path_factory.mktemp("node"), {"clients.deadline_ms": 60_000}, workers=2) as node:
+        node.settings["sql.port"] = node.port + 9
+        node.start(wait=False)
+        with postgresql() as address, psycopg.connect(address, autocommit=True) as real:
+            node.wait_ready()
+            real.execute(f"CREATE TABLE a (key text, {COLUMNS})")
+            for number, row in enumerate(ROWS):
+                real.execute(f"INSERT INTO a VALUES (%s{', %s' * len(row)})", [f"a:{number}", *row])
+                fields = {name: value for name, value in zip("nifpsdtz", row, strict=True) if value is not None}
+                node.client().hset(f"a:{number}", mapping=fields)
+            with connected(node) as client:
+                again(lambda: client.execute(f"CREATE TABLE IF NOT EXISTS a ({COLUMNS}) WITH (prefix = 'a:')"))
+                again(lambda: client.execute("SELECT * FROM a"))
+            yield [address, f"host=127.0.0.1 port={node.settings['sql.port']} user=default"]
+
+
+def listed(text: str) -> list[str]:
+    return [one.strip() for one in text.split(";")]
+
+
+def outcome(client: psycopg.Connection[Any], text: str) -> Any:
+    """The rows as the server wrote them, or the class of the error."""
+    result = client.pgconn.exec_(text.encode())
+    if state := result.error_field(psycopg.pq.DiagnosticField.SQLSTATE):
+        return f"error {state[:2].decode()}"
+
+    def value(row: int, column: int) -> Any:
+        raw = result.get_value(row, column)
+        if raw is None or result.ftype(column) not in NUMBERS:
+            return raw
+        return Decimal(raw.decode()) if "::numeric" in text and "/" not in text else f"{float(raw):.14g}"
+
+    return [[value(row, column) for column in range(result.nfields)] for row in range(result.ntuples)]
+
+
+def differences(servers: list[str], statements: list[str], options: str = "") -> dict[str, Any]:
+    with (
+        psycopg.connect(servers[0], autocommit=True, options=options) as real,
+        psycopg.connect(servers[1], autocommit=True, options=options) as node,
+    ):
+        found = {f"{at}: {text}": (outcome(real, text), outcome(node, text)) for at, text in enumerate(statements)}
+    return {text: pair for text, pair in found.items() if pair[0] != pair[1]}
+
+
+def test_expressions_mean_the_same_with_and_without_a_table(servers: list[str]) -> None:
+    statements = [f"SELECT {one}{rest}" for one in listed(CONSTANTS) for rest in ("", " FROM a WHERE n = 7")]
+    assert differences(servers, statements, "-c TimeZone=Europe/Berlin") == {}
+
+
+@pytest.mark.parametrize("zone", ["UTC", "Europe/Berlin", "GMT-05:30"])  # JDBC sends the last form
+def test_queries_give_the_same_rows(servers: list[str], zone: str) -> None:
+    expressions = [one for one in listed(EXPRESSIONS) if zone == "UTC" or "z" in one]
+    statements = [f"SELECT {one} FROM a ORDER BY key" for one in expressions] + listed(QUERIES) * (zone == "UTC")
+    assert differences(servers, statements, f"-c TimeZone={zone}") == {}
+
+
+def test_input_that_duckdb_would_misread_is_refused(servers: list[str]) -> None:
+    with psycopg.connect(servers[1], autocommit=True) as node:
+        for text in ("'03/01/26'::date", "t < '2026-03-01 10:00 PM'", "d BETWEEN '01-02-26' AND '2027-01-01'"):
+            assert outcome(node, f"SELECT {text} FROM a") == "error 22", text
+
+
+def test_settings_transactions_and_cursors_behave_the_same(servers: list[str]) -> None:
+    assert differences(servers, listed(SESSION)) == {}
+
+
+def test_columns_have_the_same_names(servers: list[str]) -> None:
+    text = 'SELECT n / 2, n::int, 1::bigint, a.*, abs(n), p AS "price(eur)", coalesce(n, 0), sum(n) OVER () FROM a'
+    found = list[list[str]]()
+    for address in servers:
+        with psycopg.connect(address) as client:
+            found.append([column.name for column in client.execute(text).description])
+    assert found[1] == found[0]
+
+
+def test_parameters_keep_their_values(servers: list[str]) -> None:
+    asked = [
+        ("SELECT key FROM a WHERE p = %s", Decimal("0.000000000012")),
+        ("SELECT key FROM a WHERE p = %b", Decimal("0.0000000000120000001")),
+        ("SELECT key FROM a WHERE p = ANY(%s)", [Decimal("0.000000000012"), Decimal("100.5")]),
+        ("SELECT %s", Decimal("-12345678901234567890.000000000000000001")),
+        ("SELECT key FROM a WHERE d = %s", "2026-01-01 +01"),  # JDBC's setDate
+        ("SELECT key FROM a WHERE z < %s", "2026-01-16 +01"),
+        ("SELECT key FROM a WHERE s LIKE %s", "my\\_table"),
+        ("SELECT n / %s FROM a WHERE n = 7", 2),
+    ]
+    with psycopg.connect(servers[0]) as real, psycopg.connect(servers[1], max_protocol_version="3.2") as node:
+        for text, value in asked:
+            assert node.execute(text, [value]).fetchall() == real.execute(text, [value]).fetchall(), text
+
+
+def test_a_client_that_describes_statements_and_reads_binary_values_gets_the_same(servers: list[str]) -> None:
+    async def results(address: str) -> list[Any]:
+        given = psycopg.conninfo.conninfo_to_dict(address)
+        client = await asyncpg.connect(database=given.pop("dbname", "any"), **given)
+        found = [await client.fetch("SELECT * FROM a WHERE p <= $1 ORDER BY key", Decimal("0.000000000012"))]
+        found.append(await client.fetch("SELECT $1::numeric + n FROM a WHERE n = 7", Decimal("0.5")))
+        found.append(await client.fetch("SELECT count(*), sum(i) FROM a WHERE d < $1", datetime.date.max))
+        async with client.transaction():
+            await client.execute("DECLARE c CURSOR FOR SELECT n FROM a ORDER BY n")
+            found += [await client.fetch(f"FETCH {count} FROM c") for count in (1, 1, "ALL")]
+        await client.close()
+        return [[tuple(row) for row in rows] for rows in found]
+
+    assert asyncio.run(results(servers[1])) == asyncio.run(results(servers[0]))
