@@ -30,7 +30,8 @@ bool damage_found(nd_engine *e, nd_cmd *c, size_t before)
     const nd_guard *guard = &e->guard;
     const bool halts = e->level >= ND_LEVEL_REPAIRS && guard->vshard < ND_VSHARDS;
     const char *error = halts ? halt(e, group_of(e, guard->vshard)) : TOO_EARLY;
-    if (c->fatal != ND_COLL_DAMAGED)
+    nd_store_bar(e->store, false);
+    if (!guard->stopped || (c->fatal && c->fatal != ND_STORE_BARRED))
         return false;
     c->fatal = 0;
     c->lacks = 0;

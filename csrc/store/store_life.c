@@ -217,6 +217,8 @@ uint64_t nd_store_db_count(nd_store *s, uint32_t vshard, uint32_t db, uint64_t *
 
 void nd_store_hold(nd_store *s, bool held) { s->held = held; }
 
+void nd_store_bar(nd_store *s, bool barred) { s->barred = barred; }
+
 bool nd_store_touched(nd_store *s)
 {
     bool touched = s->touched;

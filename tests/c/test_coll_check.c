@@ -1,5 +1,6 @@
 /* Collections are damaged on purpose: the guard stops commands, the check finds the damage, and a repair undoes it. */
 #include "commands/cmd_check.h"
+#include "commands/series/index.h"
 #include "store/tree.h"
 #include "store_test.h"
 
@@ -17,6 +18,7 @@ static nd_coll open_coll(const char *name, uint8_t type, nd_guard *guard)
     nd_coll h;
     const nd_arg key = text(name);
     fatal = 0;
+    nd_store_bar(s, false);
     if (guard)
         guard->changes = nd_store_changes(s);
     ND_ASSERT(nd_coll_open(&h, s, 1, &key, type, 0, (nd_origin){.stamp = ++stamp, .guard = guard}, &fatal) >= 0);
@@ -75,6 +77,7 @@ static void miscount(const char *name, uint8_t type, uint8_t tree, uint64_t rank
 static void drop(const char *name)
 {
     const nd_arg key = text(name);
+    nd_store_bar(s, false);
     ND_ASSERT(nd_store_del(s, 1, &key) == 1);
     while (nd_store_orphans_next(s, 0) == 1)
         ND_ASSERT(nd_coll_free_orphan(s, 1, 100) == 0);
@@ -109,7 +112,8 @@ static void the_guard_stops_a_command_before_its_first_change(void)
 
         guard = (nd_guard){.counts = true};
         h = open_coll("list", ND_TYPE_LIST, &guard);
-        ND_ASSERT(!nd_coll_last(&h, 0, &p) && fatal == ND_COLL_DAMAGED && guard.vshard == 1 && !guard.repaired);
+        ND_ASSERT(!nd_coll_last(&h, 0, &p) && fatal == ND_STORE_BARRED && guard.vshard == 1 && !guard.repaired);
+        ND_ASSERT(nd_store_del(s, 1, &h.key) == ND_STORE_BARRED);
 
         guard = (nd_guard){.counts = true, .repairs = true};
         h = open_coll("list", ND_TYPE_LIST, &guard);
@@ -122,7 +126,7 @@ static void the_guard_stops_a_command_before_its_first_change(void)
     miscount("list", ND_TYPE_LIST, 0, 2000, 0, 875394089);
     nd_guard guard = {.counts = true};
     nd_coll h = open_coll("list", ND_TYPE_LIST, &guard);
-    ND_ASSERT(nd_coll_count(&h) == 0 && fatal == ND_COLL_DAMAGED);
+    ND_ASSERT(nd_coll_count(&h) == 0 && fatal == ND_STORE_BARRED);
     drop("list");
 }
 
@@ -167,11 +171,40 @@ static void a_lost_page_is_named_and_its_key_can_be_deleted(bool malformed)
         nd_guard guard = {0};
         ND_ASSERT(nd_store_page_del(s, 1, &page) == 1);
         h = open_coll("list", ND_TYPE_LIST, &guard);
-        ND_ASSERT(!nd_coll_at(&h, 0, 2500, &p) && fatal == ND_COLL_DAMAGED && guard.found == ND_DAMAGE_PAGES);
+        ND_ASSERT(!nd_coll_at(&h, 0, 2500, &p) && fatal == ND_STORE_BARRED && guard.found == ND_DAMAGE_PAGES);
     }
     ND_ASSERT(walk("list") == ND_DAMAGE_PAGES && repair("list") == ND_DAMAGE_PAGES);
     drop("list");
     ND_ASSERT(walk("") == 0);
+}
+
+static void create_series(uint32_t number)
+{
+    char name[16];
+    nd_reply none = {.discard = true};
+    snprintf(name, sizeof name, "series%u", number);
+    const nd_arg argv[] = {text("ts.create"), text(name), text("LABELS"), text("room"), text("hall")};
+    nd_cmd c = {.store = s, .vshard = 1, .stamp = 1000 + number, .argv = argv, .argc = 5, .reply = &none};
+    for (const nd_cmd_reg *reg = nd_cmds_series; reg->name; reg++)
+        if (strcmp(reg->name, "ts_create") == 0)
+            reg->fn(&c);
+}
+
+static void the_index_of_series_is_rebuilt(void)
+{
+    uint8_t name[PAGE_NAME_BYTES];
+    nd_coll h;
+    nd_place p;
+    for (uint32_t i = 0; i < 200; i++)
+        create_series(i);
+    ND_ASSERT(walk("") == 0);
+    ND_ASSERT(nd_coll_open(&h, s, 1, &series_index_name, ND_TYPE_PAGE, 0, (nd_origin){0}, &fatal) == 1);
+    ND_ASSERT(nd_coll_at(&h, 0, 100, &p) && p.depth > 0);
+    const nd_arg page = page_name(&h, p.step[p.depth].page, name);
+    ND_ASSERT(nd_store_page_del(s, 1, &page) == 1 && walk("") == ND_DAMAGE_PAGES);
+    ND_ASSERT(nd_check_repair(s, 1, ND_CHECK_INDEX, name, 0, 1) == 0 && walk("") == 0);
+    ND_ASSERT(nd_coll_open(&h, s, 1, &series_index_name, ND_TYPE_PAGE, 0, (nd_origin){0}, &fatal) == 1);
+    ND_ASSERT(nd_coll_count(&h) == 1 + 200);
 }
 
 int main(void)
@@ -186,6 +219,7 @@ int main(void)
     the_members_of_a_sorted_set_follow_its_main_tree();
     a_lost_page_is_named_and_its_key_can_be_deleted(false);
     a_lost_page_is_named_and_its_key_can_be_deleted(true);
+    the_index_of_series_is_rebuilt();
     nd_store_close(s);
     scratch_remove(&dir);
     return 0;

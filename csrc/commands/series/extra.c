@@ -75,6 +75,8 @@ series_extra series_extra_of(series *s)
     nd_place p;
     if (s->h.exists && series_find_meta(s, &p))
         series_extra_read(&s->meta, p.elem.val.ptr + sizeof s->meta, p.elem.val.len - (uint32_t)sizeof s->meta, &x);
+    else if (s->h.exists) /* it is damaged: callers may still add a rule before they stop */
+        series_extra_read(&(series_meta){0}, meta_key.ptr, 0, &x);
     return x;
 }
 

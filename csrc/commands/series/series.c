@@ -219,7 +219,8 @@ static double joined(double old, double v, series_policy policy)
 static bool find_place(series *s, int64_t ts, nd_place *p)
 {
     const uint64_t rank = series_rank_of(s, ts);
-    nd_coll_at(&s->h, ND_TREE_MAIN, rank ? rank : 1, p);
+    if (!nd_coll_at(&s->h, ND_TREE_MAIN, rank ? rank : 1, p))
+        return false;
     if (!series_is_ref(&p->elem))
         return true;
     return rank && nd_coll_at(&s->h, ND_TREE_MAIN, rank + 1, p) && !series_is_ref(&p->elem);
