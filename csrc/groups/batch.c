@@ -267,12 +267,14 @@ void txn_or_part(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_a
         txn_take(e, row, argv, argc, to);
 }
 
-/* Returns the error for a command whose group is halted, or NULL. A client that can wait asks another replica. */
-static const char *refusal_of(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const dest *to)
+/* Refuses the command with the error of its halted group, if there is one. */
+static bool refuse_halted(nd_engine *e, const nd_cmdrow *row, const char *error, const dest *to)
 {
-    const group *g = &e->groups[vshard * e->cfg.groups / ND_VSHARDS];
-    const char *text = reads_group(row) ? NULL : refusal_text(g, to->patient);
-    return text == g->damaged && damage_admits(e, row) ? NULL : text;
+    if (!error || reads_group(row))
+        return false;
+    e->m->halted_refusals++;
+    deliver_text(e, to, error);
+    return true;
 }
 
 void submit(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to,
@@ -289,12 +291,10 @@ void submit(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *a
             txn_or_part(e, row, vshard, argv, argc, to);
         return;
     }
-    const char *halted = __builtin_expect(e->halted_n != 0, 0) ? refusal_of(e, row, vshard, to) : NULL;
-    if (halted) {
-        e->m->halted_refusals++;
-        deliver_text(e, to, halted);
+    if (__builtin_expect(e->halted_n != 0, 0) &&
+        !(shared && to->patient) && /* one that can wait asks another replica */
+        refuse_halted(e, row, e->groups[vshard * e->cfg.groups / ND_VSHARDS].halted, to))
         return;
-    }
     /* A new leader has no lease until its first entry is committed, behind which all others wait anyway. */
     bool elsewhere = shared && (!shared->leads || !shared->lease_us || shared->away.first);
     if (__builtin_expect(to->stale && elsewhere && !shared->leads, 0) &&
@@ -312,6 +312,9 @@ void submit_led(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_ar
                 origin *from)
 {
     const group *shared = shared_group(e, vshard);
+    if (__builtin_expect(e->halted_n != 0, 0) && !damage_admits(e, row) &&
+        refuse_halted(e, row, e->groups[vshard * e->cfg.groups / ND_VSHARDS].damaged, to))
+        return;
     uint32_t claimed = __builtin_expect(e->locks->n != 0, 0) ? locks_bar(e, row, vshard) : ND_VSHARD_NONE;
     if (__builtin_expect(claimed != ND_VSHARD_NONE, 0)) {
         locks_keep(e, claimed, row, vshard, argv, argc, to);

@@ -108,6 +108,11 @@ def test_a_repair_at_one_node_reaches_every_replica(tmp_path: Path) -> None:
         first.start(*peer_ports(first))
         second.start(*peer_ports(second), *verb("token", "create", "--data-dir", first.data_dir).stdout.split()[2:])
         wait_for(lambda: check(second).stdout.count("damaged: ") == len(DAMAGED), "the damage to be replicated", 60)
+        with pytest.raises(redis.ResponseError, match=HALTED):
+            first.client(retry=None).smembers("set")
+        for node in (first, second):  # one of them forwards the command to the leader
+            with pytest.raises(redis.ResponseError, match=HALTED):
+                node.client(retry=None).get("{set}beside")
         assert named(check(second, "--repair"), "repaired: ", 0) == DAMAGED
         wait_for(lambda: check(first).returncode == 0, "the first node to be whole")
         assert verb("hash", "compare", "--data-dir", first.data_dir).returncode == 0
