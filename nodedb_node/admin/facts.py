@@ -80,6 +80,14 @@ class Disk(Struct, frozen=True):
     used_bytes: int = 0  # with `free_bytes` less than the size, if the file system reserves blocks
 
 
+class Health(Struct, frozen=True):
+    """A part of the control process: `state` is ok, degraded or failed, and `detail` says why it is not ok."""
+
+    name: str
+    state: str
+    detail: str = ""
+
+
 class Limits(Struct, frozen=True, kw_only=True):
     """Settings that facts are judged by; units are in config.py."""
 
@@ -128,6 +136,7 @@ class NodeFacts(Struct, frozen=True, kw_only=True):
     reports: Mapping[str, Report] = {}  # of other nodes, by their ids
     moves: tuple[Progress, ...] = ()  # of the whole cluster; only with `usage`
     busiest: tuple[VShardRow, ...] = ()  # likewise
+    subsystems: tuple[Health, ...] = ()
 
     @property
     def uptime_seconds(self) -> float:

@@ -10,7 +10,7 @@ from __future__ import annotations
 class LoopMetrics:
     """Totals of one loop."""
 
-    __slots__ = ("errors", "last_error", "name", "runs", "seconds")
+    __slots__ = ("_failing", "errors", "failures_in_a_row", "last_error", "name", "runs", "seconds")
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -18,15 +18,19 @@ class LoopMetrics:
         self.seconds = 0.0
         self.errors: dict[str, int] = {}
         self.last_error = ""
+        self.failures_in_a_row = 0
+        self._failing = False  # the run being timed
 
     def ran(self, seconds: float) -> None:
         """One run took `seconds`."""
         self.runs += 1
+        self.failures_in_a_row = self.failures_in_a_row + 1 if self._failing else 0
+        self._failing = False
         self.seconds += seconds
 
     def failed(self, error: Exception) -> None:
         """The run being timed ended in `error`."""
-        kind = type(error).__name__
+        kind, self._failing = type(error).__name__, True
         self.errors[kind] = self.errors.get(kind, 0) + 1
         self.last_error = f"{kind}: {error}"[:200]
 

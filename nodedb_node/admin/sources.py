@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Mapping
 
 from nodedb_node import __version__
-from nodedb_node.admin.facts import Disk, Limits, Lives, NodeFacts, PeerFacts, ProcessFacts, State, Usage
+from nodedb_node.admin.facts import Disk, Health, Limits, Lives, NodeFacts, PeerFacts, ProcessFacts, State, Usage
 from nodedb_node.host.boot import Boot
 from nodedb_node.ids import CONTROL, Process, process_name
 from nodedb_node.placement.overview import VShardRow
@@ -43,6 +43,7 @@ class Sources:
         self.cluster = boot.cluster
         self.reports: Callable[[], Mapping[str, Report]] = dict  # of other nodes
         self.placement: Callable[[], tuple[tuple[Progress, ...], tuple[VShardRow, ...]]] = lambda: ((), ())
+        self.subsystems: Callable[[], tuple[Health, ...]] = tuple
         self.peers = PeerFacts()
         self.admin_refusals = 0
 
@@ -81,6 +82,7 @@ class Sources:
             reports=self.reports(),
             moves=moves,
             busiest=busiest,
+            subsystems=self.subsystems(),
         )
 
     def holdings(self, states: Mapping[int, WorkerState], data_bytes: int) -> Holdings:

@@ -14,7 +14,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from nodedb_node.admin.facts import NodeFacts, PeerFacts, ProcessFacts, State, Usage
+from nodedb_node.admin.facts import Health, NodeFacts, PeerFacts, ProcessFacts, State, Usage
 from nodedb_node.admin.loops import LoopMetrics
 from nodedb_node.admin.readiness import Check, readiness
 from nodedb_node.ids import NodeId
@@ -221,6 +221,7 @@ class Document(Struct, frozen=True, kw_only=True):
     leaders: dict[int, int] = {}  # group → node that operators want to lead it
     nodes_to_lose: int | None = None  # how many may fail before a key cannot be written; None = not all groups tell
     jobs: tuple[Job, ...] = ()
+    subsystems: tuple[Health, ...] = ()  # of the control process
     paused: bool = False  # balancing by count and load
     pinned: tuple[int, ...] = ()  # groups
     moves: tuple[Progress, ...] = ()  # of the whole cluster
@@ -278,6 +279,7 @@ def document(now: NodeFacts, earlier: NodeFacts | None, loops: Iterable[LoopMetr
         leaders=now.cluster.leaders if now.cluster else {},
         nodes_to_lose=_nodes_to_lose(nodes, now.groups),
         jobs=tuple(_job(loop) for loop in loops),
+        subsystems=now.subsystems,
         paused=now.cluster is not None and now.cluster.paused,
         pinned=now.cluster.pinned if now.cluster else (),
         moves=now.moves,

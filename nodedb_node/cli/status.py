@@ -211,6 +211,9 @@ def lines(document: Document) -> Iterator[str]:
     yield f"limited by: {document.limited_by.name}" + (
         f" ({document.limited_by.detail})" if document.limited_by.name != "none" else ""
     )
+    if document.subsystems:
+        ailing = [f"{one.name} {one.state} ({one.detail})" for one in document.subsystems if one.state != "ok"]
+        yield f"subsystems: {'; '.join(ailing) or 'all ok'}"
     yield ""
     yield from table(PROCESS_COLUMNS, (process_row(process) for process in document.processes))
     yield ""

@@ -51,12 +51,13 @@ class Membership:
     """The list of members, as one control process knows it; `changed` is called with the nodes whenever they are
     others."""
 
-    def __init__(self, boot: Boot, users: UserSync, places: Addresses, changed: Callable[[Cluster], None]) -> None:
+    def __init__(self, boot: Boot, users: UserSync, places: Addresses) -> None:
         self._listed = boot.cluster  # by the list of members; None: the node is alone
         self.host: Callable[[str], str] = lambda known: known  # of this node, if it listens on all addresses
         self.cluster = None if boot.cluster is None else places.applied(boot.cluster)  # every node where it is now
         self.left = False
-        self._boot, self._users, self._places, self._changed = boot, users, places, changed
+        self._boot, self._users, self._places = boot, users, places
+        self.changed: Callable[[Cluster], None] = lambda _: None  # set afterwards: it may need this object
         gathers = self.cluster is not None and self.me.number in self.cluster.gathering
         self._backups = {"": time.monotonic() + GATHER_S} if gathers else {}  # until when each needs all groups
         self._documents = users.documents
@@ -128,7 +129,7 @@ class Membership:
         self.cluster = cluster
         write_cluster(self._boot.data_dir, cluster)
         self._users.tell_cluster(cluster)
-        self._changed(cluster)
+        self.changed(cluster)
 
     def look_at_places(self) -> None:
         """Nodes were heard of at other places than before."""

@@ -36,6 +36,7 @@ from nodedb_node.control.orders import Orders
 from nodedb_node.control.peersecurity import PeerSecurity, wall_s
 from nodedb_node.control.server import AdminServer
 from nodedb_node.control.sharedsecurity import SharedSecurity
+from nodedb_node.control.subsystems import Subsystem, Subsystems
 from nodedb_node.control.usersync import UserSync
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.host.boot import Boot
@@ -86,6 +87,9 @@ class Control:
         self._loops = LoopRegistry()
         self._sampling = self._loops.add("sample")
         self._following = self._loops.add("cluster")
+        self._renewing = self._loops.add("credentials")
+        self._placing = self._loops.add("placement")
+        self._has_peers = asyncio.Event()
         self._samples: list[NodeFacts] = []
         self._lines = LineRate()
         self._ticks = 0
@@ -97,35 +101,62 @@ class Control:
 
     async def main(self) -> None:
         """Start everything, serve until SIGTERM, drain, end."""
-        loop = asyncio.get_running_loop()
-        loop.add_signal_handler(signal.SIGTERM, self._stop.set)
-        loop.add_reader(self._users.bell, self._on_bell)
-        self._on_bell()
-        security = self._catalog.security()
-        self._peers = PeerSecurity(security, self._boot, self._loops.add("credentials"))
-        self._sources.peers = self._peers.open(wall_s())
-        self._security = SharedSecurity(security, self._users.documents)
-        self._lane = NodeLane(self._boot, loop, self._memory.own_metrics())  # first: a cluster may be known at once
-        self._places = places_of(self._boot)
-        self._membership = Membership(self._boot, self._users, self._places, self._on_cluster)
-        self._membership.host = lambda known: known if self._finder is None else self._finder.host(known)
-        self._users.lead = self._lead
-        self._joining = JoinServer(self._boot, self._membership, self._certify)
-        self._server = server = self._admin()
-        await server.start()
-        ticking = [asyncio.create_task(work) for work in (self._tick(), self._follow_cluster())]
-        if self._membership.cluster is not None:
-            self._on_cluster(self._membership.cluster)
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, self._stop.set)
+        subsystems = Subsystems()
+        self._sources.subsystems = subsystems.health
+        await subsystems.start(self._subsystems())
         self._memory.ready(self._boot.ports.http)
         ready(self._boot)
         log.info("control serves", http=self._boot.ports.http, catalog_engine=self._catalog.engine)
         await self._stop.wait()
         self._sources.draining = True
         await self._workers_gone()
-        for task in (*ticking, *self._tasks):
-            task.cancel()
-        await self._lane_drained()
-        await server.stop()
+        await subsystems.stop()
+
+    def _subsystems(self) -> list[Subsystem]:
+        return [
+            Subsystem("users", start=self._start_users),
+            Subsystem("credentials", ("users",), start=self._start_credentials, loop=self._renewing),
+            Subsystem("lane", ("credentials",), start=self._start_lane, stop=self._lane_drained),
+            Subsystem("membership", ("users", "lane"), start=self._start_membership),
+            Subsystem("http", ("membership",), start=self._start_http, stop=lambda: self._server.stop()),
+            Subsystem("heartbeat", ("http",), run=self._tick, loop=self._sampling),
+            Subsystem("cluster", ("membership",), run=self._follow_cluster, loop=self._following),
+            Subsystem("placement", ("membership",), run=self._place, loop=self._placing),
+        ]
+
+    async def _start_users(self) -> None:
+        asyncio.get_running_loop().add_reader(self._users.bell, self._on_bell)
+        self._on_bell()
+
+    async def _start_credentials(self) -> None:
+        security = self._catalog.security()
+        self._peers = PeerSecurity(security, self._boot, self._renewing)
+        self._sources.peers = self._peers.open(wall_s())
+        self._security = SharedSecurity(security, self._users.documents)
+
+    async def _start_lane(self) -> None:
+        self._lane = NodeLane(self._boot, asyncio.get_running_loop(), self._memory.own_metrics())
+
+    async def _start_membership(self) -> None:
+        self._places = places_of(self._boot)
+        self._membership = Membership(self._boot, self._users, self._places)
+        self._membership.host = lambda known: known if self._finder is None else self._finder.host(known)
+        self._membership.changed = self._on_cluster
+        self._users.lead = self._lead
+        self._joining = JoinServer(self._boot, self._membership, self._certify)
+        if self._membership.cluster is not None:
+            self._on_cluster(self._membership.cluster)
+
+    async def _start_http(self) -> None:
+        self._server = self._admin()
+        await self._server.start()
+
+    async def _place(self) -> None:
+        """A node that is alone has nothing to place."""
+        await self._has_peers.wait()
+        assert self._balancer is not None
+        await self._balancer.run(self._placing)
 
     def _on_bell(self) -> None:
         """A turn that fails leaves rings half read: another life begins them anew, this one cannot."""
@@ -188,7 +219,7 @@ class Control:
 
         balancer = Balancer(self._boot.config.placement, self._membership, found, self._holdings, self._own_report)
         self._sources.placement = balancer.summary
-        self._tasks.add(asyncio.create_task(balancer.run(self._loops.add("placement"))))
+        self._has_peers.set()
         return balancer
 
     def _holdings(self) -> Holdings:

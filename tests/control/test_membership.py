@@ -40,7 +40,7 @@ def test_copies_for_backups_stay_until_the_last_one_has_ended(tmp_path: Path, mo
     boot: Any = SimpleNamespace(cluster=cluster, node_id=nodes[1].node_id, data_dir=str(tmp_path))
     users: Any = SimpleNamespace(documents=documents, tell_cluster=lambda _: None)
     places: Any = SimpleNamespace(applied=lambda known: known, follow=lambda *_: None)
-    found = Membership(boot, users, places, lambda _: None)
+    found = Membership(boot, users, places)
 
     def gathering() -> tuple[int, ...]:
         asyncio.run(found.look_at_gathering())

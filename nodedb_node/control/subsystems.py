@@ -1,0 +1,77 @@
+"""Starts and stops the parts of the control process in the order of their dependencies, and tells their health.
+
+Invariant: a part starts after everything that it needs and stops before it. A part that is late or fails while stopping
+holds up no other. World file: tasks and timers of the event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from graphlib import TopologicalSorter
+from typing import Any, NamedTuple
+
+from nodedb_node import log
+from nodedb_node.admin.facts import Health
+from nodedb_node.admin.loops import LoopMetrics
+
+OK, DEGRADED, FAILED = "ok", "degraded", "failed"
+FAILED_RUNS = 3  # in a row
+STOP_S = 2.0  # for each part; together they stay below [supervise] drain_ms
+
+
+class Subsystem(NamedTuple):
+    """One part. `run` is its task between `start` and `stop`; `loop` counts the runs of its periodic work."""
+
+    name: str
+    needs: tuple[str, ...] = ()
+    start: Callable[[], Awaitable[None]] | None = None
+    run: Callable[[], Coroutine[Any, Any, None]] | None = None
+    stop: Callable[[], Awaitable[None]] | None = None
+    loop: LoopMetrics | None = None
+
+
+class Subsystems:
+    """The parts of one process that have started, in the order in which they did."""
+
+    def __init__(self, stop_s: float = STOP_S) -> None:
+        self._stop_s = stop_s
+        self._started: dict[str, Subsystem] = {}
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+
+    async def start(self, parts: Iterable[Subsystem]) -> None:
+        """The error of a part that cannot start is raised, and ends the process."""
+        by_name = {part.name: part for part in parts}
+        for name in TopologicalSorter({name: part.needs for name, part in by_name.items()}).static_order():
+            part = by_name[name]
+            if part.start is not None:
+                await part.start()
+            if part.run is not None:
+                self._tasks[name] = asyncio.create_task(part.run())
+            self._started[name] = part
+
+    async def stop(self) -> None:
+        for part in reversed(self._started.values()):
+            if task := self._tasks.pop(part.name, None):
+                task.cancel()
+            try:
+                if part.stop is not None:
+                    await asyncio.wait_for(part.stop(), self._stop_s)
+            except Exception as error:  # noqa: BLE001 - the other parts must stop all the same
+                log.warning("a subsystem did not stop in order", name=part.name, why=repr(error))
+
+    def health(self) -> tuple[Health, ...]:
+        """A part has failed if its task has ended or its work keeps failing. It is degraded if the last run of its work
+        failed, or if a part that it needs is not ok."""
+        found: dict[str, Health] = {}
+        for name, part in self._started.items():
+            task, failures = self._tasks.get(name), part.loop.failures_in_a_row if part.loop else 0
+            ailing = [need for need in part.needs if found[need].state != OK]
+            if task is not None and task.done():
+                why = "cancelled" if task.cancelled() else repr(task.exception())
+                found[name] = Health(name, FAILED, f"its task has ended: {why}")
+            elif failures and part.loop is not None:
+                found[name] = Health(name, FAILED if failures >= FAILED_RUNS else DEGRADED, part.loop.last_error)
+            else:
+                found[name] = Health(name, DEGRADED, f"it needs {', '.join(ailing)}") if ailing else Health(name, OK)
+        return tuple(found.values())
