@@ -44,7 +44,13 @@ MUTATIONS = {
     ),
     "series-renamed": Mutation(
         "a series and the index of labels give their pages the same names",
-        (("csrc/store/tree.c", "return !failed(h, rc) && rc == 1;", "return !failed(h, rc) && false;"),),
+        (
+            (
+                "csrc/store/tree.c",
+                "page_exists(nd_coll *h, uint64_t page)\n{",
+                "page_exists(nd_coll *h, uint64_t page)\n{ return false;",
+            ),
+        ),
     ),
     "large-first-element": Mutation(
         "offsets in a leaf have 16 bits",
