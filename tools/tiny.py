@@ -10,7 +10,7 @@ def tiny_limits(rng: random.Random) -> dict[str, str]:
     dirty = rng.choice((64 * KIB, 128 * KIB, 256 * KIB, MIB))
     limits = {
         "NODEDB_STORE_DIRTY_BYTES_MAX": dirty,  # checkpoints overlap with writes
-        "NODEDB_STORE_MEMORY_BYTES_MAX": max(rng.choice((1, 2, 2, 3)) * MIB, 2 * dirty),  # rows are evicted
+        "NODEDB_STORE_MEMORY_BYTES_MAX": max(rng.choice((1, 2)) * MIB, 2 * dirty),  # rows are evicted
         "NODEDB_STORE_LOG_BYTES_MAX": MIB,  # followers that lag need snapshots
         "NODEDB_STORE_TXN_ROWS_MAX": rng.choice((100, 1000)),  # checkpoints stage their vShards
         "NODEDB_STORE_TXN_BYTES_MAX": rng.choice((64 * KIB, MIB)),

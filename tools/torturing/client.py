@@ -20,7 +20,7 @@ class Client:
     def __init__(self, port: int, patience_s: float) -> None:
         self._port, self._patience_s = port, patience_s
         self._link: Link | None = None
-        self._db = 0
+        self._db, self._resp = 0, 2
         self._sent: list[tuple[Step, list[Command]]] = []
         self.kept: deque[tuple[Command, bytes]] = deque(maxlen=KEPT)  # the last ONCE requests, with their replies
 
@@ -29,17 +29,18 @@ class Client:
             self._link.close()
         self._link = None
 
-    def send(self, steps: Sequence[Step], db: int) -> None:
+    def send(self, steps: Sequence[Step], db: int, resp: int = 2) -> None:
         """Start a pipeline; `receive` must follow."""
         requests = [ways.requests(step, db) for step in steps]
         self._sent = list(zip(steps, requests, strict=True))
         try:
             if not self._link:
-                self._link, self._db = Link(self._port, self._patience_s), 0
-            if db != self._db:
-                self._link.send([encode((b"SELECT", b"%d" % db))])
-                self._link.reply()
-                self._db = db
+                self._link, self._db, self._resp = Link(self._port, self._patience_s), 0, 2
+            for name, wanted, now in ((b"SELECT", db, self._db), (b"HELLO", resp, self._resp)):
+                if wanted != now:
+                    self._link.send([encode((name, b"%d" % wanted))])
+                    self._link.reply()
+            self._db, self._resp = db, resp
             self._link.send(encode(request) for some in requests for request in some)
         except OSError as error:
             raise Finding("the connection broke", repr(error)) from error
@@ -53,7 +54,7 @@ class Client:
                 first = refused[0].commands[0]
                 raise Finding("refused for good", f"{why}\n  {refused[0].way.value}: {spell(first)}", first)
             time.sleep(RETRY_PAUSE_S)
-            self.send(refused, self._db)
+            self.send(refused, self._db, self._resp)
             more, refused, why = self._receive()
             ran += more
         return ran
@@ -65,9 +66,9 @@ class Client:
         for step, requests in self._sent:
             try:
                 done = ways.outcome(step, self._db, replies := [self._link.reply() for _ in requests])
-                if done and step.way is Way.ONCE:
+                if done and step.way is Way.ONCE and self._resp == 2:
                     self.kept.append((requests[0], replies[0]))
-                ran += done
+                ran += done if self._resp == 2 else [one if one.scripted else one._replace(resp=3) for one in done]
             except Retry as retry:
                 refused.append(step)
                 why = str(retry)

@@ -41,6 +41,7 @@ class Batch(msgspec.Struct, frozen=True, tag=True):
     steps: tuple[Step, ...]
     rival: tuple[Step, ...] = ()
     db: int = 0
+    resp: int = 2  # the version of the protocol that the first client speaks
     salt: int = 0  # chooses the nodes that the clients talk to
 
 
@@ -55,6 +56,10 @@ class Declare(msgspec.Struct, frozen=True, tag=True):
     """Search indexes, or SQL tables, cover the keys from now on."""
 
     tables: bool
+
+
+class Listen(msgspec.Struct, frozen=True, tag=True):
+    """Until the next disruption a client subscribes to all keyspace events, so the node inspects each write."""
 
 
 class Audit(msgspec.Struct, frozen=True, tag=True):
@@ -75,7 +80,7 @@ class Drain(msgspec.Struct, frozen=True, tag=True):
     """All keys are deleted one by one, after which the node must count no bytes of data."""
 
 
-Event = Batch | Expiry | Declare | Audit | Drain | Disruption
+Event = Batch | Expiry | Declare | Listen | Audit | Drain | Disruption
 
 
 class Finding(Exception):
@@ -113,7 +118,7 @@ def describe(events: list[Event]) -> Iterator[str]:
     """Lines for people."""
     for event in events:
         if isinstance(event, Batch):
-            yield from _describe_steps(f"pipeline in database {event.db}", event.steps)
+            yield from _describe_steps(f"pipeline in database {event.db}, RESP{event.resp}", event.steps)
             yield from _describe_steps("beside it, the rival", event.rival)
         elif isinstance(event, Disruption):
             yield from _describe_steps("in flight", event.in_flight)

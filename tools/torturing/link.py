@@ -5,8 +5,8 @@ from collections.abc import Iterable
 
 from tools.torturing.events import Command
 
-ARRAY, BULK, ERROR = b"*$-"
-LINES = frozenset(b"+-:")
+ARRAY, MAP, SET, BULK, ERROR = b"*%~$-"
+LINES = frozenset(b"+-:_,#")
 
 
 def encode(command: Command) -> bytes:
@@ -23,8 +23,8 @@ def _scan(data: bytes | bytearray, at: int, owed: int) -> tuple[int, int]:
             end += length + 2 if length >= 0 else 0
             if end > size:
                 break
-        elif kind == ARRAY:
-            owed += max(0, int(data[at + 1 : line]))
+        elif kind in (ARRAY, MAP, SET):
+            owed += max(0, int(data[at + 1 : line])) * (2 if kind == MAP else 1)
         elif kind not in LINES:
             raise ValueError(f"not a reply: {bytes(data[at : at + 60])!r}")
         at, owed = end, owed - 1
@@ -54,7 +54,7 @@ def texts(reply: bytes) -> list[bytes]:
 
 
 class Link:
-    """Speaks RESP2. Raises OSError when the connection breaks or is silent, and ValueError for what is no reply."""
+    """Raises OSError when the connection breaks or is silent, and ValueError for what is no reply."""
 
     def __init__(self, port: int, timeout_s: float) -> None:
         self._socket = socket.create_connection(("127.0.0.1", port), timeout=timeout_s)

@@ -18,6 +18,7 @@ from tools.torturing.events import (
     Drain,
     Event,
     Expiry,
+    Listen,
     Step,
     Way,
 )
@@ -84,6 +85,8 @@ class Plan:
         for phase in range(PHASES):
             if phase == tables_from:
                 yield Declare(tables=True)
+            if rng.random() < 0.3:
+                yield Listen()
             for _ in range(AUDITS):
                 yield from self._traffic()
                 yield Audit()
@@ -144,7 +147,7 @@ class Plan:
             steps.insert(rng.randrange(len(steps) + 1), Step(Way.PLAIN, (self._extended.by_label(),)))
         used = [key for step in steps for command in step.commands for key in keys.keys_of(command[:3])]
         rival = self._rival(used, 1 + len(steps) // 4) if used and rng.random() < 0.4 else ()
-        return Batch(tuple(steps), rival, db, rng.getrandbits(16))
+        return Batch(tuple(steps), rival, db, rng.choice((2, 2, 2, 3)), rng.getrandbits(16))
 
     def _any_family(self) -> bytes:
         families = self._families

@@ -5,12 +5,13 @@ from collections.abc import Sequence
 
 from tests.clients import differential, differential_types
 from tools.torturing.events import Finding, spell
-from tools.torturing.link import ARRAY, ERROR, elements
+from tools.torturing.link import ARRAY, ERROR, MAP, SET, elements
 from tools.torturing.ways import MALFORMED, Ran
 
 CLOCKS_APART_S = 300  # the witness gets a relative expiry time later than the node; much later on a busy machine
 UNORDERED = frozenset((b"TS.QUERYINDEX", b"TS.MGET", b"TS.MRANGE"))
 _LARGE_INTEGER = re.compile(rb"(?m)^:-?\d{16,}\r$")  # Lua's numbers are doubles
+_NIL = re.compile(rb"(?m)^(\*-1|_)\r$")
 _STORAGE = re.compile(rb"(memoryUsage|chunkCount)\r\n:\d+")  # depends on how a series came about
 
 
@@ -23,13 +24,13 @@ def agree(ran: Ran, theirs: bytes) -> bool:
             return True  # scripts have their own words for these
         return differential.equal(ran.command, ours, theirs)
     if ran.scripted or name.startswith(b"B"):  # Lua has one nil, and so has a blocking command that may not wait
-        ours, theirs = (one.replace(b"*-1\r\n", b"$-1\r\n") for one in (ours, theirs))
+        ours, theirs = (_NIL.sub(b"$-1\r", one) for one in (ours, theirs))
     if ran.scripted:
         ours, theirs = (_LARGE_INTEGER.sub(b":0\r", one) for one in (ours, theirs))
     if name in differential.RELATIVE and ours != theirs:
         a, b = int(ours[1:]), int(theirs[1:])
         return min(a, b) > 0 and abs(a - b) <= CLOCKS_APART_S * differential.RELATIVE[name]
-    if name in UNORDERED and ours[0] == theirs[0] == ARRAY:
+    if name in UNORDERED and ours[0] == theirs[0] and ours[0] in (ARRAY, MAP, SET):
         return sorted(elements(ours)) == sorted(elements(theirs))
     if name == b"TS.INFO":
         return _STORAGE.sub(b"", ours) == _STORAGE.sub(b"", theirs)

@@ -8,7 +8,21 @@ from typing import assert_never
 from tools.torturing import derived, keys, ways
 from tools.torturing.audit import audit_keys, data_bytes, drain
 from tools.torturing.client import Client
-from tools.torturing.events import Audit, Batch, Command, Declare, Disruption, Drain, Event, Expiry, Finding, spell
+from tools.torturing.events import (
+    Audit,
+    Batch,
+    Command,
+    Declare,
+    Disruption,
+    Drain,
+    Event,
+    Expiry,
+    Finding,
+    Listen,
+    Step,
+    Way,
+    spell,
+)
 from tools.torturing.replies import compare
 from tools.torturing.subject import REPLY_S, Subject
 from tools.torturing.witness import Witnesses
@@ -24,6 +38,7 @@ class Session:
         self.counts: Counter[str] = Counter()
         self.patience_s = REPLY_S
         self._clients: list[Client] = []  # one at each node, and then the rival's
+        self._listener = Client(subject.cluster.port(1), REPLY_S)
         self._mark = b""
         self._empty_bytes = 0
         self._field_expired = False  # since indexes and tables were last compared
@@ -58,7 +73,7 @@ class Session:
         self._clients = [Client(cluster.port(node), self.patience_s) for node in (*cluster.numbers, *cluster.numbers)]
 
     def close(self) -> None:
-        for client in self._clients:
+        for client in (*self._clients, self._listener):
             client.close()
 
     def run(self, event: Event) -> None:
@@ -71,6 +86,8 @@ class Session:
                 derived.declare(self._clients[0], event.tables)
                 self._tables, self._indexes = self._tables or event.tables, self._indexes or not event.tables
                 self._await_declarations()
+            case Listen():
+                self._listen()
             case Audit():
                 self._audit(event)
             case Disruption():
@@ -80,11 +97,16 @@ class Session:
             case _:
                 assert_never(event)
 
+    def _listen(self) -> None:
+        """The subscriber reads nothing: only the writes are judged, and the node may close it when it lags."""
+        self._clients[0].call(b"CONFIG", b"SET", b"notify-keyspace-events", b"EAn")
+        self._listener.send([Step(Way.PLAIN, ((b"PSUBSCRIBE", b"__keyevent*"),))], 0)
+
     def _batch(self, batch: Batch) -> None:
         nodes = self.subject.cluster.nodes
         client, rival = self._clients[batch.salt % nodes], self._clients[nodes + batch.salt // nodes % nodes]
         rival.send(batch.rival, 0)
-        client.send(batch.steps, batch.db)
+        client.send(batch.steps, batch.db, batch.resp)
         ran = client.receive() + rival.receive()
         compare(ran, self._witnesses.repeat(ran))
         self.counts["commands"] += len(ran)

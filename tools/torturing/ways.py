@@ -32,7 +32,7 @@ RETRYABLE = (b"-TRYAGAIN", b"-DEADLINE", b"-OVERLOAD", b"-CLUSTERDOWN")
 LIMITS = (b"was rolled back", b"than 17 MiB")
 RULE_APART = b"-CROSSSLOT a series with rules"
 MALFORMED = (b"wrong number of arguments", b"unknown command", b"unknown subcommand")
-OK, NIL = b"+OK\r\n", b"*-1\r\n"
+OK, NILS = b"+OK\r\n", (b"*-1\r\n", b"_\r\n")
 
 _FLAGS = {row.name.upper().encode(): row.flags for row in table.ROWS}
 
@@ -44,6 +44,7 @@ class Ran(NamedTuple):
     db: int
     reply: bytes | None  # None: the client did not get it
     scripted: bool = False  # the reply has passed through Lua
+    resp: int = 2  # the version of the protocol in which the command made its reply
 
 
 class Retry(Exception):
@@ -168,7 +169,7 @@ def _transaction(step: Step, db: int, replies: list[bytes]) -> list[Ran]:
             raise Inconclusive(reply.decode().strip())
     if last.startswith(b"-EXECABORT") and errors and all(any(w in one for w in MALFORMED) for one in errors):
         return []
-    if last == NIL and step.way in (Way.WATCHED, Way.ABORTED):  # a watch may also end with a change of leaders
+    if last in NILS and step.way in (Way.WATCHED, Way.ABORTED):  # a watch may also end with a change of leaders
         return []
     if last.startswith(RULE_APART) and any(one[0] in (b"RENAME", b"COPY") for one in step.commands):
         return []  # the whole transaction is refused, where a witness refuses that command alone

@@ -14,7 +14,7 @@ from tools.bench.servers import free_ports
 from tools.cluster import Local
 from tools.torturing import keys
 from tools.torturing.events import Command, Finding
-from tools.torturing.link import ARRAY, BULK, Link, elements, encode, text, texts
+from tools.torturing.link import ARRAY, BULK, SET, Link, elements, encode, text, texts
 from tools.torturing.subject import PATIENT, REPLY_S, end_all, start_all
 from tools.torturing.ways import Ran
 
@@ -30,12 +30,12 @@ class Witnesses:
     def __init__(self, redis_port: int, peer_port: int) -> None:
         self._ports = (redis_port, peer_port)
         self._links: list[Link] = []
-        self._dbs = [0, 0]
+        self._modes = [(0, 2), (0, 2)]  # the database and the protocol of each link
 
     def reset(self) -> None:
         """Start again with no keys."""
         self.close()
-        self._links, self._dbs = [Link(port, REPLY_S) for port in self._ports], [0, 0]
+        self._links, self._modes = [Link(port, REPLY_S) for port in self._ports], [(0, 2), (0, 2)]
         self._on_both((b"FLUSHALL",), 0)
 
     def close(self) -> None:
@@ -63,21 +63,22 @@ class Witnesses:
         encoded = encode(command)
         server = int(_PEER in encoded or name in BY_LABEL)
         for one in (0, 1) if name == b"FLUSHDB" else (server,):
-            self._select(one, ran.db, requests)
+            self._switch(one, (ran.db, ran.resp), requests)
             if name.startswith(b"SORT") and not one:
                 requests[one].append(encode(differential.settled([command])[0]))
             requests[one].append(encoded.replace(keys.UNTAGGED, keys.TAGGED) if one else encoded)
         return server, len(requests[server]) - 1
 
-    def _select(self, server: int, db: int, requests: list[list[bytes]]) -> None:
-        if self._dbs[server] != db:
-            self._dbs[server] = db
-            requests[server].append(encode((b"SELECT", b"%d" % db)))
+    def _switch(self, server: int, mode: tuple[int, int], requests: list[list[bytes]]) -> None:
+        if mode != self._modes[server]:
+            changes = zip((b"SELECT", b"HELLO"), mode, self._modes[server], strict=True)
+            requests[server] += [encode((name, b"%d" % wanted)) for name, wanted, now in changes if wanted != now]
+            self._modes[server] = mode
 
     def _on_both(self, command: Command, db: int) -> list[bytes]:
         requests: list[list[bytes]] = [[], []]
         for server in (0, 1):
-            self._select(server, db, requests)
+            self._switch(server, (db, 2), requests)
             requests[server].append(encode(command))
         return [replies[-1] for replies in self._exchange(requests)]
 
@@ -96,7 +97,7 @@ def _popped(ran: Ran) -> list[bytes]:
     """The members that SPOP drew at the node. The witness removes the same ones."""
     if not ran.reply or ran.command[0].upper() != b"SPOP":
         return []
-    if ran.reply[0] == ARRAY:
+    if ran.reply[0] in (ARRAY, SET):
         return texts(ran.reply)
     member = text(ran.reply) if ran.reply[0] == BULK else None
     return [] if member is None else [member]
@@ -105,7 +106,7 @@ def _popped(ran: Ran) -> list[bytes]:
 def _as_popped(ran: Ran, removed: bytes) -> bytes:
     """The node's own reply if the witness had all those members, else the witness's count of them."""
     assert ran.reply
-    count = len(elements(ran.reply)) if ran.reply[0] == ARRAY else 1
+    count = len(elements(ran.reply)) if ran.reply[0] in (ARRAY, SET) else 1
     return ran.reply if removed == b":%d\r\n" % count else removed
 
 
