@@ -44,8 +44,10 @@
 /* From this level on, writes read elements that follow one of more than 64 KiB correctly (store/coll.c). Any write may do so, so
  * every entry of a cluster at this level has at least this level. */
 #define ND_LEVEL_LONG_OFFSETS 8
-#define ND_LEVEL_UNLABELLED \
-    8                 /* from this level on, the label index also lists series without labels (series/index.h) */
+/* From this level on, the label index also lists series without labels (series/index.h). */
+#define ND_LEVEL_UNLABELLED 8
+/* From this level on, ONCE keeps both shapes of a reply whose shape depends on the protocol. */
+#define ND_LEVEL_KEPT_SHAPES 8
 #define ND_ACL_READ 1 /* the access of a command to a key, as access rules see it */
 #define ND_ACL_WRITE 2
 

@@ -190,6 +190,15 @@ void nd_reply_bool(nd_reply *r, bool v)
         nd_reply_raw(r, r->resp == 2 ? (v ? ":1\r\n" : ":0\r\n") : (v ? "#1\r\n" : "#0\r\n"), 4);
 }
 
+/* Framed like a bulk string, with the protocol's digit in place of the dollar sign. */
+void nd_reply_keep_only(nd_reply *r, const nd_reply *part)
+{
+    ND_ASSERT(r->resp == ND_RESP_KEPT && !r->discard);
+    put_header(r, (char)('0' + part->resp), (int64_t)part->len, 0);
+    nd_reply_raw(r, part->buf, part->len);
+    nd_reply_raw(r, "\r\n", 2);
+}
+
 /* One line of a kept reply that is not the same in both protocols. */
 static void put_kept(nd_reply *r, const uint8_t *line, size_t len)
 {
@@ -219,6 +228,11 @@ static void put_kept(nd_reply *r, const uint8_t *line, size_t len)
     case '#':
         nd_reply_bool(r, n != 0);
         break;
+    case '2':
+    case '3':
+        if (r->resp == *line - '0')
+            nd_reply_raw(r, line + len - 2 - n, n);
+        break;
     default: /* a double */
         if (r->resp == 2)
             nd_reply_bulk(r, line + 1, len - 3);
@@ -233,7 +247,7 @@ void nd_reply_kept(nd_reply *r, const uint8_t *p, size_t n)
     while (p < end) {
         const uint8_t *line = p;
         p = (const uint8_t *)memchr(p, '\r', (size_t)(end - p)) + 2;
-        if (*line == '$')
+        if (memchr("$23", *line, 3))
             p += strtoul((const char *)line + 1, NULL, 10) + 2;
         if (memchr("$*:+-", *line, 5))
             continue;

@@ -24,8 +24,10 @@ void nd_reply_free(nd_reply *r);
 void nd_reply_reserve(nd_reply *r, size_t more);
 void nd_reply_raw(nd_reply *r, const void *p, size_t n);     /* bytes that are RESP already */
 void nd_reply_kept(nd_reply *r, const uint8_t *p, size_t n); /* what these functions wrote as ND_RESP_KEPT */
-void nd_reply_simple(nd_reply *r, const char *text);         /* +text */
-void nd_reply_error(nd_reply *r, const char *text);          /* -text, text begins with its code: "ERR …" */
+/* Appends `part` to a kept reply. It is given only to clients that speak part->resp. */
+void nd_reply_keep_only(nd_reply *r, const nd_reply *part);
+void nd_reply_simple(nd_reply *r, const char *text); /* +text */
+void nd_reply_error(nd_reply *r, const char *text);  /* -text, text begins with its code: "ERR …" */
 void nd_reply_errorf(nd_reply *r, const char *fmt, ...) __attribute__((format(printf, 2, 3)));
 void nd_reply_int(nd_reply *r, int64_t v);                /* :v */
 void nd_reply_bulk(nd_reply *r, const void *p, size_t n); /* $n */

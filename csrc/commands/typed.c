@@ -274,6 +274,23 @@ static void head_insert(nd_cmd *c, size_t at, char type, uint64_t n)
     reply_insert(c, at, head, (size_t)len);
 }
 
+void cmd_reply_shaped(nd_cmd *c, void (*write)(nd_cmd *c, const void *what), const void *what)
+{
+    nd_reply *kept = c->reply;
+    if (kept->resp != ND_RESP_KEPT || c->level < ND_LEVEL_KEPT_SHAPES) {
+        write(c, what);
+        return;
+    }
+    for (uint8_t resp = 2; resp <= 3; resp++) {
+        nd_reply part = {.resp = resp};
+        c->reply = &part;
+        write(c, what);
+        nd_reply_keep_only(kept, &part);
+        nd_reply_free(&part);
+    }
+    c->reply = kept;
+}
+
 void cmd_reply_array_at(nd_cmd *c, size_t at, uint64_t n) { head_insert(c, at, '*', n); }
 
 void cmd_reply_set_at(nd_cmd *c, size_t at, uint64_t n) { head_insert(c, at, c->reply->resp == 2 ? '*' : '~', n); }

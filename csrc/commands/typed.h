@@ -122,6 +122,9 @@ static inline void cmd_reply_set(nd_cmd *c, uint64_t n)
 /* A collection whose length is known last: `at` = length of the reply when it began. */
 void cmd_reply_array_at(nd_cmd *c, size_t at, uint64_t n);
 void cmd_reply_set_at(nd_cmd *c, size_t at, uint64_t n);
+/* Calls `write` for a part of a write's reply that it shapes by c->reply->resp. Behind ONCE it is called for each protocol. It must
+ * not fail. */
+void cmd_reply_shaped(nd_cmd *c, void (*write)(nd_cmd *c, const void *what), const void *what);
 /* False: a read's answer has grown beyond what a client may be owed, and has become an error. `at`: where it began. */
 bool cmd_reply_fits(nd_cmd *c, size_t at);
 #endif

@@ -115,8 +115,9 @@ static void cmd_json_objkeys(nd_cmd *c)
 /* ---- numbers ---- */
 
 /* The numbers that have come of it: in RESP3 as they are, before it as text of JSON. */
-static void reply_numbers(nd_cmd *c, const job *j)
+static void reply_numbers(nd_cmd *c, const void *what)
 {
+    const job *j = what;
     const document *d = &j->d;
     const json_style style = {0};
     json_bytes text = {0};
@@ -192,7 +193,7 @@ static void change_numbers(nd_cmd *c, bool times)
         document_missing(d, " or does not contains a number");
     document_change(d);
     if (!cmd_stopped(c))
-        reply_numbers(c, &j);
+        cmd_reply_shaped(c, reply_numbers, &j);
     end(&j);
 }
 

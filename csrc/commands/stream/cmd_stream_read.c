@@ -97,24 +97,30 @@ static source look(nd_cmd *c, uint32_t key, uint32_t id)
     return from;
 }
 
+/* The streams are a map in RESP3, and an array of pairs in RESP2. */
+static void write_head(nd_cmd *c, const void *streams)
+{
+    (c->reply->resp == 3 ? nd_reply_map : nd_reply_array)(c->reply, *(const uint64_t *)streams);
+}
+
+static void write_name(nd_cmd *c, const void *key)
+{
+    if (c->reply->resp != 3)
+        cmd_reply_array(c, 2);
+    cmd_reply_key(c, *(const uint32_t *)key);
+}
+
 static void reply_head(nd_cmd *c, uint64_t streams)
 {
     if (cmd_stopped(c))
         return;
     if (streams == 0)
         nd_reply_nil_array(c->reply);
-    else if (c->reply->resp == 3)
-        nd_reply_map(c->reply, streams);
     else
-        nd_reply_array(c->reply, streams);
+        cmd_reply_shaped(c, write_head, &streams);
 }
 
-static void reply_name(nd_cmd *c, uint32_t key)
-{
-    if (c->reply->resp != 3)
-        cmd_reply_array(c, 2);
-    cmd_reply_key(c, key);
-}
+static void reply_name(nd_cmd *c, uint32_t key) { cmd_reply_shaped(c, write_name, &key); }
 
 static void reply_stream(nd_cmd *c, uint32_t key, const source *from, uint64_t count)
 {
