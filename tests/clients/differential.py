@@ -189,9 +189,9 @@ KEPT = {*more.WAITING, b"ZRANK", b"ZREVRANK"}  # with another word: a time becom
 RELATIVE = {b"TTL": 1, b"PTTL": 1000, b"EXPIRETIME": 1, b"PEXPIRETIME": 1000}  # tolerance: units in a second
 
 
-def command(rng: random.Random) -> Command:
-    """A random command, now and then with a wrong number of arguments or a misplaced word."""
-    name = rng.choices(NAMES, WEIGHTS)[0]
+def command(rng: random.Random, names: list[bytes] = NAMES) -> Command:
+    """A random one of these commands, now and then with a wrong number of arguments or a misplaced word."""
+    name = rng.choices(NAMES, WEIGHTS)[0] if names is NAMES else rng.choice(names)
     argv = [one_of(name)(rng)]
     for make in COMMANDS[name][1:]:
         made = make(rng)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tools.cluster import Failed
 from tools.torturing.events import Finding, Inconclusive
-from tools.torturing.mutant import Mutant
+from tools.torturing.mutant import Mutant, edited
 from tools.torturing.mutations import MUTATIONS
 from tools.torturing.options import parse
 from tools.torturing.run import started
@@ -44,6 +44,8 @@ def put_back(options: argparse.Namespace, directory: Path) -> bool:
     names = list(MUTATIONS) if options.put_back == "all" else options.put_back.split(",")
     if not set(names) <= set(MUTATIONS):
         raise Failed(f"--put-back takes all, or some of {','.join(MUTATIONS)}")
+    for name in names:
+        edited(MUTATIONS[name])  # fails before anything is built
     mutant, missed = Mutant(directory / "checkout"), []
     for name in names:
         mutation = MUTATIONS[name]

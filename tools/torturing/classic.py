@@ -12,6 +12,7 @@ from tools.torturing.keys import PLACEHOLDER, keys_of
 
 HUGE_OFFSETS = (b"1342177", b"1677721")  # make values of 16 MiB
 WHOLE = b"8000"  # more members than a collection gets, so that a random draw or a scan returns all
+SEVERAL_KEYS = [name for name in differential.NAMES if name in differential.MANY_KEYS]
 LARGE_KEYS = {b"{t}%s0" % kind: b"{t}big%s" % kind for kind in (b"list", b"hash", b"set", b"zset")}
 # Keys that may take any type. Sketches, places and sorted sets with equal scores must keep theirs.
 MIXED_KEYS = (*differential.KEYS, b"{t}list1", b"{t}list2", b"{t}set1", b"{t}hash2", b"{t}zset1", b"{t}stream1")
@@ -23,8 +24,10 @@ def restart() -> None:
 
 
 def command(rng: random.Random) -> Command:
+    """A third of them are drawn among the commands on several keys, which have the most ways through a node."""
+    names = SEVERAL_KEYS if rng.random() < 0.33 else differential.NAMES
     while True:
-        drawn = differential.command(rng)
+        drawn = differential.command(rng, names)
         if not any(word.startswith(HUGE_OFFSETS) for word in drawn[2:3]):
             return _adapted(drawn, rng)
 

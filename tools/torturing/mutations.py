@@ -36,6 +36,11 @@ MUTATIONS = {
             (PAGES, " || !nd_rec_live(r))\n        return false;", ")\n        return false;"),
             ("csrc/store/memtable.h", "ND_ASSERT(!(r->flags & ND_REC_TOMB));", ""),
             ("csrc/store/coll.c", "if (len != OWNER_BYTES) {", "if (false) {"),
+            (
+                "csrc/store/coll.c",
+                "if (fatal && fatal != ND_COLL_DAMAGED)\n        return fatal;\n    owner",
+                "if (fatal)\n        return fatal;\n    owner",
+            ),
         ),
     ),
     "script-undoes-writes": Mutation(

@@ -37,7 +37,7 @@ WAYS = {
     Way.WATCHED: 2,
     Way.ABORTED: 1,
     Way.SCRIPT: 14,
-    Way.READ_SCRIPT: 2,
+    Way.READ_SCRIPT: 4,
     Way.FUNCTION: 2,
     Way.FAILING_SCRIPT: 4,
     Way.UNDONE_SCRIPT: 1,
@@ -140,6 +140,8 @@ class Plan:
         db = 0 if rng.random() < 0.85 or self._family == self._families.rules else rng.choice(DATABASES)
         ways = [rng.choice((Way.PLAIN, Way.SCRIPT))] if rng.random() < 0.3 else list(WAYS)
         drawn = rng.choices(ways, [WAYS[way] for way in ways], k=rng.choice(BATCH_STEPS))
+        if rng.random() < 0.2:  # only the first script of a pipeline can be answered as a read is
+            drawn[0] = Way.READ_SCRIPT
         steps = [step for way in drawn for step in self._steps(way, db)]
         if db and rng.random() < 0.03:
             steps.insert(rng.randrange(len(steps) + 1), Step(Way.PLAIN, ((b"FLUSHDB",),)))
@@ -160,7 +162,7 @@ class Plan:
             return [
                 Step(_single(one, way is Way.ONCE and self._once and db == 0), (one,), salt) for one in self._commands()
             ]
-        wanted = rng.choice(STEP_COMMANDS)
+        wanted = rng.choice(STEP_COMMANDS) * (3 if way is Way.READ_SCRIPT else 1)  # of which only reads stay
         commands = [one for _ in range(wanted) for one in self._commands()]
         if way is Way.READ_SCRIPT:
             commands = [one for one in commands if only_reads(one)]
