@@ -10,7 +10,9 @@ from typing import Any, NamedTuple, Self
 from nodedb_node._native import ffi, lib
 from nodedb_node.native.store import GroupHeader, Store, check
 
-MOVE_BYTES = 16 << 20  # rows that copy_vshard moves in one transaction
+# copy_vshard moves so many bytes of rows in one transaction. It begins small, since most vShards are.
+MOVE_BYTES_MIN = 64 << 10
+MOVE_BYTES_MAX = 16 << 20
 
 _allocate = ffi.new_allocator(should_clear_after_alloc=False)
 
@@ -82,8 +84,10 @@ def copy_vshard(source: Store, target: Store, vshard: int, group: int) -> int:
     with Cut(source, vshard) as cut:
         if cut.seal.rows or cut.seal.digest:
             with Install(target, vshard, group) as install:
-                while rows := cut.read(MOVE_BYTES):
+                size_bytes = MOVE_BYTES_MIN
+                while rows := cut.read(size_bytes):
                     install.write(rows)
+                    size_bytes = min(MOVE_BYTES_MAX, max(MOVE_BYTES_MIN, 4 * len(rows)))
                 install.commit(cut.seal)
         return cut.seal.rows
 
