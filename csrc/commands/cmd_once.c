@@ -68,6 +68,7 @@ static void first_time(nd_cmd *c, const nd_cmdrow *row, const nd_arg *key, uint6
     inner.reply = &kept;
     row->fn(&inner);
     c->fatal = inner.fatal;
+    c->owes = inner.owes;
     if (inner.lacks && inner.stopped) { /* nothing was done: there is no answer to keep */
         c->lacks = inner.lacks;
         c->stopped = true;

@@ -162,7 +162,7 @@ static void raise_level(const nd_engine *e, batch *b, const nd_cmdrow *row, cons
     uint8_t level = wanted > row->level ? wanted : row->level;
     if (row == e->locks->slice_row)
         level = slice_level(e, &argv[2], level);
-    if (inner && __builtin_expect(has_numbered(inner, argv + at, argc - at), 0))
+    if (inner && level < LEVEL_NUMBERED && __builtin_expect(has_numbered(inner, argv + at, argc - at), 0))
         level = LEVEL_NUMBERED;
     b->level = level > b->level ? level : b->level;
 }

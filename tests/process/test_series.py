@@ -91,6 +91,17 @@ def test_complete_buckets_arrive_though_their_rule_ends_at_once(node: Node, endi
         wait_for(lambda: len(link.ts().range("sums0", "-", "+")) == 1000, "all buckets")
 
 
+def test_a_bucket_that_ends_behind_once_reaches_a_series_elsewhere(node: Node) -> None:
+    with redis.Redis(port=node.port, decode_responses=True) as link:
+        link.flushall()
+        link.ts().create("sums0")
+        link.ts().add("raw0", 1, 5)
+        link.ts().createrule("raw0", "sums0", "sum", 100)
+        now = f"{link.time()[0] * 1000:012x}"
+        link.execute_command("ONCE", f"{now[:8]}-{now[8:]}-7def-8123-456789abcdef", "TS.ADD", "raw0", 100, 1)
+        wait_for(lambda: link.ts().range("sums0", "-", "+"), "the bucket")
+
+
 @pytest.mark.parametrize(("protocol", "db"), [(2, 0), (3, 4)])
 def test_latest_shows_the_open_bucket_of_a_source_in_another_slot(node: Node, protocol: int, db: int) -> None:
     """The replies are those for series that share a tag."""
