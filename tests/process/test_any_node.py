@@ -15,7 +15,7 @@ import redis
 from tests.clients import hunt, reference
 from tests.process.node import wait_for
 from tests.process.test_members_faults import EQUAL
-from tests.process.test_sql import children, sql
+from tests.process.test_sql import check_totals_during_transfers, children, sql
 from tests.process.test_three_nodes import three_nodes
 from tests.process.test_tracking import cached, seen, written
 from tests.seeds import run_seed
@@ -288,6 +288,10 @@ def test_sql_at_any_node_sees_what_was_written_at_others(cluster: Local) -> None
         ]
     sql(clients[1], "DROP TABLE IF EXISTS goods")
     assert [b"goods"] not in sql(clients[2], "SHOW TABLES")
+
+
+def test_sql_at_any_node_sees_each_transaction_whole(cluster: Local) -> None:
+    check_totals_during_transfers([cluster.port(node) for node in cluster.numbers], 21, lambda: None)
 
 
 # Proves: M15

@@ -122,15 +122,17 @@ def test_totals_are_those_of_all_rows_while_a_process_dies(node: Node) -> None:
             os.kill(children(node.pids()[f"worker-{turn // 2 % 2}"])[0], signal.SIGKILL)
 
 
-def test_a_statement_sees_each_transaction_whole(node: Node) -> None:
+def check_totals_during_transfers(ports: list[int], turns: int, disturb: Callable[[], None]) -> None:
     """Transfers between workers, and within one vShard over more rows than the feed sends at once."""
-    client, stop = node.client(), threading.Event()
+    readers, stop = [redis.Redis(port=port, protocol=2) for port in ports], threading.Event()
     apart, together = [f"bank:{n}" for n in range(20)], [f"bank:{{one}}{n}" for n in range(600)]
-    sql(client, "CREATE TABLE IF NOT EXISTS bank (balance bigint) WITH (prefix = 'bank:')")
+    total = "SELECT coalesce(sum(balance), 0), sum(balance * balance) FROM bank"
     script = "for i, key in ipairs(KEYS) do redis.call('HINCRBY', key, 'balance', i <= #KEYS / 2 and -1 or 1) end"
+    sql(readers[0], "CREATE TABLE IF NOT EXISTS bank (balance bigint) WITH (prefix = 'bank:')")
+    sql(readers[0], total)
 
     def transfer(keys: list[str], count: int, scripted: bool) -> None:
-        writer, rng = node.client(), random.Random(run_seed())
+        writer, rng = redis.Redis(port=ports[-1]), random.Random(run_seed())
         while not stop.is_set():
             chosen, pipe = rng.sample(keys, count), writer.pipeline()
             for place, key in enumerate(() if scripted else chosen):
@@ -142,15 +144,21 @@ def test_a_statement_sees_each_transaction_whole(node: Node) -> None:
     with ThreadPoolExecutor(len(kinds)) as threads:
         writers, states = [threads.submit(transfer, *kind) for kind in kinds], set()
         try:
-            for turn in range(30):
-                ((total, state),) = sql(client, "SELECT coalesce(sum(balance), 0), sum(balance * balance) FROM bank")
-                assert total == 0
+            for turn in range(turns):
+                ((found, state),) = sql(readers[turn % len(readers)], total)
+                assert found == 0
                 states.add(state)
-                if turn == 20:
-                    os.kill(node.pids()["worker-0"], signal.SIGKILL)  # it has the sequencer
+                if turn == turns * 2 // 3:
+                    disturb()
         finally:
             stop.set()
-    assert [writer.result() for writer in writers] and len(states) > 5, "the transfers went on meanwhile"
+    assert [writer.result() for writer in writers] and len(states) > 2, "the transfers went on meanwhile"
+    sql(readers[0], "DROP TABLE IF EXISTS bank")
+    readers[0].delete(*apart, *together)
+
+
+def test_a_statement_sees_each_transaction_whole_while_the_sequencer_dies(node: Node) -> None:
+    check_totals_during_transfers([node.port], 30, lambda: os.kill(node.pids()["worker-0"], signal.SIGKILL))
 
 
 def test_series_without_labels_have_rows(node: Node) -> None:

@@ -20,7 +20,7 @@ from workers.sql.database import BATCH_ROWS, PASSING, bound, collected, connect,
 from workers.sql.exchange import Exchange
 from workers.sql.join_placement import placed
 from workers.sql.joins import Shown, input_name
-from workers.sql.lexer import SqlError, pieces
+from workers.sql.lexer import SqlError, names_in
 from workers.sql.peers import Held, Home, Peers
 from workers.sql.query_split import PARTIALS, Halves, split
 from workers.sql.statement import Prepared, prepare
@@ -65,8 +65,7 @@ class Query:
 
     def tables(self) -> list[Table]:
         """Those that the statement names, and sometimes one that is called like a column."""
-        said = (text for kind, text in pieces(self._text) if kind in ("word", "quoted"))
-        names = {text.strip('"').replace('""', '"').lower() for text in said}
+        names = names_in(self._text)
         return [table for table in self._visible.tables if table.name.lower() in names]
 
     def run(self) -> pa.Table:

@@ -75,6 +75,11 @@ def unquoted(word: str) -> str:
     return word
 
 
+def names_in(text: str) -> frozenset[str]:
+    """All words and quoted names in lower case. The names of the statement's tables are among them."""
+    return frozenset(unquoted(piece).lower() for kind, piece in pieces(text) if kind in ("word", "quoted"))
+
+
 def literal(value: str | None) -> str:
     return "NULL" if value is None else "'" + value.replace("'", "''") + "'"
 

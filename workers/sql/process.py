@@ -83,9 +83,9 @@ class Process:
 
     # ---- what sessions ask ----
 
-    async def visible(self, user: bytes) -> Visible:
+    async def visible(self, user: bytes, names: frozenset[str] | None) -> Visible:
         try:
-            found: Visible = await self.link.call(Look(user), Visible)
+            found: Visible = await self.link.call(Look(user, names), Visible)
         except Refused as error:
             raise explained(error) from None
         return found

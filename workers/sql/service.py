@@ -76,15 +76,9 @@ class Sql:
         self._tables = list[Table]()  # whose rows the process holds
         self._poller = MetricsPoller(self.sidecar.spawn, self._rows, show_tables)
         self.sequencer: Sequencer
-        self.visible: Callable[[bytes], Awaitable[Visible]]  # what a user may read
+        self.visible: Callable[[bytes, frozenset[str] | None], Awaitable[Visible]]  # what a user may read
         self.declare: Callable[[bytes, str], Awaitable[None]]  # raises SqlError
         self.enter: Callable[[Enter], Awaitable[str]]  # a client of the PostgreSQL protocol; raises SqlError
-
-    @property
-    def level(self) -> int:
-        """The apply level that all nodes understand."""
-        cluster = self._host.boot.cluster
-        return levels.OWN if cluster is None else cluster.level
 
     def adopt(self, catalog: TableCatalog) -> None:
         """The tables of all nodes."""
@@ -156,11 +150,11 @@ class Sql:
 
     def _answer(self, body: bytes) -> Any:
         match msgspec.msgpack.decode(body, type=ToWorker):
-            case Look(user):
-                return self.visible(user)
+            case Look(user, names):
+                return self.visible(user, names)
             case Declare(user, text):
                 return self._declared(user, text)
-            case Gather(tables, question, []) if tables and self.level >= levels.SQL_PAUSES:
+            case Gather(tables, question, []) if tables and self.sidecar.level >= levels.SQL_PAUSES:
                 shares, deadline_ms = self._shares(), self._host.boot.config.clients.deadline_ms
                 snapshot = partial(self._gathered, tables, question, shares)
                 return between_transactions(self._ask, shares, deadline_ms, snapshot)

@@ -20,7 +20,7 @@ from workers.sidecar.manager import MOVED_S, PATIENCE
 from workers.sql.cancellation import CANCELLED
 from workers.sql.database import PASSING, READ_ONLY
 from workers.sql.execute import QUERIES_MAX, Query
-from workers.sql.lexer import Pieces, SqlError, unqualified
+from workers.sql.lexer import Pieces, SqlError, names_in, unqualified
 from workers.sql.peers import Home
 from workers.sql.statement import SEVERAL
 from workers.sql.tables import schema_of
@@ -60,7 +60,7 @@ class Node(Protocol):
     home: Home
     timeout_ms: int  # of a statement; a client can only lower it
 
-    async def visible(self, user: bytes) -> Visible: ...
+    async def visible(self, user: bytes, names: frozenset[str] | None) -> Visible: ...
     async def declare(self, user: bytes, text: str) -> None:
         """CREATE TABLE, DROP TABLE; raises SqlError."""
 
@@ -106,7 +106,9 @@ class Session:
             return (await self._show(pieces)).schema
         if pieces.peek() not in READS:
             return None
-        query = Query(self._node.home, await self._visible(), unqualified(text), 0, [None] * 0xFFFF, self.dialect)
+        query = Query(
+            self._node.home, await self._visible(names_in(text)), unqualified(text), 0, [None] * 0xFFFF, self.dialect
+        )
         try:
             async with asyncio.timeout(self._timeout_s):
                 return await self._run(query, query.describe)
@@ -127,9 +129,9 @@ class Session:
             for table in sorted(visible.tables, key=lambda table: table.name)
         ]
 
-    async def _visible(self) -> Visible:
+    async def _visible(self, names: frozenset[str] | None = None) -> Visible:
         """Outside UTC a time without a zone would be taken for local time, so the times of samples get one."""
-        found = await self._node.visible(self._user)
+        found = await self._node.visible(self._user, names)
         if self.dialect.zone == "UTC":
             return found
         return Visible([structs.replace(table, zoned=not table.kept) for table in found.tables], found.hidden)
@@ -175,7 +177,7 @@ class Session:
             left = begun + self._timeout_s - loop.time()
             try:
                 async with asyncio.timeout(left):
-                    visible = await self._visible()
+                    visible = await self._visible(names_in(text))
                     query = Query(self._node.home, visible, text, int(left * 1000), parameters, self.dialect)
                     return await self._run(query, query.run)
             except TimeoutError:

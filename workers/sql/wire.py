@@ -67,6 +67,7 @@ class Look(Struct, frozen=True, tag="look"):
     """Answer: Visible."""
 
     user: bytes
+    names: frozenset[str] | None  # only tables with these names, in lower case; None: all
 
 
 class Visible(Struct, frozen=True, array_like=True):

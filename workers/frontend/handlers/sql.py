@@ -37,12 +37,14 @@ class Tables:
         known = self._access.find(user)
         return self._asks(user) and known is not None and known.user.reaches_all(prefix.encode(), access, "sql")
 
-    async def visible(self, user: bytes) -> Visible:
+    async def visible(self, user: bytes, wanted: frozenset[str] | None) -> Visible:
         """Raises Refused for a user who may not ask at all: the PostgreSQL protocol knows no commands."""
         await self._shared.current()
         known, tables = self._access.find(user), self._service.declared
         if known is None or not self._asks(user):
             raise Refused("NOPERM this user has no permissions to run the 'sql' command")
+        if wanted is not None:
+            tables = [table for table in tables if table.name.lower() in wanted]
         if known.user.reaches_all(b"", READ, "sql"):  # saves a check for each of up to 1,000 tables
             return Visible(tables, [])
         seen = [table for table in tables if known.user.reaches_all(table.prefix.encode(), READ, "sql")]
@@ -80,7 +82,9 @@ class Tables:
             raise SqlError("54000", f"the limit of {most} tables is reached", "drop one")
         if why := self._service.sidecar.refusal():
             raise SqlError("53200", why.removeprefix("OOM "))
-        if self._service.level < levels.SQL_COLUMNS and any(one.unit or one.typed_path for one in table.columns):
+        if self._service.sidecar.level < levels.SQL_COLUMNS and any(
+            one.unit or one.typed_path for one in table.columns
+        ):
             hint = "finish the upgrade, or leave out UNIT and put the names in double quotes"
             raise SqlError("0A000", "older nodes support neither UNIT nor capitals in unquoted column names", hint)
         if table.kept and not self._service.sidecar.understands(table):
