@@ -44,6 +44,18 @@ size_t reply_max(const nd_engine *e)
 /* A write that runs outside apply is tried out for an entry that is yet to be written. */
 static uint32_t write_level(const nd_engine *e) { return e->entry_level ? e->entry_level : e->level; }
 
+/* Adds a command's duration to its metrics, to the turn's budget and to the slow log. */
+static void count_time(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint64_t took_ns)
+{
+    nd_command_row *seen = &e->m->by_command[row->number];
+    seen->timed++;
+    seen->timed_ns += took_ns;
+    if (row->flags & ND_CMD_TIMED)
+        turn_time_ran(e, row, took_ns);
+    if (took_ns / 1000 >= (uint64_t)e->clients->slow_us)
+        slow_note(e, row, argv, argc, took_ns / 1000);
+}
+
 void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const entry_time *when,
          nd_reply *reply)
 {
@@ -95,15 +107,8 @@ void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv
         if (c.reads)
             series_lacking(&c, before);
     }
-    if (timed && !c.fatal) {
-        uint64_t took_ns = nd_clock_ns(CLOCK_MONOTONIC) - began_ns;
-        seen->timed++;
-        seen->timed_ns += took_ns;
-        if (row->flags & ND_CMD_TIMED)
-            turn_time_ran(e, row, took_ns);
-        if (took_ns / 1000 >= (uint64_t)e->clients->slow_us)
-            slow_note(e, row, argv, argc, took_ns / 1000);
-    }
+    if (timed && !c.fatal)
+        count_time(e, row, argv, argc, nd_clock_ns(CLOCK_MONOTONIC) - began_ns);
     seen->runs++;
     if (row->flags & ND_CMD_READ) {
         e->m->keyspace_hits += c.found;
