@@ -38,7 +38,7 @@ typedef struct nd_engine nd_engine;
 typedef struct nd_engine_cfg {
     uint32_t self; /* this worker's number, from 0 */
     uint32_t workers;
-    uint32_t groups;     /* of the node; group = vShard * groups / 1024 */
+    uint32_t groups;     /* that the data directory was created with: equal ranges of vShards, in key order */
     uint64_t generation; /* of this process */
     uint32_t connections_max;
     uint32_t deadline_ms; /* a command unanswered for so long is answered DEADLINE or UNKNOWN */
@@ -171,6 +171,7 @@ struct nd_engine {
     } budget;
     uint32_t conns_open, next_gen, life; /* life: differs from that of every former life of this process */
     group *groups;                       /* by number */
+    uint32_t groups_n;                   /* above the highest number in use */
     uint32_t halted_n;                   /* groups that are halted; almost always none */
     uint32_t shared_n;                   /* groups with members elsewhere */
     uint64_t tail_bytes;
@@ -229,6 +230,8 @@ struct nd_engine {
     uint32_t cost_ns[ND_COMMAND_ROWS]; /* moving average of each TIMED command, by row; 0 = it has not run here */
 
     bool all_indexed[ND_VSHARDS]; /* see nd_cmd */
+
+    uint16_t group_numbers[ND_VSHARDS]; /* by vShard: the group that takes its commands */
 };
 
 /* Whether transactions may have keys of several workers and groups: not before all versions of the cluster know how. */

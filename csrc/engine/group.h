@@ -59,6 +59,10 @@ struct group {
     log_tail tail;
 };
 
+static inline uint32_t group_number(const nd_engine *e, uint32_t vshard) { return e->group_numbers[vshard]; }
+
+static inline group *vshard_group(const nd_engine *e, uint32_t vshard) { return &e->groups[group_number(e, vshard)]; }
+
 /* Returns the error for the commands of a group that is damaged here. A follower refers clients to its leader as ever. */
 static inline const char *damaged_text(const group *g) { return !g->shared || g->leads ? g->damaged : NULL; }
 
@@ -67,7 +71,7 @@ static inline const char *halted_text(const nd_engine *e, uint32_t vshard)
 {
     if (!e->halted_n)
         return NULL;
-    const group *g = &e->groups[vshard * e->cfg.groups / ND_VSHARDS];
+    const group *g = vshard_group(e, vshard);
     return g->halted ? g->halted : damaged_text(g);
 }
 
@@ -86,14 +90,14 @@ static inline bool reads_group(const nd_cmdrow *row)
 /* Counts a command of the group, so that operators see which groups are busy. */
 static inline void count_command(nd_engine *e, uint32_t vshard)
 {
-    e->m->groups[vshard * e->cfg.groups / ND_VSHARDS].commands++;
+    e->m->groups[group_number(e, vshard)].commands++;
     e->vshard_commands[vshard]++;
 }
 
 /* The group of a key, if its commands depend on who leads it; NULL: this node is alone with it. */
 static inline group *shared_group(nd_engine *e, uint32_t vshard)
 {
-    group *g = &e->groups[vshard * e->cfg.groups / ND_VSHARDS];
+    group *g = vshard_group(e, vshard);
     return __builtin_expect(e->shared_n != 0, 0) && g->shared ? g : NULL;
 }
 #endif

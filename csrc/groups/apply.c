@@ -28,7 +28,7 @@
 static void scope(const nd_engine *e, const nd_cmdrow *row, nd_cmd *c)
 {
     if (reads_group(row)) {
-        const group *g = &e->groups[c->vshard * e->cfg.groups / ND_VSHARDS];
+        const group *g = vshard_group(e, c->vshard);
         c->vshard_first = g->first;
         c->vshard_last = g->last;
     }
@@ -358,7 +358,7 @@ int nd_engine_commit(nd_engine *e, const nd_commit *commits, uint32_t n, uint64_
     ND_ASSERT(!nd_store_is_trying(e->store)); /* or a script's rollback would undo what is applied now */
     e->now_us = now_us;
     for (uint32_t i = 0; i < n; i++) {
-        ND_ASSERT(commits[i].group < e->cfg.groups);
+        ND_ASSERT(commits[i].group < e->groups_n);
         group *g = &e->groups[commits[i].group];
         for (uint64_t index = commits[i].first; index <= commits[i].last && !g->stopped_at; index++) {
             int rc = g->shared ? apply_shared(e, g, commits[i].group, index) : apply_own(e, g, index);
@@ -442,7 +442,7 @@ int nd_engine_replay(nd_engine *e, const nd_wal_rec *recs, uint32_t n)
     for (uint32_t i = 0; i < n; i++) {
         if (recs[i].type != ND_WAL_ENTRY)
             continue;
-        if (recs[i].group >= e->cfg.groups || !e->groups[recs[i].group].mine)
+        if (recs[i].group >= e->groups_n || !e->groups[recs[i].group].mine)
             return -EBADMSG;
         group *g = &e->groups[recs[i].group];
         if (recs[i].index <= g->applied || g->stopped_at)
@@ -466,16 +466,16 @@ int nd_engine_replay(nd_engine *e, const nd_wal_rec *recs, uint32_t n)
     return (int)n;
 }
 
-uint64_t nd_engine_stopped_at(nd_engine *e, uint32_t group_number) { return e->groups[group_number].stopped_at; }
+uint64_t nd_engine_stopped_at(nd_engine *e, uint32_t number) { return e->groups[number].stopped_at; }
 
 uint64_t nd_engine_stamp(nd_engine *e) { return e->newest; }
 
-uint64_t nd_engine_applied(nd_engine *e, uint32_t group_number) { return e->groups[group_number].applied; }
+uint64_t nd_engine_applied(nd_engine *e, uint32_t number) { return e->groups[number].applied; }
 
-uint64_t nd_engine_applied_term(nd_engine *e, uint32_t group_number) { return e->groups[group_number].applied_term; }
+uint64_t nd_engine_applied_term(nd_engine *e, uint32_t number) { return e->groups[number].applied_term; }
 
-void nd_engine_applied_set(nd_engine *e, uint32_t group_number, uint64_t index, uint64_t term)
+void nd_engine_applied_set(nd_engine *e, uint32_t number, uint64_t index, uint64_t term)
 {
-    e->groups[group_number].applied = index;
-    e->groups[group_number].applied_term = term;
+    e->groups[number].applied = index;
+    e->groups[number].applied_term = term;
 }

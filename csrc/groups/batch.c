@@ -44,7 +44,7 @@
 
 /* ---- batches ---- */
 
-batch *batch_new(nd_engine *e, uint32_t group_number)
+batch *batch_new(nd_engine *e, uint32_t number)
 {
     batch *b = e->pool;
     if (b) {
@@ -56,9 +56,9 @@ batch *batch_new(nd_engine *e, uint32_t group_number)
         ND_ASSERT(b);
     }
     b->next = NULL;
-    b->group = group_number;
+    b->group = number;
     b->index = 0;
-    b->term = e->groups[group_number].shared ? e->groups[group_number].term : 0;
+    b->term = e->groups[number].shared ? e->groups[number].term : 0;
     b->n_ops = b->commands = 0;
     b->grows = 0;
     b->needs_space = b->is_part = b->joined = false;
@@ -110,7 +110,7 @@ static void chain_free(batch *b)
 
 void batches_free(nd_engine *e)
 {
-    for (uint32_t i = 0; i < e->cfg.groups; i++) {
+    for (uint32_t i = 0; i < e->groups_n; i++) {
         chain_free(e->groups[i].open);
         chain_free(e->groups[i].sealed);
         log_tail_free(e, &e->groups[i]);
@@ -204,7 +204,7 @@ static batch *open_batch(nd_engine *e, group *g, uint32_t number, size_t size)
 void submit_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                   const dest *to, origin *from)
 {
-    uint32_t number = vshard * e->cfg.groups / ND_VSHARDS;
+    uint32_t number = group_number(e, vshard);
     group *g = &e->groups[number];
     size_t size = log_bytes(argv, argc);
     batch *b = open_batch(e, g, number, size);
@@ -293,7 +293,7 @@ void submit(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *a
     }
     if (__builtin_expect(e->halted_n != 0, 0) &&
         !(shared && to->patient) && /* one that can wait asks another replica */
-        refuse_halted(e, row, e->groups[vshard * e->cfg.groups / ND_VSHARDS].halted, to))
+        refuse_halted(e, row, vshard_group(e, vshard)->halted, to))
         return;
     /* A new leader has no lease until its first entry is committed, behind which all others wait anyway. */
     bool elsewhere = shared && (!shared->leads || !shared->lease_us || shared->away.first);
@@ -313,7 +313,7 @@ void submit_led(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_ar
 {
     const group *shared = shared_group(e, vshard);
     if (__builtin_expect(e->halted_n != 0, 0) && !damage_admits(e, row) &&
-        refuse_halted(e, row, e->groups[vshard * e->cfg.groups / ND_VSHARDS].damaged, to))
+        refuse_halted(e, row, vshard_group(e, vshard)->damaged, to))
         return;
     uint32_t claimed = __builtin_expect(e->locks->n != 0, 0) ? locks_bar(e, row, vshard) : ND_VSHARD_NONE;
     if (__builtin_expect(claimed != ND_VSHARD_NONE, 0)) {
@@ -344,7 +344,7 @@ void submit_led(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_ar
     e->m->commands_read++;
     count_command(e, vshard);
     if (from && from->pending && (from->vshards >> (vshard & 63) & 1)) {
-        group *g = &e->groups[vshard * e->cfg.groups / ND_VSHARDS];
+        group *g = vshard_group(e, vshard);
         if (g->open || g->sealed || g->flying) {
             window_promise(e, row, vshard, argv, argc, from);
             defer_read(e, g, row, vshard, argv, argc, to);
@@ -363,7 +363,7 @@ void submit_led(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_ar
     else if (leased)
         deliver(e, to, r->buf, r->len);
     else if (to->patient || to->src & SRC_REMOTE)
-        forward_keep(e, &e->groups[vshard * e->cfg.groups / ND_VSHARDS], row, vshard, argv, argc, to);
+        forward_keep(e, vshard_group(e, vshard), row, vshard, argv, argc, to);
     else
         deliver_text(e, to, e->texts[ND_TEXT_DEPOSED]);
 }
@@ -455,7 +455,7 @@ int nd_engine_seal(nd_engine *e, uint64_t stamp, uint64_t seed, uint64_t now_us,
     }
     e->open_groups.n = kept;
     take_turns(&e->open_groups, first);
-    for (uint32_t i = 0; i < e->cfg.groups && e->went_on; i++)
+    for (uint32_t i = 0; i < e->groups_n && e->went_on; i++)
         if (e->groups[i].away.returned)
             forward_look(e, &e->groups[i]);
     e->recs_n = n;
@@ -573,7 +573,7 @@ void nd_engine_refuse_sealed(nd_engine *e, uint32_t text)
 
 void nd_engine_halt(nd_engine *e, uint32_t number, const char *text)
 {
-    ND_ASSERT(number < e->cfg.groups && e->recs_n == 0);
+    ND_ASSERT(number < e->groups_n && e->recs_n == 0);
     group *g = &e->groups[number];
     if (g->halted)
         return;

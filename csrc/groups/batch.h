@@ -80,7 +80,7 @@ void submit_led(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_ar
 /* Into the open batch of the vShard's group, behind what is there. */
 void submit_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                   const dest *to, origin *from);
-batch *batch_new(nd_engine *e, uint32_t group_number);
+batch *batch_new(nd_engine *e, uint32_t number);
 /* A command without an op. */
 void batch_add(nd_engine *e, batch *b, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
 void batch_record(nd_engine *e, uint32_t i, uint64_t stamp, uint64_t seed); /* e->recs[i] becomes e->rec_batches[i] */

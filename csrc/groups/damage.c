@@ -10,8 +10,6 @@
 #define TOO_EARLY "ERR a key is damaged: finish the upgrade of the cluster, then run nodedb-node check --repair"
 #define HALF_DONE "UNKNOWN this write met a damaged key and may be done in part; run nodedb-node check --repair"
 
-static uint32_t group_of(const nd_engine *e, uint32_t vshard) { return vshard * e->cfg.groups / ND_VSHARDS; }
-
 static const char *halt(nd_engine *e, uint32_t number)
 {
     group *g = &e->groups[number];
@@ -29,7 +27,7 @@ bool damage_found(nd_engine *e, nd_cmd *c, size_t before)
 {
     const nd_guard *guard = &e->guard;
     const bool halts = e->level >= ND_LEVEL_REPAIRS && guard->vshard < ND_VSHARDS;
-    const char *error = halts ? halt(e, group_of(e, guard->vshard)) : TOO_EARLY;
+    const char *error = halts ? halt(e, group_number(e, guard->vshard)) : TOO_EARLY;
     nd_store_bar(e->store, false);
     if (!guard->stopped || (c->fatal && c->fatal != ND_STORE_BARRED))
         return false;
@@ -45,7 +43,7 @@ bool damage_found(nd_engine *e, nd_cmd *c, size_t before)
 
 void damage_resume(nd_engine *e, uint32_t vshard)
 {
-    group *g = &e->groups[group_of(e, vshard)];
+    group *g = vshard_group(e, vshard);
     e->halted_n -= g->damaged != NULL;
     free(g->damaged);
     g->damaged = NULL;
@@ -59,7 +57,7 @@ bool damage_admits(const nd_engine *e, const nd_cmdrow *row)
 uint32_t nd_engine_damaged(nd_engine *e, uint32_t *groups)
 {
     uint32_t n = 0;
-    for (uint32_t i = 0; i < e->cfg.groups && e->halted_n; i++)
+    for (uint32_t i = 0; i < e->groups_n && e->halted_n; i++)
         if (e->groups[i].damaged)
             groups[n++] = i;
     return n;

@@ -39,7 +39,7 @@ bool follower_read_take(nd_engine *e, const nd_cmdrow *row, const dest *to)
     bytes out = {0};
     *bytes_room(&out, 1) = 'c';
     out.len = 1;
-    for (uint32_t i = 0; i < e->cfg.groups; i++) {
+    for (uint32_t i = 0; i < e->groups_n; i++) {
         const group *g = &e->groups[i];
         if (!g->shared || g->halted || !is_leased(g))
             continue;
@@ -88,7 +88,7 @@ void follower_read_told(nd_engine *e, const dest *to, const uint8_t *p, size_t n
     for (size_t at = 1; n - at >= ROW_BYTES; at += ROW_BYTES) {
         const uint32_t number = get32(p + at);
         const nd_closed_mark mark = {asked->asked_us, get64(p + at + 4), (int64_t)get64(p + at + 12)};
-        if (number < e->cfg.groups)
+        if (number < e->groups_n)
             nd_closed_note(&e->follower_reads->closed[number], e->groups[number].applied, &mark);
     }
 }
@@ -156,7 +156,7 @@ void follower_read_ended(nd_engine *e, conn *c) { set(e, c, 0); }
 
 void follower_read_tick(nd_engine *e)
 {
-    for (uint32_t i = 0; i < e->cfg.groups && e->follower_reads->readers && e->shared_n; i++)
+    for (uint32_t i = 0; i < e->groups_n && e->follower_reads->readers && e->shared_n; i++)
         if (e->groups[i].shared && !e->groups[i].leads)
             ask(e, &e->groups[i], e->follower_reads->ms * 1000ull);
 }

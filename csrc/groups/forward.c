@@ -33,8 +33,6 @@ enum outcome {
     TO_BE_CONTINUED = 3 /* the beginning of an answer */
 };
 
-static group *group_of(nd_engine *e, uint32_t vshard) { return &e->groups[vshard * e->cfg.groups / ND_VSHARDS]; }
-
 static void put_reply(remote *r, const dest *to, uint32_t outcome, const uint8_t *p, size_t n)
 {
     uint8_t *q = mail_item(&r->replies, REPLY_PREFIX + n);
@@ -191,8 +189,8 @@ void forward_next_turn(nd_engine *e)
 {
     const bool was_spent = turn_time_exceeds(e, e->remote_ns);
     e->remote_ns = 0;
-    for (uint32_t i = 0; was_spent && i < e->cfg.groups; i++)
-        forward_look(e, &e->groups[(e->m->turns + i) % e->cfg.groups]);
+    for (uint32_t i = 0; was_spent && i < e->groups_n; i++)
+        forward_look(e, &e->groups[(e->m->turns + i) % e->groups_n]);
 }
 
 /* NULL: there is no room, and the client was told. */
@@ -340,7 +338,7 @@ static bool take_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n, s
         bytes_add(&from->begun, q + REPLY_PREFIX, get32(q + 12));
         return true;
     }
-    group *g = group_of(e, get32(q + 4));
+    group *g = vshard_group(e, get32(q + 4));
     forward_cmd *before = NULL, *k = g->away.first;
     for (; k && (k->id != get32(q) || !k->sent); k = k->next)
         before = k;
@@ -379,7 +377,7 @@ static void end(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k, con
 void forward_expire(nd_engine *e, uint32_t now_ms)
 {
     uint32_t wait_ms = e->cfg.deadline_ms - e->cfg.deadline_ms / 8; /* before the client's own worker gives up */
-    for (uint32_t i = 0; i < e->cfg.groups && e->shared_n; i++) {
+    for (uint32_t i = 0; i < e->groups_n && e->shared_n; i++) {
         group *g = &e->groups[i];
         while (g->away.first && now_ms - g->away.first->start_ms >= wait_ms) {
             forward_cmd *k = g->away.first;
@@ -515,7 +513,7 @@ void nd_engine_remote_up(nd_engine *e, uint32_t member, uint32_t up)
         mail_drop(&r->replies);
         mail_drop(&r->messages);
     }
-    for (uint32_t i = 0; i < e->cfg.groups; i++) {
+    for (uint32_t i = 0; i < e->groups_n; i++) {
         group *g = &e->groups[i];
         if (!up && g->away.member == member)
             lose(e, g);
@@ -525,7 +523,7 @@ void nd_engine_remote_up(nd_engine *e, uint32_t member, uint32_t up)
 
 void forward_free(nd_engine *e)
 {
-    for (uint32_t i = 0; i < e->cfg.groups; i++)
+    for (uint32_t i = 0; i < e->groups_n; i++)
         while (e->groups[i].away.first)
             free(take_off(e, &e->groups[i], NULL, e->groups[i].away.first));
 }

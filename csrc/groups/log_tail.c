@@ -98,7 +98,7 @@ void log_tail_free(nd_engine *e, group *g)
 
 void nd_engine_share(nd_engine *e, uint32_t number, uint32_t shared)
 {
-    ND_ASSERT(number < e->cfg.groups);
+    ND_ASSERT(number < e->groups_n);
     group *g = &e->groups[number];
     if (g->shared == (shared != 0))
         return;
@@ -111,7 +111,7 @@ void nd_engine_share(nd_engine *e, uint32_t number, uint32_t shared)
 
 void nd_engine_serve(nd_engine *e, uint32_t number, uint32_t leads, uint64_t lease_us, uint64_t term, uint32_t leader)
 {
-    ND_ASSERT(number < e->cfg.groups);
+    ND_ASSERT(number < e->groups_n);
     group *g = &e->groups[number];
     if (g->leader != leader) /* nobody may have told what changed meanwhile */
         tracking_lost(e);

@@ -19,7 +19,7 @@ void statehash_keep(nd_engine *e, group *g)
 
 uint32_t nd_engine_state_hashes(nd_engine *e, uint32_t number, nd_state_hash *out)
 {
-    ND_ASSERT(number < e->cfg.groups);
+    ND_ASSERT(number < e->groups_n);
     const group *g = &e->groups[number];
     uint32_t n = 0;
     if (!g->mine || !g->shared)

@@ -147,7 +147,7 @@ static bool is_apart(const nd_engine *e, const conn *c, const script_call *call)
     for (uint32_t i = 1; may && i < call->keys_n; i++) {
         const uint32_t vshard = nd_vshard_of_key(&call->argv[i]);
         if (nd_page_route(e->page, vshard).here != nd_page_route(e->page, first).here ||
-            (e->shared_n && vshard * e->cfg.groups / ND_VSHARDS != first * e->cfg.groups / ND_VSHARDS))
+            (e->shared_n && group_number(e, vshard) != group_number(e, first)))
             return true;
     }
     return false;

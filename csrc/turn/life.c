@@ -150,7 +150,10 @@ static void init_groups(nd_engine *e)
 {
     uint32_t per = ND_VSHARDS / e->cfg.groups;
     e->vshard_first = ND_VSHARD_NONE;
-    for (uint32_t i = 0; i < e->cfg.groups; i++) {
+    e->groups_n = e->cfg.groups;
+    for (uint32_t v = 0; v < ND_VSHARDS; v++)
+        e->group_numbers[v] = (uint16_t)(v / per);
+    for (uint32_t i = 0; i < e->groups_n; i++) {
         group *g = &e->groups[i];
         g->first = i * per;
         g->last = g->first + per - 1;

@@ -106,8 +106,7 @@ typedef struct place {
 
 static bool are_apart(const nd_engine *e, const place *a, uint32_t worker, uint32_t vshard)
 {
-    const uint32_t per = ND_VSHARDS / e->cfg.groups;
-    return a->worker != worker || (e->shared_n && a->vshard / per != vshard / per);
+    return a->worker != worker || (e->shared_n && group_number(e, a->vshard) != group_number(e, vshard));
 }
 
 /* Why they may not have the keys of one transaction. */

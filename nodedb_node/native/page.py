@@ -12,7 +12,7 @@ from nodedb_node._native import lib as _lib
 from nodedb_node.ids import Group, Worker
 from nodedb_node.native.shm import Pointer, SharedMemory, check
 from nodedb_node.routing.partition import VSHARDS
-from nodedb_node.routing.table import Route
+from nodedb_node.routing.table import Route, group_ranges
 
 
 class _Lib(Protocol):
@@ -52,6 +52,7 @@ class Page:
         self.handle: Pointer = out[0]
         self._version = -1
         self._routes: list[Route] = []
+        self._ranges: list[range] = []
 
     def close(self) -> None:
         lib.nd_page_close(self.handle)
@@ -74,5 +75,11 @@ class Page:
                 Route(Group(row.group), row.node, Worker(row.worker), row.epoch, row.state == serving, row.here)
                 for row in rows
             ]
+            self._ranges = group_ranges(self._routes)
             self._version = version
         return self._routes
+
+    def ranges(self) -> list[range]:
+        """The vShards of each group in the newest table, in key order."""
+        self.routes()
+        return self._ranges

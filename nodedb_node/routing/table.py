@@ -6,6 +6,7 @@ native/page's part.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import pairwise
 
 from msgspec import Struct
 
@@ -42,10 +43,16 @@ def vshard_of_slot(slot: int) -> VShard:
     return VShard(slot // SLOTS_PER_VSHARD)
 
 
-def groups_of_slots(ranges: Iterable[tuple[int, int]], groups: int) -> list[Group]:
-    """Those that slots of these inclusive ranges are in, ascending."""
+def groups_of_slots(ranges: Iterable[tuple[int, int]], routes: Sequence[Route]) -> list[Group]:
+    """The groups that hold slots of these inclusive ranges, ascending."""
     vshards = (range(vshard_of_slot(first), vshard_of_slot(last) + 1) for first, last in ranges)
-    return sorted({group_of_vshard(vshard, groups) for row in vshards for vshard in row})
+    return sorted({routes[vshard].group for row in vshards for vshard in row})
+
+
+def group_ranges(routes: Sequence[Route]) -> list[range]:
+    """The vShards of each group, in key order."""
+    starts = [vshard for vshard in range(VSHARDS) if not vshard or routes[vshard].group != routes[vshard - 1].group]
+    return [range(start, stop) for start, stop in pairwise([*starts, VSHARDS])]
 
 
 def one_node(groups: int, workers: int) -> list[Route]:

@@ -10,17 +10,19 @@ from workers.frontend.handlers import keyspace
 
 # Two groups of 512 vShards; names that hold what separates names.
 PIECES = {0: (512, [b"a", b"", b"\r\n$1"]), 512: (700, [b"b"]), 700: (0, [b"c", b"*2\r\n"])}
+PIECES |= {562: (1024 + 562, [b"b"]), 1024 + 562: (700, [b"c", b"*2\r\n"])}  # the vShard of slot 9000
+GROUPS = [range(512), range(512, 1024)]
 
 
 async def call(worker: int, vshard: int, argv: list[bytes]) -> bytes:
     if b"bad" in argv:
         return b"-ERR syntax error\r\n"
     cursor, keys = PIECES[int(argv[1]) & ~keyspace.EXACT]
-    assert (worker, vshard) == ((1, 512) if int(argv[1]) >= 512 else (0, 0))
+    assert (worker, vshard) == (int(argv[1]) % 1024 // 512, int(argv[1]) % 1024)
     return resp.encode([b"%d" % cursor, keys], 2)
 
 
-CTX = SimpleNamespace(db=0, groups=2, workers=2, resp=2, output_bytes_max=1 << 20, covered=lambda: range(2), call=call)
+CTX = SimpleNamespace(db=0, groups=2, workers=2, resp=2, output_bytes_max=1 << 20, covered=lambda: GROUPS, call=call)
 
 
 def answer(handler, *argv: bytes) -> resp.Reply:

@@ -10,6 +10,7 @@ from typing import Any, Protocol
 from nodedb_node.native.scripts import Scripts
 from nodedb_node.native.tracking import Receiver, Tracks
 from nodedb_node.routing import view
+from nodedb_node.routing.table import Route
 from nodedb_node.routing.view import Member
 from workers.acl.access import Access
 from workers.engines import EngineCatalog
@@ -99,10 +100,14 @@ class Context(Protocol):
     def scope(self) -> range:
         """Workers that node-wide commands cover: all on the shared port, this one on its own port."""
 
-    def covered(self) -> Sequence[int]:
-        """Groups that commands about all keys cover: all on the shared port, on a worker's port those that it leads."""
+    def routes(self) -> Sequence[Route]:
+        """The node's routing table, by vShard."""
 
-    def served(self) -> Sequence[int]:
+    def covered(self) -> Sequence[range]:
+        """The vShards of each group that commands about all keys cover, in key order: all groups on the shared port,
+        and on a worker's port those that it leads."""
+
+    def served(self) -> Sequence[range]:
         """Those of them that somebody leads now."""
 
     def copies(self) -> int:

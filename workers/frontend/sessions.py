@@ -225,20 +225,19 @@ class CommandContext:
     def scope(self) -> range:
         return range(self.workers) if self.shared_port else range(self.worker, self.worker + 1)
 
-    def covered(self) -> Sequence[int]:
+    def covered(self) -> Sequence[range]:
+        ranges, routes = self._sessions.host.page.ranges(), self.routes()
         if self.shared_port:
-            return range(self.groups)
-        own, number = (
-            groups_of_worker(Worker(self.worker), self.groups, self.workers),
-            self._sessions.host.boot.node_number,
-        )
-        return [group for group in own if self._route(group).serving and self._route(group).node == number]
+            return ranges
+        led = (run for run in ranges if routes[run.start].serving)
+        return [run for run in led if (routes[run.start].node, routes[run.start].worker) == (self.node, self.worker)]
 
-    def served(self) -> Sequence[int]:
-        return [group for group in self.covered() if self._route(group).serving]
+    def served(self) -> Sequence[range]:
+        routes = self.routes()
+        return [run for run in self.covered() if routes[run.start].serving]
 
-    def _route(self, group: int) -> Route:
-        return self._sessions.host.page.routes()[vshards_of_group(group, self.groups)[0]]
+    def routes(self) -> Sequence[Route]:
+        return self._sessions.host.page.routes()
 
     def copies(self) -> int:
         return self._sessions.host.log.copies()

@@ -47,7 +47,7 @@ static nd_called miss(speculation *t, const nd_arg *key, speculate_end why)
 static nd_called reach(nd_engine *e, uint32_t vshard, const nd_arg *key, char error[ND_CALL_ERROR_BYTES])
 {
     speculation *t = &e->script->speculation;
-    uint32_t number = vshard * e->cfg.groups / ND_VSHARDS;
+    uint32_t number = group_number(e, vshard);
     const group *g = &e->groups[number];
     if (e->locks->n && locks_bar(e, e->expire_row, vshard) != ND_VSHARD_NONE)
         return end(t, SPECULATE_CLAIMED, vshard);
@@ -74,7 +74,7 @@ static nd_called reach(nd_engine *e, uint32_t vshard, const nd_arg *key, char er
 nd_called speculate_reach_all(nd_engine *e, char error[ND_CALL_ERROR_BYTES])
 {
     static const nd_arg nothing = {(const uint8_t *)"", 0};
-    for (uint32_t i = 0; i < e->cfg.groups; i++) {
+    for (uint32_t i = 0; i < e->groups_n; i++) {
         nd_called may = reach(e, e->groups[i].first, &nothing, error);
         if (may != ND_CALL_DONE)
             return may;
@@ -115,7 +115,7 @@ void speculate_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, cons
         run(e, row, vshard, argv, argc, &(entry_time){t->now.stamp, speculate_now_ms(e), read_seed(e)}, reply);
         return;
     }
-    uint32_t number = vshard * e->cfg.groups / ND_VSHARDS;
+    uint32_t number = group_number(e, vshard);
     const group *g = &e->groups[number];
     if (!(row->flags & ND_CMD_WRITE)) {
         const entry_time when = moment_of(e, g, read_seed(e));
@@ -219,9 +219,9 @@ static nd_called find_keys(nd_engine *e, const nd_cmdrow *row, const nd_arg *arg
         nd_called may = reach(e, of_key, &argv[k], error);
         if (may != ND_CALL_DONE)
             return may;
-        uint32_t number = of_key * e->cfg.groups / ND_VSHARDS;
-        const bool wide = writes && ((t->written && t->written != number + 1) ||
-                                     (n > 0 && number != *vshard * e->cfg.groups / ND_VSHARDS));
+        uint32_t number = group_number(e, of_key);
+        const bool wide =
+            writes && ((t->written && t->written != number + 1) || (n > 0 && number != group_number(e, *vshard)));
         if (wide) /* whoever knows scripts knows how to do those over several groups */
             return miss(t, &argv[k], t->held ? SPECULATE_CHANGES : SPECULATE_APART);
         *several |= n > 0 && of_key != *vshard;
@@ -371,7 +371,7 @@ static uint8_t *habit(nd_engine *e, const nd_script *s)
  * that group's lease, a new leader may have changed the values since. */
 static bool outlasted_a_lease(const nd_engine *e, const speculation *t)
 {
-    for (uint32_t i = 0; i < e->cfg.groups && e->shared_n && t->rests_on != ND_GROUPS_MAX; i++)
+    for (uint32_t i = 0; i < e->groups_n && e->shared_n && t->rests_on != ND_GROUPS_MAX; i++)
         if (i != t->rests_on && groups_have(&t->touched, i) && e->groups[i].shared && !is_leased(&e->groups[i]))
             return true;
     return false;
@@ -386,7 +386,7 @@ static bool find_rest(nd_engine *e, speculation *t)
         t->rests_on = t->append->n || t->fresh ? 0 : ND_GROUPS_MAX;
         return true;
     }
-    for (uint32_t i = 0; i < e->cfg.groups; i++) {
+    for (uint32_t i = 0; i < e->groups_n; i++) {
         if (!groups_have(&t->touched, i) || !(e->groups[i].part || t->of[i].place))
             continue;
         if (t->rests_on != ND_GROUPS_MAX)
@@ -476,7 +476,7 @@ static void undo(nd_engine *e, size_t mark)
     speculation *t = &e->script->speculation;
     int rc = nd_store_take_back(e->store, mark);
     e->fatal = rc < 0 && !e->fatal ? rc : e->fatal;
-    memset(t->of, 0, e->cfg.groups * sizeof *t->of);
+    memset(t->of, 0, e->groups_n * sizeof *t->of);
     t->effects.len = t->n = t->fresh = 0;
 }
 
@@ -608,7 +608,7 @@ speculate_end speculate_run(nd_engine *e, struct txn_append *a, const txn *txn, 
     t->append = a;
     t->now = *now;
     t->failed = false;
-    memset(t->of, 0, e->cfg.groups * sizeof *t->of);
+    memset(t->of, 0, e->groups_n * sizeof *t->of);
     const size_t mark = nd_store_try(e->store);
     begin(e, &txn->to);
     t->named = !txn->call || txn->call->keys_n != 0;

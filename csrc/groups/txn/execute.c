@@ -14,7 +14,7 @@
 static void note_change(nd_engine *e, const nd_cmdrow *row, uint32_t vshard)
 {
     locks *k = e->locks;
-    const group *g = &e->groups[vshard * e->cfg.groups / ND_VSHARDS];
+    const group *g = vshard_group(e, vshard);
     const bool all = (row->flags & ND_CMD_GROUP_ALL) != 0;
     const bool copied = k->copied && strncmp(row->name, "ts.", 3) != 0; /* rules of series fill others */
     for (uint32_t v = all ? g->first : vshard; v <= (all ? g->last : vshard); v++) {
@@ -72,7 +72,7 @@ static void run_one(nd_engine *e, const command *c, nd_reply *reply)
         speculate_command(e, c->row, c->vshard, c->argv, c->argc, reply);
         return;
     }
-    group *g = c->vshard == ND_VSHARD_NONE ? NULL : &e->groups[c->vshard * e->cfg.groups / ND_VSHARDS];
+    group *g = c->vshard == ND_VSHARD_NONE ? NULL : vshard_group(e, c->vshard);
     if (e->coordinator->joined && coordinator_reply(e, c, reply))
         return;
     *(c->row->flags & ND_CMD_WRITE ? &e->m->commands_write : &e->m->commands_read) += 1;

@@ -50,8 +50,6 @@ void locks_free(nd_engine *e)
     free(k->ended.v);
 }
 
-static uint32_t group_of(const nd_engine *e, uint32_t vshard) { return vshard * e->cfg.groups / ND_VSHARDS; }
-
 static bool is_busy(const claimed *v) { return v->state != CLAIM_NONE || v->first; }
 
 static void set_state(nd_engine *e, uint32_t vshard, int state)
@@ -91,7 +89,7 @@ static void learn(nd_engine *e, const group *g)
 void locks_learn(nd_engine *e)
 {
     e->locks->known = true;
-    for (uint32_t i = 0; i < e->cfg.groups && !e->fatal; i++) {
+    for (uint32_t i = 0; i < e->groups_n && !e->fatal; i++) {
         const group *g = &e->groups[i];
         if (!g->mine || g->shared || e->locks->terms[i])
             continue;
@@ -117,7 +115,7 @@ static bool stops(const nd_engine *e, uint32_t vshard)
 
 uint32_t locks_bar(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard)
 {
-    const group *g = &e->groups[group_of(e, vshard)];
+    const group *g = vshard_group(e, vshard);
     if (passes(e, row) || (g->shared && !g->leads))
         return ND_VSHARD_NONE;
     if (!(row->flags & ND_CMD_GROUP_ALL))
@@ -142,7 +140,7 @@ void locks_keep(nd_engine *e, uint32_t at, const nd_cmdrow *row, uint32_t vshard
         v->first = k;
     v->last = k;
     if (row->flags & ND_CMD_GROUP_ALL)
-        e->locks->barriers[group_of(e, at)] = (uint16_t)(at + 1);
+        e->locks->barriers[group_number(e, at)] = (uint16_t)(at + 1);
 }
 
 static deferred_cmd *take_first(nd_engine *e, claimed *v)
@@ -156,7 +154,7 @@ static deferred_cmd *take_first(nd_engine *e, claimed *v)
 static void go_on(nd_engine *e, deferred_cmd *k)
 {
     if (k->row->flags & ND_CMD_GROUP_ALL)
-        e->locks->barriers[group_of(e, k->vshard)] = 0;
+        e->locks->barriers[group_number(e, k->vshard)] = 0;
     deferred_go_on(e, k);
 }
 
@@ -250,7 +248,7 @@ static uint32_t behind(const nd_engine *e, uint32_t vshard, const nd_tx *tx)
 {
     const claimed *v = &e->locks->v[vshard];
     const bool ends = v->state == CLAIM_ENDS && !v->first;
-    const uint16_t barrier = e->locks->barriers[group_of(e, vshard)];
+    const uint16_t barrier = e->locks->barriers[group_number(e, vshard)];
     if (stops(e, vshard) && !ends)
         return vshard;
     const claimed *first = barrier ? &e->locks->v[barrier - 1u] : NULL;
@@ -309,7 +307,7 @@ static void take_slice(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32
         submit_write(e, e->locks->slice_row, vshard, argv, argc, to, NULL);
         return;
     }
-    uint16_t barrier = e->locks->barriers[group_of(e, vshard)];
+    uint16_t barrier = e->locks->barriers[group_number(e, vshard)];
     deferred_cmd *waiting = find_waiting(e, vshard, vshard, &tx);
     if (!waiting && barrier)
         waiting = find_waiting(e, barrier - 1u, vshard, &tx);
@@ -328,7 +326,7 @@ static void take_slice(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32
 /* Another life of this worker, and another leader, count from somewhere else. */
 static uint64_t version(const nd_engine *e, uint32_t vshard)
 {
-    return nd_mix64((uint64_t)e->life << 32 ^ e->groups[group_of(e, vshard)].term) + e->locks->foreign[vshard];
+    return nd_mix64((uint64_t)e->life << 32 ^ vshard_group(e, vshard)->term) + e->locks->foreign[vshard];
 }
 
 /* Returns true if the sender of nd.copy has a copy of the key as it is. */
@@ -411,7 +409,7 @@ static void take_glance(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint3
     nd_reply_raw(r, "g", 1);
     const uint64_t changes = e->locks->changes[vshard] | (uint64_t)e->life << 32;
     nd_reply_raw(r, (uint64_t[3]){changes, g ? g->term : 0, 0}, 24);
-    e->place = e->groups[group_of(e, vshard)].applied;
+    e->place = vshard_group(e, vshard)->applied;
     run_commands(e, vshard, &reads, &when, false, r);
     if (g && !is_leased(g)) { /* another leader may have changed it */
         forward_keep(e, g, e->locks->glance_row, vshard, asked, argc, to);
@@ -474,7 +472,7 @@ bool locks_take(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_ar
 static void follow(nd_engine *e, uint32_t vshard, const nd_tx *tx, const nd_claim *held)
 {
     claimed *v = &e->locks->v[vshard];
-    if (!e->locks->terms[group_of(e, vshard)] || v->state == CLAIM_NONE || nd_tx_cmp(&v->tx, tx) != 0)
+    if (!e->locks->terms[group_number(e, vshard)] || v->state == CLAIM_NONE || nd_tx_cmp(&v->tx, tx) != 0)
         return;
     if (held->open)
         v->tx = held->last;
@@ -501,7 +499,7 @@ static void apply_claim(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint3
     const uint8_t status = busy ? LOCK_BUSY : !is_open ? LOCK_OVER : holds ? LOCK_HELD : LOCK_WATCH_CHANGED;
     nd_reply_raw(reply, &status, 1);
     nd_reply_raw(reply, (uint64_t[2]){(uint64_t)held.now_ms, version(e, vshard)}, 16);
-    e->place = e->groups[group_of(e, vshard)].applied + 1; /* that of this entry */
+    e->place = vshard_group(e, vshard)->applied + 1; /* that of this entry */
     if (holds)
         run_commands(e, vshard, &reads, &(entry_time){when->stamp, held.now_ms, when->seed}, false, reply);
 }

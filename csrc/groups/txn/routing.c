@@ -15,7 +15,7 @@ bool txn_travels(const nd_engine *e, const dest *to)
 
 const char *txn_find_leader(nd_engine *e, txn *t, const command *c)
 {
-    uint32_t number = c->vshard * e->cfg.groups / ND_VSHARDS;
+    uint32_t number = group_number(e, c->vshard);
     const group *g = &e->groups[number];
     bool waits = txn_travels(e, &t->to);
     if (!g->mine) /* a node whose workers have other groups sent it */
@@ -24,7 +24,7 @@ const char *txn_find_leader(nd_engine *e, txn *t, const command *c)
         return NULL;
     if (!waits && !g->leads)
         return leader_text(e, g, c->row, c->argv, c->argc, t->to.tls, e->txns->text);
-    if (t->to.src & SRC_REMOTE && number != t->to.seq * e->cfg.groups / ND_VSHARDS)
+    if (t->to.src & SRC_REMOTE && number != group_number(e, t->to.seq))
         return e->texts[ND_TEXT_GROUPS]; /* it came here for the one group, and others are led elsewhere */
     if (t->away == ND_VSHARD_NONE)
         t->away = c->vshard;
@@ -64,7 +64,7 @@ void txn_refuse_or_distribute(nd_engine *e, const txn *t, const char *error)
 /* One of its commands, on this vShard. NULL, or why its group cannot do it. */
 static const char *measure_one(nd_engine *e, txn *t, const command *c)
 {
-    uint32_t number = c->vshard * e->cfg.groups / ND_VSHARDS;
+    uint32_t number = group_number(e, c->vshard);
     const group *g = &e->groups[number];
     note_claim(e, t, c->vshard);
     if (note_group(e, t, number))
@@ -94,7 +94,7 @@ static const char *measure_watches(nd_engine *e, txn *t)
     for (size_t at = 0; !error && at < t->ask.watches.len;) {
         argv[1] = next_watch(&t->ask, &at, &mark, &c.vshard, &existed);
         note_claim(e, t, c.vshard);
-        if (note_group(e, t, c.vshard * e->cfg.groups / ND_VSHARDS))
+        if (note_group(e, t, group_number(e, c.vshard)))
             return TXN_DISTRIBUTED;
         if (e->shared_n)
             error = txn_find_leader(e, t, &c);
@@ -142,7 +142,7 @@ const char *txn_measure_call(nd_engine *e, txn *t, const script_call *call)
         return NULL;
     nd_arg argv[2] = {{(const uint8_t *)"watch", 5}, call->argv[0]};
     const command c = {.row = e->txns->watch_row, .vshard = nd_vshard_of_key(&argv[1]), .argc = 2, .argv = argv};
-    const group *g = &e->groups[c.vshard * e->cfg.groups / ND_VSHARDS];
+    const group *g = vshard_group(e, c.vshard);
     const char *halted = refusal_text(g, txn_travels(e, &t->to));
     return halted ? halted : txn_find_leader(e, t, &c);
 }

@@ -122,7 +122,7 @@ static void send_call(nd_engine *e, const script_call *call, const dest *to, uin
     if (claimed)
         locks_keep(e, vshard, e->script->call_row, vshard, argv, argc, to);
     else
-        forward_keep(e, &e->groups[vshard * e->cfg.groups / ND_VSHARDS], e->script->call_row, vshard, argv, argc, to);
+        forward_keep(e, vshard_group(e, vshard), e->script->call_row, vshard, argv, argc, to);
 }
 
 /* It waits for who leads the vShard's group, here or elsewhere, or for a claim. A script is done anew as a whole. */
@@ -138,7 +138,7 @@ static void send_away(nd_engine *e, const txn *t, uint32_t vshard)
     if (t->claimed != ND_VSHARD_NONE)
         locks_keep(e, t->claimed, row, t->claimed, argv, 4, &t->to);
     else
-        forward_keep(e, &e->groups[vshard * e->cfg.groups / ND_VSHARDS], row, vshard, argv, 4, &t->to);
+        forward_keep(e, vshard_group(e, vshard), row, vshard, argv, 4, &t->to);
 }
 
 static void enqueue(nd_engine *e, txn *t)
@@ -155,7 +155,7 @@ static void enqueue(nd_engine *e, txn *t)
 /* The first vShard of a group of its keys that is led here no more, as far as this worker can know; or ND_VSHARD_NONE. */
 static uint32_t find_unleased(const nd_engine *e, const txn *t)
 {
-    for (uint32_t i = 0; i < e->cfg.groups && e->shared_n; i++)
+    for (uint32_t i = 0; i < e->groups_n && e->shared_n; i++)
         if (groups_have(&t->groups, i) && e->groups[i].shared && !is_leased(&e->groups[i]))
             return e->groups[i].first;
     return ND_VSHARD_NONE;
@@ -175,7 +175,7 @@ static void read_all(nd_engine *e, const txn *t)
         uint8_t head[TXN_HEAD_BYTES];
         nd_arg argv[4];
         const nd_cmdrow *row = txn_command(e, &t->ask, false, head, argv);
-        forward_depose(e, &e->groups[vshard * e->cfg.groups / ND_VSHARDS], row, vshard, argv, 4, &t->to);
+        forward_depose(e, vshard_group(e, vshard), row, vshard, argv, 4, &t->to);
     } else {
         deliver_text(e, &t->to, e->texts[ND_TEXT_DEPOSED]);
     }
@@ -241,10 +241,10 @@ static void end(nd_engine *e, txn *t)
 /* The entry of the vShard's group that carries transactions. */
 static batch *participant_of(nd_engine *e, txn_append *a, uint32_t vshard)
 {
-    group *g = &e->groups[vshard * e->cfg.groups / ND_VSHARDS];
+    group *g = vshard_group(e, vshard);
     a->written[vshard / 64] |= 1ull << (vshard % 64);
     if (!g->part) {
-        g->part = batch_new(e, vshard * e->cfg.groups / ND_VSHARDS);
+        g->part = batch_new(e, group_number(e, vshard));
         g->part->is_part = true;
         g->part->place = a->n;
         e->rec_batches[a->n++] = g->part;
@@ -273,7 +273,7 @@ static bool watches_wait(const nd_engine *e, const txn_append *a, const txn_ask 
     int existed;
     for (size_t at = 0; at < ask->watches.len;) {
         next_watch(ask, &at, &mark, &vshard, &existed);
-        if (a->written[vshard / 64] >> (vshard % 64) & 1 || e->groups[vshard * e->cfg.groups / ND_VSHARDS].flying)
+        if (a->written[vshard / 64] >> (vshard % 64) & 1 || vshard_group(e, vshard)->flying)
             return true;
     }
     return false;
@@ -302,7 +302,7 @@ static bool call_waits(const nd_engine *e, const txn *t)
 {
     if (groups_meet(&t->groups, &e->txns->held))
         return true;
-    for (uint32_t i = 0; i < e->cfg.groups; i++)
+    for (uint32_t i = 0; i < e->groups_n; i++)
         if (e->groups[i].flying && groups_have(&t->groups, i))
             return true;
     return false;
@@ -372,7 +372,7 @@ static bool seal_call(nd_engine *e, txn_append *a, txn *before, txn *t, const se
     if (how == SPECULATE_WAITS || how == SPECULATE_FAILS) {
         groups_join(&t->groups, &e->script->speculation.touched);
         if (e->script->speculation.vshard != ND_VSHARD_NONE)
-            groups_add(&t->groups, e->script->speculation.vshard * e->cfg.groups / ND_VSHARDS);
+            groups_add(&t->groups, group_number(e, e->script->speculation.vshard));
         return false;
     }
     e->gathered_bytes -= t->size;
@@ -541,7 +541,7 @@ static bool watches_here(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv,
     if (error)
         deliver_text(e, to, error);
     else if (t.away != ND_VSHARD_NONE)
-        forward_keep(e, &e->groups[t.away * e->cfg.groups / ND_VSHARDS], row, t.away, argv, argc, to);
+        forward_keep(e, vshard_group(e, t.away), row, t.away, argv, argc, to);
     return !error && t.away == ND_VSHARD_NONE;
 }
 

@@ -192,7 +192,7 @@ async def cluster_failover(ctx: Context, argv: list[bytes]) -> bytes:
     master = members[own.master]
     if not master.up and not how:
         return resp.error("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE")
-    refused = await ctx.access.take_over(groups_of_slots(master.slots, ctx.groups))
+    refused = await ctx.access.take_over(groups_of_slots(master.slots, ctx.routes()))
     return resp.error(f"ERR {refused}") if refused else resp.OK
 
 

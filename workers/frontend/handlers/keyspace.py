@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import NamedTuple
 
 from nodedb_node.errors import Kind
-from nodedb_node.routing.partition import VSHARDS, group_of_vshard, vshards_of_group, worker_of_group
+from nodedb_node.routing.partition import VSHARDS, worker_of_vshard
 from nodedb_node.routing.table import SLOTS, vshard_of_slot
 from workers import resp
 from workers.engines import EngineCatalog
@@ -33,17 +33,17 @@ LEADERS_CHANGE = "TRYAGAIN leaders changed while the keys were listed: ask again
 
 async def _ask(ctx: Context, vshard: int, argv: list[bytes]) -> bytes:
     """The raw reply of whoever leads the vShard's group, which is always the same worker of its node."""
-    worker = worker_of_group(group_of_vshard(vshard, ctx.groups), ctx.groups, ctx.workers)
+    worker = worker_of_vshard(vshard, ctx.groups, ctx.workers)
     reply = await ctx.call(int(worker), vshard, argv)
     if reply.startswith(b"-"):
         raise resp.ReplyError(reply[1:-2].decode())
     return reply
 
 
-async def each_group(ctx: Context, groups: Iterable[int], argv: list[bytes]) -> list[resp.Reply]:
+async def each_group(ctx: Context, groups: Iterable[range], argv: list[bytes]) -> list[resp.Reply]:
     """The answer of each of these groups; all are waited for: an answer says that nothing of the command happens any
     more."""
-    return await _all_of(ctx, (vshards_of_group(group, ctx.groups)[0] for group in groups), argv)
+    return await _all_of(ctx, (group.start for group in groups), argv)
 
 
 async def _all_of(ctx: Context, vshards: Iterable[int], argv: list[bytes]) -> list[resp.Reply]:
@@ -59,18 +59,18 @@ async def ask_leaders(ctx: Context, questions: Iterable[tuple[int, list[bytes]]]
     return [reply for reply in found if isinstance(reply, bytes)]
 
 
-async def databases(ctx: Context, groups: Sequence[int]) -> list[tuple[int, int]]:
+async def databases(ctx: Context, groups: Sequence[range]) -> list[tuple[int, int]]:
     """The number of keys that each database has in these groups, and how many of them have an expiry."""
     return await _pairs(ctx, groups, b"nd.dbsize")
 
 
-async def figures(ctx: Context, groups: Sequence[int]) -> list[tuple[int, int, int]]:
+async def figures(ctx: Context, groups: Sequence[range]) -> list[tuple[int, int, int]]:
     """The same, and how many ms the keys with an expiry still live on average."""
     counts, lives = await asyncio.gather(databases(ctx, groups), _ttls(ctx, groups))
     return [(*row, ttl_ms) for row, ttl_ms in zip(counts, lives, strict=True)]
 
 
-async def _ttls(ctx: Context, groups: Sequence[int]) -> list[int]:
+async def _ttls(ctx: Context, groups: Sequence[range]) -> list[int]:
     """The average of some keys of each database. 0: there are none, or a leader of an older version."""
     try:
         found = await _pairs(ctx, groups, b"nd.ttls")
@@ -79,7 +79,7 @@ async def _ttls(ctx: Context, groups: Sequence[int]) -> list[int]:
     return [total // max(rows, 1) for total, rows in found]
 
 
-async def _pairs(ctx: Context, groups: Sequence[int], command: bytes) -> list[tuple[int, int]]:
+async def _pairs(ctx: Context, groups: Sequence[range], command: bytes) -> list[tuple[int, int]]:
     """Two sums for each database."""
     sums = [0] * (2 * DATABASES)
     for counts in await each_group(ctx, groups, [command]):
@@ -104,7 +104,7 @@ async def randomkey(ctx: Context, argv: list[bytes]) -> bytes:
     return resp.encode(random.choices(drawn, weights=rows)[0][1], ctx.resp)
 
 
-def _to_flush(ctx: Context, argv: list[bytes]) -> Sequence[int] | bytes:
+def _to_flush(ctx: Context, argv: list[bytes]) -> Sequence[range] | bytes:
     """The groups that FLUSHALL and FLUSHDB are about, or why they cannot be."""
     if len(argv) > 2 or (len(argv) == 2 and argv[1].lower() not in (b"sync", b"async")):
         return resp.error(Kind.SYNTAX.value)
@@ -162,16 +162,16 @@ async def scan(ctx: Context, argv: list[bytes]) -> bytes:
     cursor = resp.integer(argv[1])
     if cursor is None or not 0 <= cursor < CURSORS:
         return resp.error("ERR invalid cursor")
-    at, found = group_of_vshard(cursor & CURSOR_VSHARD_MASK, ctx.groups), list[Keys]()
-    groups = [group for group in ctx.covered() if group >= at]
+    at, found = cursor & CURSOR_VSHARD_MASK, list[Keys]()
+    groups = [group for group in ctx.covered() if group.stop > at]
     for group, following in zip(groups, [*groups[1:], None], strict=True):
         options = [b"COUNT", b"%d" % (_count(argv) - sum(keys.number for keys in found))] if found else []
-        start = cursor if group == at else vshards_of_group(group, ctx.groups)[0]
-        cursor, keys = await _piece(ctx, group, [b"%d" % start, *argv[2:], *options])
+        start = cursor if at in group else group.start
+        cursor, keys = await _piece(ctx, start, [*argv[2:], *options])
         found.append(keys)
-        if group_of_vshard(cursor & CURSOR_VSHARD_MASK, ctx.groups) == group and cursor:
+        if cursor and cursor & CURSOR_VSHARD_MASK in group:
             break
-        cursor = 0 if following is None else vshards_of_group(following, ctx.groups)[0]
+        cursor = 0 if following is None else following.start
         if sum(keys.number for keys in found) >= _count(argv):
             break
     else:
@@ -197,27 +197,28 @@ class Keys(NamedTuple):
         return Keys(limit, self.encoded[:at])
 
 
-async def _piece(ctx: Context, group: int, arguments: list[bytes]) -> tuple[int, Keys]:
-    """Keys of a group, and the cursor behind them: behind the group's last one that of the next group, or 0."""
-    argv = [b"nd.scan", *arguments, b"nd.db", b"%d" % ctx.db]
-    reply = await _ask(ctx, vshards_of_group(group, ctx.groups)[0], argv)
+async def _piece(ctx: Context, start: int, options: list[bytes]) -> tuple[int, Keys]:
+    """Keys of one group from the cursor `start` on, and the next cursor. After the group's last key, that is the first
+    vShard of the next group, or 0."""
+    argv = [b"nd.scan", b"%d" % start, *options, b"nd.db", b"%d" % ctx.db]
+    reply = await _ask(ctx, start & CURSOR_VSHARD_MASK, argv)
     _, _, cursor, count, encoded = reply.split(b"\r\n", 4)
     return int(cursor), Keys(int(count[1:]), encoded)
 
 
-async def _pieces(ctx: Context, group: int, options: list[bytes], limit: int) -> AsyncIterator[Keys]:
+async def _pieces(ctx: Context, group: range, options: list[bytes], limit: int) -> AsyncIterator[Keys]:
     """Keys of a group in bounded pieces, each key once: other clients are served between them."""
-    cursor = vshards_of_group(group, ctx.groups)[0]
+    cursor = group.start
     while limit > 0:
-        cursor, found = await _piece(ctx, group, [b"%d" % cursor, b"COUNT", KEYS_STEP, *options])
+        cursor, found = await _piece(ctx, cursor, [b"COUNT", KEYS_STEP, *options])
         yield found.first(limit)
         limit -= found.number
-        if cursor == 0 or group_of_vshard(cursor & CURSOR_VSHARD_MASK, ctx.groups) != group:
+        if cursor == 0 or cursor & CURSOR_VSHARD_MASK not in group:
             break
         cursor |= EXACT
 
 
-async def _of_group(ctx: Context, group: int, options: list[bytes], limit: int, room: int | None) -> list[Keys]:
+async def _of_group(ctx: Context, group: range, options: list[bytes], limit: int, room: int | None) -> list[Keys]:
     """All pieces of a group; begun anew when it gets another leader in the middle of a vShard. Raises ReplyError when
     they have more than `room` bytes; None: they are only counted."""
     for _ in range(ATTEMPTS):
@@ -236,7 +237,7 @@ async def _of_group(ctx: Context, group: int, options: list[bytes], limit: int, 
     raise resp.ReplyError(LEADERS_CHANGE)
 
 
-async def _listed(ctx: Context, groups: Iterable[int], options: list[bytes], limit: int = sys.maxsize) -> bytes:
+async def _listed(ctx: Context, groups: Iterable[range], options: list[bytes], limit: int = sys.maxsize) -> bytes:
     """The keys as one reply, or an error as soon as it is more than a client may be owed."""
     found, room = list[Keys](), ctx.output_bytes_max
     for group in groups:
@@ -251,10 +252,10 @@ async def keys(ctx: Context, argv: list[bytes]) -> bytes:
     return await _listed(ctx, ctx.covered(), [b"MATCH", *argv[1:]])
 
 
-def _groups_of_slot(ctx: Context, slot: int) -> list[int]:
-    """Its group, or none if another master has the slot."""
-    group = group_of_vshard(vshard_of_slot(slot), ctx.groups)
-    return [group] if group in ctx.covered() else []
+def _groups_of_slot(ctx: Context, slot: int) -> list[range]:
+    """The slot's vShard, as the only part of its group that matters. Nothing if another master has the slot."""
+    vshard = vshard_of_slot(slot)
+    return [range(vshard, vshard + 1) for group in ctx.covered() if vshard in group]
 
 
 def slot_of(text: bytes) -> int | None:

@@ -13,7 +13,6 @@ from typing import NamedTuple, TypeVar
 
 from nodedb_node.membership import levels
 from nodedb_node.native.series import reduced
-from nodedb_node.routing.partition import vshards_of_group
 from workers import resp
 from workers.frontend.context import Context
 from workers.frontend.handlers import latest
@@ -77,7 +76,7 @@ async def _slices(ctx: Context, argv: list[bytes]) -> AsyncIterator[list[bytes]]
     """The strings that the leaders answer with, in bounded parts between which other clients are served."""
     head = [b"nd.series", b"%d" % ctx.db, b"%d" % ctx.resp]
     in_slices = ctx.search.sidecar.level >= levels.SERIES_SLICES
-    starts, at_once = [vshards_of_group(group, ctx.groups)[0] for group in ctx.covered()], ASKED_FIRST
+    starts, at_once = [group.start for group in ctx.covered()], ASKED_FIRST
     while starts:  # all at once could answer with many times what a client may be owed
         asked, starts = starts[:at_once], starts[at_once:]
         questions = [(at, [*head, *([b"FROM", b"%d" % at] if in_slices else []), *argv]) for at in asked]

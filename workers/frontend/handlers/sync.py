@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator
 
 from nodedb_node import log
 from nodedb_node.native.rdb import VERSION, checksum
-from nodedb_node.routing.partition import group_of_vshard, vshards_of_group, worker_of_group
+from nodedb_node.routing.partition import worker_of_vshard
 from workers import resp
 from workers.acl.user import READ
 from workers.frontend.context import Context
@@ -53,12 +53,11 @@ def _fact(name: bytes, value: bytes) -> bytes:
     return FACT + bytes([len(name)]) + name + bytes([len(value)]) + value
 
 
-async def _records(ctx: Context, group: int) -> AsyncIterator[tuple[bytes, int]]:
+async def _records(ctx: Context, group: range) -> AsyncIterator[tuple[bytes, int]]:
     """The keys of a group in parts, each with the number of keys that Redis would not read."""
-    at, scanned, deadline = vshards_of_group(group, ctx.groups)[0], b"0", time.monotonic() + PATIENCE_S
-    worker = int(worker_of_group(group_of_vshard(at, ctx.groups), ctx.groups, ctx.workers))
-    end = vshards_of_group(group, ctx.groups)[-1] + 1
-    while at < end:
+    at, scanned, deadline = group.start, b"0", time.monotonic() + PATIENCE_S
+    worker = int(worker_of_vshard(at, ctx.groups, ctx.workers))
+    while at < group.stop:
         reply = await ctx.call(worker, at, [b"nd.records", b"%d" % at, scanned])
         if reply.startswith(b"-"):
             error = reply[1:-2].decode()
