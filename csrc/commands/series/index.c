@@ -356,7 +356,8 @@ static void scan_unindexed(search *w, nd_coll *index)
     nd_cmd *c = w->c;
     series_keys keys = {0};
     bool complete = true;
-    const int rows = nd_store_scan(c->store, w->vshard, &(uint64_t){0}, UINT32_MAX, c->now_ms, note_series, &keys);
+    uint64_t cursor = 0;
+    const int rows = nd_store_scan(c->store, w->vshard, &cursor, UINT32_MAX, c->now_ms, note_series, &keys);
     if (rows < 0)
         cmd_failed(c, rows);
     else
