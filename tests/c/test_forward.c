@@ -8,6 +8,7 @@
 #include "groups/log_tail.h"
 
 #define NODES 3u
+#define TURNS_MAX 100000u
 
 typedef struct cluster {
     worker nodes[NODES]; /* member i + 1 */
@@ -417,6 +418,8 @@ static void a_read_of_two_streams_tells_of_an_unknown_outcome(void)
     cluster_start(&c);
     lead(&c, 1);
     lead_group(&c, 1, 2);
+    for (uint32_t i = 0; i < NODES; i++)
+        nd_engine_member(c.nodes[i].engine, i + 1);
     name_in(0, first);
     name_in(1, second);
     client one = connect_to(&c.nodes[0]);
@@ -429,13 +432,14 @@ static void a_read_of_two_streams_tells_of_an_unknown_outcome(void)
     snprintf(text, sizeof text, "XREADGROUP GROUP g me STREAMS %s %s > >\r\n", first, second);
     say_raw(&one, text);
     one.in_len = 0;
-    while (!c.nodes[0].engine->groups[1].away.sent) {
+    for (uint32_t turns = 0; !c.nodes[0].engine->groups[1].away.sent; turns++) {
+        ND_ASSERT(turns < TURNS_MAX);
         client_io(&one);
         carry(&c);
         turn(&c.nodes[0], 0);
     }
     c.cut[1][0] = true;
-    go_on(&c, &one, 1);
+    carry(&c);
     connect_lanes(&c, 0, 1, false);
     flush(&c.nodes[0]);
     hears(&c, &one, "-UNKNOWN\r\n");
@@ -455,7 +459,8 @@ static void commands_of_other_nodes_have_a_time_budget(void)
     hears(&c, &one, ":8000000\r\n");
     const uint64_t *runs = &c.nodes[1].engine->m->by_command[nd_cmdtab_by_id(c.nodes[1].tab, 23)->number].runs;
     say_raw(&one, "BITCOUNT n\r\nBITCOUNT n\r\nBITCOUNT n\r\n");
-    while (*runs == 0) {
+    for (uint32_t turns = 0; *runs == 0; turns++) {
+        ND_ASSERT(turns < TURNS_MAX);
         client_io(&one);
         turn(&c.nodes[0], 0);
         carry(&c);
