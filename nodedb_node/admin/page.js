@@ -210,7 +210,8 @@
       say(title.lastChild, about(node, now));
       const blocks = children(workers, now.workers.length, () => made("div", "worker", made("small"), made("div", "cells")));
       now.workers.forEach((worker, number) => {
-        const replicas = now.replicas.filter((replica) => replica.worker === worker.worker);
+        const holds = (replica) => node.here || !node.report || node.report.replicas.some((one) => one.group === replica.group);
+        const replicas = now.replicas.filter((replica) => replica.worker === worker.worker && holds(replica));
         const rate = sum(replicas, (replica) => busy(replica, node, now));
         say(blocks[number].firstChild, `worker ${worker.worker} · ${count(rate)}/s`);
         cells(blocks[number].lastChild, replicas, node, now);
