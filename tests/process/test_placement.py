@@ -147,11 +147,16 @@ def test_a_copy_that_arrives_disturbs_no_watch_no_eviction_and_no_search(cluster
         with redis.Redis(port=cluster.port(5 - target)) as source:
             source.config_set("maxmemory", 1 << 40)
             wait_for(lambda: 0 < metric(cluster, 5 - target, "maxmemory_counted_bytes") < 1 << 20, "a count")
-            wait_for(lambda: metric(cluster, target, "maxmemory_counted_bytes") > 10 << 20, "the target's count")
+            wait_for(lambda: uncounted_bytes(cluster, target) < 1 << 19, "the new copy to count")
             there.config_set("maxmemory", 0)
         one.delete(*(f"{tag_of(group)}large{n}" for n in range(24)))
         one.execute_command("FT.DROPINDEX", "moving")
     verb(cluster, f"group move {group} --auto")
+
+
+def uncounted_bytes(cluster, node):
+    """The store only estimates the size of installed rows, so their count is compared with its own total."""
+    return metric(cluster, node, "store_data_bytes") - metric(cluster, node, "maxmemory_counted_bytes")
 
 
 def metric(cluster, node, name):
