@@ -1,6 +1,7 @@
 """Snapshots count only if the sequencer stood still while they were taken."""
 
 import asyncio
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -8,6 +9,8 @@ import pytest
 from workers.resp import ReplyError
 from workers.sidecar.wire import Share
 from workers.sql.isolation import between_transactions, serve_pause
+from workers.sql.service import Sql
+from workers.sql.wire import AskTables
 
 SHARES = [Share(1, 1, b"\xfe"), Share(2, 0, b"\x01")]
 
@@ -54,3 +57,32 @@ def test_any_doubt_means_a_retry_and_ends_the_pause(before, after, options) -> N
     with pytest.raises(ReplyError, match="TRYAGAIN"):
         snapshot_at(sequencer, **options)
     assert not sequencer.paused
+
+
+class BusySidecar:
+    """While a request waits for earlier changes, a transaction of 600 rows is applied and partly sent."""
+
+    def __init__(self) -> None:
+        self.behind, self.arrivals, self.full = 0, [600, 0], False
+
+    def left(self, table):
+        return 0
+
+    def pump(self):
+        self.behind = self.behind if self.full else max(0, self.behind - 256)
+        self.full = bool(self.arrivals)  # the stream takes one piece, and more only after another wait
+
+    async def fresh(self, tables, vshards):
+        self.behind += self.arrivals.pop(0)
+        self.full = False
+        return self
+
+    async def call(self, question, kind):
+        return msgspec.msgpack.encode(self.behind)
+
+
+def test_a_process_takes_its_snapshot_only_when_it_has_been_sent_every_change() -> None:
+    service = Sql(Mock(), Mock(), Mock())
+    service.sidecar = BusySidecar()
+    unsent = asyncio.run(service.answer(AskTables([1], b"", SHARES[0])))
+    assert msgspec.msgpack.decode(unsent) == 0
