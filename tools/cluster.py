@@ -179,7 +179,9 @@ class Local:
             found = None if one.moves else self.overview(1)
             return [row.leader for row in found.groups] if found and found.status.settled else []
         nodes = tuple(Node(node.number, node.node_id, HOST, 0, 0, 0, 0) for node in one.nodes)
-        cluster = Cluster(one.cluster_id, one.groups, self.workers, nodes, level=one.level, leaders=one.leaders)
+        cluster = Cluster(
+            one.cluster_id, one.groups - len(one.splits), self.workers, nodes, level=one.level, leaders=one.leaders
+        )
         return placement.leaders(cluster)
 
     def places(self, document: Document) -> dict[int, int]:

@@ -8,6 +8,7 @@
     tools/drill transfer                    groups are led by one node after the other, as operators wish it
     tools/drill move --nodes 4              groups move to other nodes; some moves are cancelled, and in some the source
                                             or the target is killed
+    tools/drill split                       groups split; around some of the splits a process is killed
     tools/drill wipe                        a node is killed and loses its log and rows
     tools/drill partition                   packets between some nodes are dropped for 1 to 10 s; as root
     tools/drill restart                     a node is stopped in order and started again, as for an upgrade
@@ -45,7 +46,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from nodedb_node.admin.orders import CancelMove, Done, MoveGroup, Moving, Pause, Transfer, Unpin
+from nodedb_node.admin.orders import CancelMove, Done, MoveGroup, Moving, Pause, SplitGroup, Splitting, Transfer, Unpin
 from nodedb_node.cli.ask import Asked
 from nodedb_node.errors import StartError
 from nodedb_node.membership.cluster import REPLICAS
@@ -62,6 +63,7 @@ CALM_S_MAX = 1.0
 PAUSE_S = (1.0, 10.0)
 TRANSFERS, TRANSFER_S_MAX = 50, 0.2
 MOVES = 6
+SPLITS, GROUPS_MAX, SPLIT_S_MAX = 3, 64, 0.03
 WHOLE_S = 90.0
 FIGURES_S = 1.0  # as old may be what a node tells of its groups
 FINDINGS_SHOWN = 3
@@ -137,6 +139,23 @@ class Drill:
             asked.order(Unpin(row.group), Done)
         asked.order(Pause(False), Done)  # the planner moves groups back during the next fault
         return f"{MOVES} groups moved, and node {node} killed meanwhile"
+
+    def split(self) -> str:
+        asked = Asked(data_dir=str(self.cluster.data_dir(1)))
+        asked.order(Pause(True), Done)  # a group that the planner is moving would be refused
+        groups = self.settled().groups
+        wide = [row for row in groups if row.vshards[0] < row.vshards[1]]
+        rows = self.rng.sample(wide, max(0, min(SPLITS, GROUPS_MAX - len(groups))))
+        nodes = self.cluster.places(self.cluster.document(1))
+        for row in rows:
+            asked.order(SplitGroup(row.group, self.rng.randint(row.vshards[0] + 1, row.vshards[1])), Splitting)
+            time.sleep(self.rng.uniform(0, SPLIT_S_MAX))
+        node = nodes[self.rng.choice([rows[-1].leader, *rows[-1].voters])] if rows else 1
+        self.cluster.signal(node, signal.SIGKILL)
+        self.cluster.spawn(node)
+        self.settled()
+        asked.order(Pause(False), Done)
+        return f"{len(rows)} groups split, and node {node} killed meanwhile"
 
     def kill(self, node: int, name: str) -> str:
         """One process of the node whose name begins so."""
@@ -284,6 +303,7 @@ FAULTS: dict[str, Callable[[Drill], str]] = {
     "kill-worker": Drill.kill_worker,
     "transfer": Drill.transfer,
     "move": Drill.move,
+    "split": Drill.split,
     "wipe": Drill.wipe,
     "partition": Drill.partition,
     "restart": Drill.restart,

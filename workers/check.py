@@ -18,7 +18,7 @@ from nodedb_node.host import child
 from nodedb_node.host.boot import Boot
 from nodedb_node.native.check import repair
 from nodedb_node.native.store import Store
-from nodedb_node.routing.partition import group_of_vshard, groups_of_worker, vshards_of_group, worker_of_group
+from nodedb_node.routing.partition import group_of_vshard, vshards_of_group, worker_of_group
 from nodedb_node.storage import check
 from workers.shard.checkpoint import Checkpointer
 from workers.shard.offline import checkpoint_now, engine_for_replay, now_us
@@ -37,15 +37,14 @@ class Directory:
             self._open(replace(boot, process=worker + 1), stack)
 
     def _open(self, boot: Boot, stack: ExitStack) -> None:
-        groups = groups_of_worker(boot.worker, boot.groups, boot.workers)
-        store = stack.enter_context(open_store(boot, groups))
+        store = stack.enter_context(open_store(boot))
         self._stores.append(store)
         if boot.cluster is None:
             engine = stack.enter_context(closing(engine_for_replay(boot, store)))
-            log = open_log(boot, groups, store, engine, now_us, None)
+            log = open_log(boot, store, engine, now_us, None)
             stack.callback(log.close, mark=True)
             self.halted |= {int(group): why for group, why in log.halted.items()}
-            self._checkpointers.append(checkpointer(boot, groups, store, log, engine))
+            self._checkpointers.append(checkpointer(boot, store, log, engine))
 
     def slices(self, cursor: CheckCursor, repairs: bool) -> Checked:
         boot = self._boot

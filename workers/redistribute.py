@@ -18,13 +18,14 @@ from nodedb_node.host import child
 from nodedb_node.host.boot import Boot
 from nodedb_node.ids import NodeNumber
 from nodedb_node.multiraft import books
+from nodedb_node.multiraft.splits import encode
 from nodedb_node.native.move import copy_vshard, put_group
-from nodedb_node.native.store import GroupHeader, Store
+from nodedb_node.native.store import SPLITS_HEADER, GroupHeader, Store
 from nodedb_node.raft import configuration as configurations
 from nodedb_node.raft.configuration import founding
-from nodedb_node.routing.partition import groups_of_worker, vshards_of_group, worker_of_group
+from nodedb_node.routing.partition import worker_of_vshard
 from workers.shard.offline import checkpoint_now, engine_for_replay, now_us
-from workers.shard.recovery import checkpointer, open_log, open_store
+from workers.shard.recovery import checkpointer, open_log, open_store, own_groups, splits_of
 
 
 def main() -> int:
@@ -45,15 +46,21 @@ def main() -> int:
 
 def redistribute(boot: Boot) -> int:
     """Returns the number of rows moved. Idempotent on an empty target."""
-    rows = 0
+    rows, splits = 0, dict[int, int]()
+    for worker in range(boot.workers):
+        splits |= _recover(_as_worker(boot, worker))
+    new = msgspec.structs.replace(boot, workers=boot.to_workers, layout_dir=boot.to_layout_dir)
     with ExitStack() as stack:
-        targets = [stack.enter_context(_target(boot, worker)) for worker in range(boot.to_workers)]
+        targets = [stack.enter_context(open_store(_as_worker(new, worker), splits)) for worker in range(new.workers)]
         for target in targets:
             target.sync_late(True)
         for worker in range(boot.workers):
             rows += _move_worker(_as_worker(boot, worker), targets)
             log.info("redistributed a worker", worker=worker, rows=rows)
-        for target in targets:
+        for worker, target in enumerate(targets):
+            groups = own_groups(_as_worker(new, worker), splits)
+            if own := {group: first for group, first in splits.items() if group in groups}:
+                put_group(target, SPLITS_HEADER, GroupHeader(0, 0, encode(own)))
             target.sync_late(False)
     return rows
 
@@ -62,29 +69,28 @@ def _as_worker(boot: Boot, worker: int) -> Boot:
     return msgspec.structs.replace(boot, process=worker + 1)
 
 
-def _target(boot: Boot, worker: int) -> Store:
-    """The new layout's store of a worker, owning what it will own."""
-    new = msgspec.structs.replace(boot, process=worker + 1, workers=boot.to_workers, layout_dir=boot.to_layout_dir)
-    return open_store(new, groups_of_worker(worker, boot.groups, boot.to_workers))
-
-
-def _move_worker(boot: Boot, targets: list[Store]) -> int:
-    """Recover one worker of the old layout, write all it has into its environment, copy from there."""
-    groups = groups_of_worker(boot.worker, boot.groups, boot.workers)
-    with open_store(boot, groups) as source:
+def _recover(boot: Boot) -> dict[int, int]:
+    """Recovers one worker of the old layout and writes all it has into its environment. Returns its splits."""
+    with open_store(boot) as source:
         with closing(engine_for_replay(boot, source)) as engine:
             if boot.places:
                 engine.ends(boot.places)
-            old = open_log(boot, groups, source, engine, now_us, None)
+            old = open_log(boot, source, engine, now_us, None)
             for halted, why in old.halted.items():
                 line = f"group {halted} is halted: {why}; until then start with {boot.workers} workers, as before"
                 raise StartError(Exit.DATA, line)
-            checkpoint_now(checkpointer(boot, groups, source, old, engine), source)
+            checkpoint_now(checkpointer(boot, source, old, engine), source)
             old.close(mark=True)
+        return splits_of(source).own
+
+
+def _move_worker(boot: Boot, targets: list[Store]) -> int:
+    """Copies the rows of a recovered worker of the old layout."""
+    with open_store(boot) as source:
         rows = 0
-        for group in groups:
-            target = targets[worker_of_group(group, boot.groups, boot.to_workers)]
-            for vshard in vshards_of_group(group, boot.groups):
+        for group, vshards in own_groups(boot, splits_of(source).own).items():
+            target = targets[worker_of_vshard(vshards.start, boot.groups, boot.to_workers)]
+            for vshard in vshards:
                 rows += copy_vshard(source, target, vshard, group)
             header = source.group(group)
             put_group(target, group, _alone(header, boot.member) if boot.forsakes_others else header)

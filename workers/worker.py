@@ -39,7 +39,7 @@ from nodedb_node.native.page import Page
 from nodedb_node.native.ringset import NativeRingSet
 from nodedb_node.native.shm import SharedMemory, ring_all
 from nodedb_node.native.timer import LatenessTimer
-from nodedb_node.routing.partition import groups_of_worker
+from nodedb_node.routing.partition import vshards_of_worker
 from nodedb_node.rpc import hashes
 from nodedb_node.transport.nodelane import NodeLane
 from workers.acl.access import Access
@@ -54,6 +54,7 @@ from workers.shard.check import Checks
 from workers.shard.cluster_documents import Documents
 from workers.shard.eviction import Eviction
 from workers.shard.reclaim import Reclaimer
+from workers.shard.splitter import Splitter
 from workers.shard.turn import Turns
 from workers.sidecar.memory import SidecarMemory
 
@@ -149,21 +150,23 @@ class Worker:
         self.lateness = LatenessTimer(native.histogram(self.metrics, "loop_stall_us"))
         self.place = child.Place(boot)
         self.memory = recovery.memory_of(boot)
-        self.groups = groups_of_worker(boot.worker, boot.groups, boot.workers)
 
     # ---- start and stop ----
 
     def start(self) -> None:
         """Recover, then listen."""
         boot = self.boot
-        self.store = recovery.open_store(boot, self.groups)
+        self.store = recovery.open_store(boot)
         self.sidecar_memory = SidecarMemory(self.memory, self.store.limit)
         self.engine = self._engine()
         self.log = recovery.open_log(
-            boot, self.groups, self.store, self.engine, now_us, native.histogram(self.metrics, "wal_sync_us")
+            boot, self.store, self.engine, now_us, native.histogram(self.metrics, "wal_sync_us")
         )
+        self.groups = self.log.groups
         self.hlc = Hlc(self.engine.stamp())
         self.turns = Turns(self.engine, self.log, self.hlc, self, now_us, self.time_ms, draw_seed)
+        vshards = set(vshards_of_worker(boot.worker, boot.groups, boot.workers))
+        self.splitter = Splitter(self.log, self.turns, vshards, self.loop)
         if boot.cluster is not None:
             self._use(boot.cluster)
         self.turns.refuse_halted()
@@ -186,9 +189,9 @@ class Worker:
         self.engines = self.sessions.router
         self.sessions.local_admin.scripts.limit(boot.config.clients.script_ms_max, self._keep_alive)
         self.documents = Documents(self.store, self.access.send, self._call_state) if boot.worker == 0 else None
-        self.checks = Checks(lambda: self.boot, self.store, self.engine, self.sessions)
+        self.checks = Checks(lambda: self.boot, self.store, self.engine, self.sessions, self.page.ranges)
         self.sessions.local_admin.check = self.checks.own_slice
-        self.checkpointer = recovery.checkpointer(boot, self.groups, self.store, self.log, self.engine)
+        self.checkpointer = recovery.checkpointer(boot, self.store, self.log, self.engine)
         self.reclaimer = Reclaimer(self.store, self.checkpointer)
         self._watched = {wake.CLIENTS: self.engine.epoll_fd(), wake.BELL: self.rings.bell, wake.DISK: self.log.fd}
         self.loop.add_reader(self._watched[wake.CLIENTS], self.turns.on_clients)
@@ -277,6 +280,8 @@ class Worker:
                 self._task(self.documents.find_places(mail.request_id))
             case documents.CHECK:
                 self._task(self._check(mail))
+            case documents.SPLITS:
+                self.splitter.follow(msgspec.msgpack.decode(mail.data, type=dict[int, int]))
             case documents.CLUSTER:
                 self._on_cluster(msgspec.msgpack.decode(mail.data, type=Cluster))
             case _:
@@ -305,6 +310,8 @@ class Worker:
         self.engine.level(cluster.level)
         self.log.speak_bundles(cluster.level >= levels.BUNDLES)
         self.turns.names_time = cluster.level >= levels.TIMED
+        if cluster.splits:
+            self.splitter.follow(cluster.children)
 
     def _task(self, work: Coroutine[Any, Any, None]) -> None:
         task = self.loop.create_task(work)

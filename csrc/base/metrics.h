@@ -22,6 +22,7 @@ typedef struct nd_group_row {
     uint64_t role, term, leader, commit, applied, last, reason;
     uint64_t commands; /* for its keys, done by this process */
     uint64_t spare;    /* led here: 1 + how many more members may fail; 0 = others know */
+    uint64_t start;    /* its first vShard if a split made it, else 0 */
 } nd_group_row;
 
 /* Another member of groups that this process leads. */

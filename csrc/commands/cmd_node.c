@@ -515,5 +515,6 @@ const nd_cmd_reg nd_cmds_node[] = {
     {"ping", cmd_ping},
     {"echo", cmd_echo},
     {"nd_time", cmd_nd_time},
+    {"nd_split", cmd_nd_time}, /* the engine does both; neither touches a row */
     {NULL, NULL},
 };

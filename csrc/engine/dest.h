@@ -15,9 +15,12 @@ typedef struct dest {
     uint32_t conn, gen, seq;
     uint16_t src;
     uint8_t resp;
-    bool tls;       /* the client's connection speaks TLS */
-    bool patient;   /* it cannot follow MOVED: its commands are taken to whoever leads the key's group */
-    uint16_t stale; /* what it reads may be so many STALE_UNIT_MS old; 0 = it is the newest */
+    bool tls;     /* the client's connection speaks TLS */
+    bool patient; /* it cannot follow MOVED: its commands are taken to whoever leads the key's group */
+    union {
+        uint16_t stale; /* what it reads may be so many STALE_UNIT_MS old; 0 = it is the newest */
+        uint16_t end;   /* of a command about a whole group: where its sender believes the group ends; 0 = anywhere */
+    };
 } dest;
 
 /* One source of commands whose reads must wait for its writes: a connection here, or one of a peer. */

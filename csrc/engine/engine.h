@@ -59,7 +59,7 @@ typedef struct nd_engine_cfg {
 #define ND_TURN_MORE 8     /* work was left for the next turn: poll again soon */
 #define ND_TURN_EVENTS 16  /* nd_engine_event_next has something to log */
 #define ND_TURN_REMOTE 64  /* nd_engine_remote_next has a message for another node */
-#define ND_TURN_STOPPED 32 /* a group has met an entry that cannot be applied: nd_engine_stopped_at */
+#define ND_TURN_STOPPED 32 /* a group has split, or met an entry that cannot be applied: nd_engine_stopped_at */
 
 #define ND_EVENT_OUTPUT_LIMIT 1
 #define ND_EVENT_PROTOCOL 2
@@ -208,7 +208,8 @@ struct nd_engine {
     uint32_t ports[ND_WORKERS_MAX];
     node_place *others;
     uint32_t others_n;
-    const nd_cmdrow *expire_row, *hexpire_row, *evict_row, *free_row, *time_row, *spread_row, *empty_row;
+    const nd_cmdrow *expire_row, *hexpire_row, *evict_row, *free_row, *time_row, *spread_row, *empty_row, *split_row;
+    bytes splits; /* nd_split of groups/split.h: applied, and not yet taken by Python */
     struct access_state *access;
     struct txn_state *txns;
     struct locks *locks;

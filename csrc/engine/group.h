@@ -37,7 +37,11 @@ typedef struct away { /* commands of one group, oldest first */
 } away;
 
 struct group {
-    uint32_t first, last;        /* vShards */
+    uint32_t first, last;        /* vShards whose commands it takes */
+    uint32_t rows_end;           /* behind the vShards whose rows it has here (groups/split.h) */
+    uint32_t narrowed;           /* by how many vShards it is smaller than the groups of a new data directory */
+    bool splitting;              /* a split is proposed here and not yet applied */
+    uint64_t paused_lease_us;    /* the lease meanwhile; lease_us is 0 */
     bool mine, listed;           /* listed: in engine.open_groups */
     batch *open;                 /* gathers */
     batch *sealed, *sealed_last; /* closed, waiting to be proposed */

@@ -18,6 +18,7 @@
 #include "groups/forward.h"
 #include "groups/log_tail.h"
 #include "groups/noop_writes.h"
+#include "groups/split.h"
 #include "groups/state_hash.h"
 #include "groups/txn/txn.h"
 #include "waiting/blocking.h"
@@ -186,7 +187,9 @@ void run_read(nd_engine *e, batch *b, const op *o, bool committed)
     e->reply.len = 0;
     e->reply.resp = o->to.resp;
     group *g = shared_group(e, o->vshard);
-    const bool leased = run_leased(e, committed && o->early ? NULL : g, o->row, o->vshard, e->argv, argc, &e->reply);
+    /* Its batch precedes a split that is being proposed, so the paused lease still covers it. */
+    const bool covered = committed && (o->early || (g && g->splitting && nd_clock_us() < g->paused_lease_us));
+    const bool leased = run_leased(e, covered ? NULL : g, o->row, o->vshard, e->argv, argc, &e->reply);
     if (__builtin_expect(e->lacks == LACKS_PARTS, 0))
         cold_fetch_keep(e, o->row, o->vshard, e->argv, argc, &o->to);
     else if (leased)
@@ -212,9 +215,9 @@ static void run_write(nd_engine *e, const nd_cmdrow *row, group *g, uint32_t vsh
     uint32_t first = vshard, last = vshard;
     if (vshard == ND_VSHARD_NONE) {
         first = g->first;
-        last = g->last;
+        last = g->rows_end - 1;
     }
-    for (uint32_t v = first; v <= last; v++) {
+    for (uint32_t v = first; v <= last && v < g->rows_end; v++) {
         if (replay_index &&
             (replay_index <= nd_store_applied_index(e->store, v) || (e->ends && replay_index > e->ends[v])))
             continue;
@@ -255,6 +258,10 @@ static void look_ahead(nd_engine *e, const batch *b, uint32_t first, nd_placed n
 
 static void finish_batch(nd_engine *e, batch *b)
 {
+    if (__builtin_expect(b->splits, 0)) {
+        const bool applied = split_apply(e, &e->groups[b->group], b->entry.p, b->entry.len, b->index, b->term);
+        ND_ASSERT(applied);
+    }
     nd_hist_add(&e->m->command_us, e->now_us - b->opened_us);
     batch_done(e, b);
 }
@@ -368,6 +375,10 @@ int nd_engine_commit(nd_engine *e, const nd_commit *commits, uint32_t n, uint64_
         if (g->stopped_at)
             stopped = ND_TURN_STOPPED;
     }
+    for (uint32_t i = 0; e->splits.len && i < n; i++) {
+        forward_look(e, &e->groups[commits[i].group]);
+        stopped = ND_TURN_STOPPED;
+    }
     blocking_look(e);
     coordinator_look(e);
     free_orphans(e);
@@ -383,6 +394,13 @@ void nd_engine_set_replay_limits(nd_engine *e, const uint64_t *indexes)
     memcpy(e->ends, indexes, ND_VSHARDS * sizeof *e->ends);
 }
 
+/* Whether the group may have had the vShard: a replica that was narrowed ahead of its log still meets such entries. */
+static bool was_of(const nd_engine *e, const group *g, uint32_t vshard)
+{
+    const uint32_t per = ND_VSHARDS / e->cfg.groups;
+    return vshard >= g->first && (vshard < g->rows_end || vshard / per == g->first / per);
+}
+
 /* The command at *at, with its arguments in e->argv, and *at behind it; NULL: this version cannot apply it. */
 static const nd_cmdrow *replay_command(nd_engine *e, const nd_wal_rec *rec, size_t *at, uint32_t *vshard,
                                        uint32_t *argc)
@@ -394,7 +412,7 @@ static const nd_cmdrow *replay_command(nd_engine *e, const nd_wal_rec *rec, size
     *vshard = get16(rec->data + *at + 2);
     *at += 4;
     *argc = decode_args(e, rec->data, rec->len, at);
-    if (!row || !row->fn || !*argc || (*vshard != ND_VSHARD_NONE && (*vshard < g->first || *vshard > g->last)))
+    if (!row || !row->fn || !*argc || (*vshard != ND_VSHARD_NONE && !was_of(e, g, *vshard)))
         return NULL;
     uint32_t begin;
     const nd_cmdrow *inner = nd_cmdtab_inner(e->tab, row, e->argv, *argc, &begin);
@@ -433,6 +451,8 @@ static int replay_entry(nd_engine *e, const nd_wal_rec *rec)
     e->newest = stamp > e->newest ? stamp : e->newest;
     g->stamp = stamp > g->stamp ? stamp : g->stamp;
     g->now_ms = now_ms;
+    if (entry_splits(rec->data) && !split_apply(e, g, rec->data, rec->len, rec->index, rec->term))
+        return -EBADMSG;
     return 0;
 }
 

@@ -4,7 +4,7 @@
  *
  *   offset size
  *        0    2  apply level: the highest of its commands, at least 8 once the cluster is there (cmd.h); a version that does not know it halts the group
- *        2    2  flags (0)
+ *        2    2  flags: 1 = it splits the group (split.h)
  *        4    4  number of commands
  *        8    8  stamp: hybrid logical clock, milliseconds << 16 | logical; rises from each entry of a group to the next
  *       16    8  seed, drawn at random: the only randomness a command may use
@@ -36,6 +36,7 @@
 #include "groups/forward.h"
 #include "groups/log_tail.h"
 #include "groups/noop_writes.h"
+#include "groups/split.h"
 #include "groups/txn/txn.h"
 #include "waiting/blocking.h"
 
@@ -61,7 +62,7 @@ batch *batch_new(nd_engine *e, uint32_t number)
     b->term = e->groups[number].shared ? e->groups[number].term : 0;
     b->n_ops = b->commands = 0;
     b->grows = 0;
-    b->needs_space = b->is_part = b->joined = false;
+    b->needs_space = b->is_part = b->joined = b->splits = false;
     b->txns = NULL;
     b->beside = NULL;
     b->level = 1;
@@ -86,6 +87,8 @@ void batch_done(nd_engine *e, batch *b)
 {
     e->gathered_bytes -= b->entry.len - ENTRY_HEADER + b->grows;
     e->deferred_bytes -= b->reads.len;
+    if (__builtin_expect(b->splits, 0))
+        split_ended(e, &e->groups[b->group]);
     if (b->index)
         log_tail_take_over(e, &e->groups[b->group], b);
     size_t held = b->entry.cap + b->reads.cap;
@@ -315,6 +318,10 @@ void submit_led(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_ar
     if (__builtin_expect(e->halted_n != 0, 0) && !damage_admits(e, row) &&
         refuse_halted(e, row, vshard_group(e, vshard)->damaged, to))
         return;
+    if (__builtin_expect(split_outdates(vshard_group(e, vshard), row, to), 0)) {
+        split_refuse(e, vshard_group(e, vshard), to);
+        return;
+    }
     uint32_t claimed = __builtin_expect(e->locks->n != 0, 0) ? locks_bar(e, row, vshard) : ND_VSHARD_NONE;
     if (__builtin_expect(claimed != ND_VSHARD_NONE, 0)) {
         locks_keep(e, claimed, row, vshard, argv, argc, to);
@@ -368,6 +375,67 @@ void submit_led(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_ar
         deliver_text(e, to, e->texts[ND_TEXT_DEPOSED]);
 }
 
+/* ---- splits ---- */
+
+void batch_of_split(nd_engine *e, group *g, const nd_arg argv[2])
+{
+    if (g->open)
+        seal_open(g);
+    batch *b = open_batch(e, g, (uint32_t)(g - e->groups), 0);
+    batch_add(e, b, e->split_row, g->first, argv, 2);
+    e->gathered_bytes += b->entry.len - ENTRY_HEADER;
+    b->splits = true;
+    seal_open(g);
+}
+
+batch *batches_take(group *g)
+{
+    if (g->open)
+        seal_open(g);
+    batch *first = g->sealed;
+    g->sealed = NULL;
+    return first;
+}
+
+void batches_return(nd_engine *e, group *g, batch *b)
+{
+    for (batch *next; b; b = next) {
+        next = b->next;
+        forward_return(e, g, b, e->texts[ND_TEXT_DEPOSED]);
+        batch_done(e, b);
+    }
+}
+
+static void gather_again(nd_engine *e, batch *b, const op *o)
+{
+    group *g = vshard_group(e, o->vshard);
+    const bytes *from = o->read ? &b->reads : &b->entry;
+    size_t at = o->offset + 4;
+    const uint32_t argc = decode_args(e, from->p, from->len, &at);
+    if (split_outdates(g, o->row, &o->to))
+        split_refuse(e, g, &o->to);
+    else if (!o->read)
+        submit_write(e, o->row, o->vshard, e->argv, argc, &o->to, origin_of(e, &o->to));
+    else if (g->open || g->sealed)
+        defer_read(e, g, o->row, o->vshard, e->argv, argc, &o->to);
+    else
+        run_read(e, b, o, false);
+    settle(e, o);
+}
+
+void batches_gather_again(nd_engine *e, batch *b)
+{
+    for (batch *next; b; b = next) {
+        next = b->next;
+        for (uint32_t k = 0; k < b->n_ops; k++)
+            gather_again(e, b, &b->ops[k]);
+        batch_done(e, b);
+    }
+}
+
+/* Whether the group's log ends with a split that is not applied: nothing may follow it yet. */
+static bool awaits_split(const group *g) { return g->splitting && g->flying && g->flying_last->splits; }
+
 /* ---- seal, propose ---- */
 
 static void finish_entry(nd_engine *e, batch *b, uint64_t stamp, uint64_t seed)
@@ -380,7 +448,7 @@ static void finish_entry(nd_engine *e, batch *b, uint64_t stamp, uint64_t seed)
         b->level = ND_LEVEL_LONG_OFFSETS;
     uint8_t *p = b->entry.p;
     put16(p, b->level);
-    put16(p + 2, 0);
+    put16(p + 2, b->splits ? ND_ENTRY_SPLITS : 0);
     put32(p + 4, b->commands);
     put64(p + 8, stamp);
     put64(p + 16, seed);
@@ -432,7 +500,7 @@ int nd_engine_seal(nd_engine *e, uint64_t stamp, uint64_t seed, uint64_t now_us,
     for (uint32_t i = 0; i < e->open_groups.n; i++) {
         uint32_t number = e->open_groups.v[i];
         group *g = &e->groups[number];
-        if (__builtin_expect(txns_hold(e->txns, number), 0)) {
+        if (__builtin_expect(txns_hold(e->txns, number) || awaits_split(g), 0)) {
             e->open_groups.v[kept++] = number;
             continue;
         }
@@ -446,9 +514,9 @@ int nd_engine_seal(nd_engine *e, uint64_t stamp, uint64_t seed, uint64_t now_us,
             batch_record(e, n, stamp, seed + n);
             n++;
             total += b->entry.len;
-            b = b->next;
+            b = b->splits ? NULL : b->next;
         }
-        if (b || g->open)
+        if (b || g->open || g->splitting)
             e->open_groups.v[kept++] = number;
         else
             g->listed = false;

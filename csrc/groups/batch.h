@@ -52,6 +52,7 @@ struct batch {
     uint8_t level;  /* the highest of its commands */
     uint64_t grows; /* counted in gathered_bytes beside the entry (row_growth.c) */
     bool needs_space;
+    bool splits; /* its only command is nd.split (split.h) */
     /* of transactions (txn.h); else all is 0 */
     bool is_part;         /* carries commands of theirs: it has no ops, and is never in group.sealed */
     bool joined;          /* with others of the same append: the log takes all of them or none */
@@ -87,7 +88,13 @@ void batch_record(nd_engine *e, uint32_t i, uint64_t stamp, uint64_t seed); /* e
 /* The group's commands are taken elsewhere: where, if that is known and the command has a key. */
 const char *leader_text(nd_engine *e, const group *g, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, bool tls,
                         char text[MOVED_BYTES]);
-void batch_done(nd_engine *e, batch *b); /* its commands are answered: its memory serves the next one */
+/* Seals what the group has gathered, and behind it the entry of a split. */
+void batch_of_split(nd_engine *e, group *g, const nd_arg argv[2]);
+/* Takes the batches that are not yet proposed away from the group, oldest first. One of the next two has to follow. */
+batch *batches_take(group *g);
+void batches_return(nd_engine *e, group *g, batch *b); /* their commands wait for the group's leader */
+void batches_gather_again(nd_engine *e, batch *b);     /* their commands go to the groups that have their vShards now */
+void batch_done(nd_engine *e, batch *b);               /* its commands are answered: its memory serves the next one */
 void refuse_batch(nd_engine *e, batch *b, const char *text);
 /* Another leader's entry took its place: nothing of it is done, and that leader may do it. */
 void depose_batch(nd_engine *e, batch *b);

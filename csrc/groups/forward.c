@@ -2,7 +2,7 @@
  *
  * Messages (any number of items, little-endian, unaligned):
  *
- *   COMMANDS  u32 id, u32 vShard, u64 term, u16 command id, u8 resp, u8 1 = to be passed on, u32 argc, argc × {u32 length, bytes}
+ *   COMMANDS  u32 id, u16 vShard, u16 group.narrowed, u64 term, u16 command id, u8 resp, u8 1 = to be passed on, u32 argc, argc × {u32 length, bytes}
  *   REPLIES   u32 id, u32 vShard, u32 outcome, u32 length, bytes: what the client is told, if it cannot be done elsewhere. An answer
  *             that is larger than a message comes in several parts, one behind the other
  *   MESSAGES  as workers of one node tell each other of them: pubsub.c
@@ -15,6 +15,7 @@
 #include "channels/tracking.h"
 #include "clients/turn_time.h"
 #include "groups/apply.h"
+#include "groups/split.h"
 #include "groups/txn/coordinator.h"
 #include "groups/txn/txn.h"
 
@@ -60,7 +61,7 @@ static void reply(nd_engine *e, const dest *to, uint32_t outcome, const uint8_t 
 }
 
 /* Nothing was done of the command, as the group is not led here (any more). */
-static void refuse(nd_engine *e, const dest *to) { reply(e, to, NOT_LEADER, (const uint8_t *)"", 0); }
+void forward_refuse(nd_engine *e, const dest *to) { reply(e, to, NOT_LEADER, (const uint8_t *)"", 0); }
 
 /* ---- the worker whose client asked ---- */
 
@@ -68,7 +69,7 @@ static void send_one(nd_engine *e, group *g, remote *r, forward_cmd *k)
 {
     uint8_t *q = mail_item(&r->commands, COMMAND_PREFIX + 4 + k->n);
     put32(q, k->id);
-    put32(q + 4, k->vshard);
+    put32(q + 4, k->vshard | g->narrowed << 16);
     put64(q + 8, g->term);
     put16(q + 16, k->row->id);
     q[18] = k->to.resp;
@@ -131,7 +132,7 @@ static void give_back(nd_engine *e, group *g)
         next = k->next;
         if (k->to.src & SRC_REMOTE && !k->sent) {
             take_off(e, g, before, k);
-            refuse(e, &k->to);
+            forward_refuse(e, &k->to);
             free(k);
         } else {
             g->away.guests |= (k->to.src & SRC_REMOTE) != 0;
@@ -159,6 +160,16 @@ static remote *way_to_leader(nd_engine *e, const group *g)
     return NULL;
 }
 
+static void drop_outdated(nd_engine *e, group *g, forward_cmd *k)
+{
+    forward_cmd *before = NULL;
+    for (forward_cmd *x = g->away.first; x != k; x = x->next)
+        before = x;
+    take_off(e, g, before, k);
+    split_refuse(e, g, &k->to);
+    free(k);
+}
+
 void forward_look(nd_engine *e, group *g)
 {
     away *a = &g->away;
@@ -179,9 +190,13 @@ void forward_look(nd_engine *e, group *g)
     a->term = g->term;
     a->leader = g->leader;
     a->member = r->member;
-    for (forward_cmd *k = a->unsent; k; k = k->next)
-        if (!k->sent)
+    for (forward_cmd *k = a->unsent, *next; k; k = next) {
+        next = k->next;
+        if (!k->sent && split_outdates(g, k->row, &k->to))
+            drop_outdated(e, g, k);
+        else if (!k->sent)
             send_one(e, g, r, k);
+    }
     a->unsent = NULL;
 }
 
@@ -240,6 +255,23 @@ void forward_keep(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard,
     forward_look(e, g);
 }
 
+void forward_split(nd_engine *e, group *parent, group *child)
+{
+    give_back(e, parent);
+    forward_cmd *k = parent->away.first, *next;
+    /* No leader has term 0, so commands that are out count as sent to an earlier one. */
+    parent->away = child->away = (away){.member = parent->away.member, .leader = parent->away.leader};
+    for (; k; k = next) {
+        away *a = &vshard_group(e, k->vshard)->away;
+        next = k->next;
+        k->next = NULL;
+        append(a, k);
+        a->unsent = a->first;
+        a->sent += k->sent;
+        a->guests |= (k->to.src & SRC_REMOTE) != 0;
+    }
+}
+
 static bool is_same_client(const dest *a, const dest *b)
 {
     return a->src == b->src && a->conn == b->conn && a->gen == b->gen;
@@ -284,7 +316,7 @@ void forward_return(nd_engine *e, group *g, const batch *b, const char *text)
         uint32_t argc = decode_args(e, from->p, from->len, &at);
         settle(e, o);
         if (o->to.src & SRC_REMOTE) {
-            refuse(e, &o->to);
+            forward_refuse(e, &o->to);
             continue;
         }
         forward_cmd *k = NULL;
@@ -422,7 +454,7 @@ static bool take_command(nd_engine *e, uint32_t number, const uint8_t *p, size_t
     if (n - *at < COMMAND_PREFIX)
         return false;
     *at += COMMAND_PREFIX;
-    uint32_t vshard = get32(q + 4), argc = decode_args(e, p, n, at);
+    uint32_t vshard = get16(q + 4), argc = decode_args(e, p, n, at);
     const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(q + 16));
     if (!argc || !row || !(row->fn || row->flags & ND_CMD_TXN) || vshard < e->vshard_first || vshard > e->vshard_last)
         return false;
@@ -436,11 +468,13 @@ static bool take_command(nd_engine *e, uint32_t number, const uint8_t *p, size_t
         .conn = get32(q), .gen = r->origin.gen, .seq = vshard, .src = (uint16_t)(SRC_REMOTE | number), .resp = q[18]};
     group *g = shared_group(e, vshard);
     e->m->commands_served_for_peers++;
-    bool same_term = g && g->term == get64(q + 8);
+    bool same_term = g && g->term == get64(q + 8) && g->narrowed == get16(q + 6);
+    if (same_term && row->flags & ND_CMD_GROUP_ALL)
+        to.end = (uint16_t)(g->last + 1);
     if (same_term && !g->leads && q[19] && pass_on(e, g, r, row, vshard, argv, argc, &to))
         return true;
     if (!same_term || !g->leads)
-        refuse(e, &to);
+        forward_refuse(e, &to);
     else if (g->away.first || !g->lease_us || turn_time_exceeds(e, e->remote_ns))
         forward_keep(e, g, row, vshard, argv, argc, &to);
     else

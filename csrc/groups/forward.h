@@ -2,8 +2,9 @@
  * not yet elected.
  *
  * The worker that holds a replica queues these commands in order and sends them over its lane to the leader's worker;
- * replies return the same way. Each command carries the term in which the sender knows the leader. A receiver that does
- * not lead in that term rejects it unexecuted, and it is sent again ahead of all later commands. So a client's commands
+ * replies return the same way. Each command carries the term in which the sender knows the leader, and the size that it
+ * believes the group has. A receiver that does not lead such a group in that term
+ * rejects it unexecuted, and it is sent again ahead of all later commands. So a client's commands
  * keep their order, and none runs twice. A write that is in flight when the lane breaks gets UNKNOWN. Commands for a
  * group without a leader wait until there is one, or until shortly before their deadline.
  *
@@ -48,6 +49,11 @@ void forward_depose(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshar
 /* Commands from other nodes share one time budget (clients/turn_time.h). Those beyond it were kept, and go on now. */
 void forward_next_turn(nd_engine *e);
 void forward_look(nd_engine *e, group *g); /* the group may have a leader now: send what waits */
+/* Tells the node that sent a command that nothing was done of it. */
+void forward_refuse(nd_engine *e, const dest *to);
+/* The child takes over the commands for its vShards. Those of other nodes are given back. In both groups nothing more is
+ * sent until all commands that are out have their replies. */
+void forward_split(nd_engine *e, group *parent, group *child);
 void forward_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t n);
 void forward_expire(nd_engine *e, uint32_t now_ms);
 void forward_free(nd_engine *e);

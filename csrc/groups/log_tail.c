@@ -116,7 +116,7 @@ void nd_engine_serve(nd_engine *e, uint32_t number, uint32_t leads, uint64_t lea
     if (g->leader != leader) /* nobody may have told what changed meanwhile */
         tracking_lost(e);
     g->leads = leads != 0;
-    g->lease_us = lease_us;
+    *(g->splitting ? &g->paused_lease_us : &g->lease_us) = lease_us;
     g->leader = leader;
     e->m->groups[number].leader = leader;
     g->term = term;
@@ -196,6 +196,6 @@ void nd_engine_installed(nd_engine *e, uint32_t number, uint64_t index, uint64_t
     g->applied = index;
     g->applied_term = term;
     e->follower_reads->clears[number] = false;
-    for (uint32_t v = g->first; v <= g->last; v++)
+    for (uint32_t v = g->first; v < g->rows_end; v++)
         vshard_changed(e, v, CHANGE_INSTALLED);
 }

@@ -6,7 +6,7 @@
 static nd_state_hash now(nd_engine *e, const group *g)
 {
     nd_state_hash found = {.index = g->applied};
-    for (uint32_t v = g->first; v <= g->last; v++)
+    for (uint32_t v = g->first; v < g->rows_end; v++)
         found.hash = nd_rotl(found.hash, 1) + nd_store_hash(e->store, v);
     return found;
 }

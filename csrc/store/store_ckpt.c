@@ -66,13 +66,15 @@ static void vs_freeze(nd_store *s, nd_vs *v, nd_job *job, const nd_store_group *
         v->slice = s->slice_next++;
         v->slice_durable = false;
     }
+    /* Rows that a split took from their group may be ahead of a new group that has applied nothing. */
+    const uint64_t index = g->applied_index > v->applied_index ? g->applied_index : v->applied_index;
     *job = (nd_job){
         .rows = v->dirty,
         .vshard = (uint32_t)(v - s->vs),
         .slice_drop = v->slice_drop,
         .stage = v->dirty.count > 1 && v->dirty.bytes > s->cfg.txn_bytes_max ? s->slice_next++ : 0,
         .slice_durable = v->slice_durable,
-        .head = {v->slice, v->group, g->applied_index, g->applied_term, v->keys.count, v->hash, v->expiring, v->answers,
+        .head = {v->slice, v->founder, index, g->applied_term, v->keys.count, v->hash, v->expiring, v->answers,
                  v->pages.count, v->orphans, v->numbered},
     };
     v->dirty = (nd_vec){0};
@@ -80,10 +82,12 @@ static void vs_freeze(nd_store *s, nd_vs *v, nd_job *job, const nd_store_group *
     v->job = job;
 }
 
+_Static_assert(ND_STORE_SPLITS == ND_GROUPS_MAX, "the list of splits follows the headers of all groups");
+
 int nd_store_checkpoint_begin(nd_store *s, const nd_store_group *groups, uint32_t n)
 {
     nd_ckpt *c = &s->ckpt;
-    uint16_t at[ND_GROUPS_MAX] = {0};
+    uint16_t at[ND_STORE_SPLITS + 1] = {0};
     uint32_t jobs = 0;
     ND_ASSERT(!nd_store_is_trying(s)); /* uncommitted changes must never be stored */
     int rc = nd_ckpt_poll(c);
@@ -95,7 +99,7 @@ int nd_store_checkpoint_begin(nd_store *s, const nd_store_group *groups, uint32_
     if (rc < 0)
         return rc;
     for (uint32_t i = 0; i < n; i++) {
-        ND_ASSERT(groups[i].group < ND_GROUPS_MAX);
+        ND_ASSERT(groups[i].group <= ND_STORE_SPLITS);
         at[groups[i].group] = (uint16_t)(i + 1);
     }
     for (uint32_t i = 0; i < ND_VSHARDS; i++)
@@ -130,7 +134,7 @@ int nd_store_checkpoint_thread(nd_store *s) { return s->ckpt.thread_id; }
 /* Everything up to the groups' indexes is durable, also on vShards that had nothing to write. */
 static void applied_note(nd_store *s)
 {
-    uint64_t index[ND_GROUPS_MAX] = {0};
+    uint64_t index[ND_STORE_SPLITS + 1] = {0};
     for (uint32_t i = 0; i < s->ckpt.group_count; i++)
         index[s->ckpt.groups[i].group] = s->ckpt.groups[i].applied_index;
     for (uint32_t i = 0; i < ND_VSHARDS; i++)

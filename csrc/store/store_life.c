@@ -113,7 +113,7 @@ static int own_read(nd_store *s, nd_vs *v, uint32_t vshard, uint32_t group)
     if (rc < 0)
         return rc;
     if (rc == 1) {
-        if (head.group != group)
+        if (head.group != v->founder)
             return -EINVAL;
         v->slice = head.slice;
         v->slice_durable = true;
@@ -134,10 +134,19 @@ static int own_read(nd_store *s, nd_vs *v, uint32_t vshard, uint32_t group)
     return rc < 0 ? rc : 0;
 }
 
-int nd_store_own(nd_store *s, uint32_t vshard, uint32_t group)
+int nd_store_own(nd_store *s, uint32_t vshard, uint32_t group) { return nd_store_own_split(s, vshard, group, group); }
+
+void nd_store_regroup(nd_store *s, uint32_t vshard, uint32_t group, uint64_t applied_index)
+{
+    nd_vs *v = nd_vs_of(s, vshard);
+    v->group = group;
+    v->applied_index = applied_index > v->applied_index ? applied_index : v->applied_index;
+}
+
+int nd_store_own_split(nd_store *s, uint32_t vshard, uint32_t founder, uint32_t group)
 {
     ND_ASSERT(vshard < ND_VSHARDS && group < ND_GROUPS_MAX && !s->vs[vshard].owned);
-    nd_vs v = {.group = group, .owned = true, .cold_expire_min = INT64_MAX};
+    nd_vs v = {.founder = (uint16_t)founder, .group = group, .owned = true, .cold_expire_min = INT64_MAX};
     int rc = nd_lmdb_read_begin(&s->io);
     if (rc < 0)
         return rc;

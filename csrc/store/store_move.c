@@ -154,7 +154,8 @@ int nd_install_begin(nd_store *s, uint32_t vshard, uint32_t group, nd_install **
     nd_install *in = malloc(sizeof *in);
     if (!in)
         return -ENOMEM;
-    *in = (nd_install){.s = s, .vshard = vshard, .group = group, .slice = s->slice_next++};
+    const uint32_t founder = s->vs[vshard].owned ? s->vs[vshard].founder : group;
+    *in = (nd_install){.s = s, .vshard = vshard, .group = founder, .slice = s->slice_next++};
     *out = in;
     return 0;
 }

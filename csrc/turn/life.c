@@ -157,6 +157,7 @@ static void init_groups(nd_engine *e)
         group *g = &e->groups[i];
         g->first = i * per;
         g->last = g->first + per - 1;
+        g->rows_end = g->last + 1;
         g->mine = g->first * e->cfg.workers / ND_VSHARDS == e->cfg.self;
         if (!g->mine)
             continue;
@@ -182,6 +183,7 @@ static void find_rows(nd_engine *e, nd_cmdtab *tab)
     e->free_row = find_row(tab, "nd.free");
     e->time_row = find_row(tab, "nd.time");
     e->spread_row = find_row(tab, "nd.spread");
+    e->split_row = find_row(tab, "nd.split");
     e->empty_row = find_row(tab, "nd.empty");
     e->locks->claim_row = find_row(tab, "nd.claim");
     e->locks->slice_row = find_row(tab, "nd.slice");
@@ -280,6 +282,7 @@ void nd_engine_free(nd_engine *e)
     follower_read_free(e);
     cold_fetch_end(e);
     free(e->ends);
+    free(e->splits.p);
     locks_free(e);
     script_free(e);
     tls_free(e);
@@ -307,6 +310,8 @@ void nd_engine_free(nd_engine *e)
 int nd_engine_call(nd_engine *e, uint32_t token, uint32_t worker, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                    uint32_t resp, uint64_t now_us)
 {
+    const uint16_t end = (uint16_t)(vshard >> 16);
+    vshard &= 0xffff;
     ND_ASSERT(worker < e->cfg.workers && vshard < ND_VSHARDS && !(token & CONN_CALL));
     const nd_cmdrow *row = nd_cmdtab_find(e->tab, argv, argc);
     if (!row || !(row->fn || (row->flags & ND_CMD_INTERNAL)))
@@ -327,6 +332,7 @@ int nd_engine_call(nd_engine *e, uint32_t token, uint32_t worker, uint32_t vshar
                .gen = e->life,
                .src = SRC_LOCAL,
                .resp = (uint8_t)resp,
+               .end = end,
                .patient = for_client || (row->flags & (ND_CMD_LEADER | ND_CMD_SPLIT | ND_CMD_TXN))};
     if (here)
         submit(e, row, vshard, argv, argc, &to, NULL);

@@ -36,7 +36,8 @@ uint32_t nd_engine_close_all(nd_engine *e);                    /* at the end of 
 const uint64_t *nd_engine_vshard_commands(const nd_engine *e); /* by vShard, how many commands were run here */
 
 /* Run an internal command in a worker (this one or another) and get its raw reply through nd_engine_call_next. argv[0] is the
- * name. vshard chooses the group for ND_CMD_GROUP_ALL, and is the key's vShard otherwise. 0, -ENOENT, -EAGAIN (ring full). */
+ * name. vshard chooses the group for ND_CMD_GROUP_ALL, and is the key's vShard otherwise. For such a command, its
+ * upper 16 bits may say where the caller believes the group ends (split_outdates in groups/split.h). 0, -ENOENT, -EAGAIN (ring full). */
 int nd_engine_call(nd_engine *e, uint32_t token, uint32_t worker, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                    uint32_t resp, uint64_t now_us);
 

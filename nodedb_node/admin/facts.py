@@ -130,6 +130,7 @@ class NodeFacts(Struct, frozen=True, kw_only=True):
     workers: tuple[ProcessFacts, ...]
     limits: Limits
     peers: PeerFacts = PeerFacts()
+    splits: Mapping[int, int] = {}  # the first vShard of each of `groups` that a split makes
     admin_refusals: int = 0  # requests without the token, since control started
     lanes: tuple[tuple[str, LaneBoard], ...] = ()  # by process, of those that have one
     cluster: Cluster | None = None  # None: the node is alone

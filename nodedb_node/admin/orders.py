@@ -75,6 +75,27 @@ class Moving(Struct, frozen=True):
     epoch: int
 
 
+class SplitGroup(Struct, frozen=True, tag="split group"):
+    """Gives the group's vShards from `at` on to a new group; None: from its middle."""
+
+    group: int
+    at: int | None = None
+
+
+class MoveVShard(Struct, frozen=True, tag="move vshard"):
+    """Makes the vShard a pinned group of its own, which the target holds and leads."""
+
+    vshard: int
+    target: int
+
+
+class Splitting(Struct, frozen=True):
+    """The split is recorded. `group` is the new group, or that of the vShard; `epoch` identifies its move, if any."""
+
+    group: int
+    epoch: int = 0
+
+
 class CancelMove(Struct, frozen=True, tag="cancel move"):
     """Undoes the group's move."""
 
@@ -180,6 +201,8 @@ AnyOrder = (
     | Check
     | Resume
     | MoveGroup
+    | SplitGroup
+    | MoveVShard
     | CancelMove
     | Unpin
     | Pause

@@ -52,6 +52,9 @@ class Sources:
         boot, now_us = self._boot, boottime_us()
         config = boot.config
         moves, busiest = self.placement() if usage else ((), ())
+        workers = tuple(self._process(Process(worker + 1), now_us, usage) for worker in range(boot.workers))
+        splits = {group: row.start for one in workers for group, row in one.counters.groups.items() if row.start}
+        splits |= self.cluster.children if self.cluster else {}
         return NodeFacts(
             version=__version__,
             node_id=boot.node_id,
@@ -61,7 +64,8 @@ class Sources:
             started_us=boot.started_us,
             wall_ms=time.time_ns() // 1_000_000,
             data_dir=boot.data_dir,
-            groups=boot.groups,
+            groups=boot.groups + len(splits),
+            splits=splits,
             clients_host=boot.ports.clients_host,
             clients_port=boot.ports.clients,
             http_host=boot.ports.http_host,
@@ -69,7 +73,7 @@ class Sources:
             draining=self.draining,
             disk=_disk(boot.data_dir),
             control=self._process(CONTROL, now_us, usage),
-            workers=tuple(self._process(Process(worker + 1), now_us, usage) for worker in range(boot.workers)),
+            workers=workers,
             limits=Limits(
                 floor_bytes=config.wal.floor_bytes,
                 dirty_bytes_max=config.store.dirty_bytes_max,
@@ -127,7 +131,7 @@ class Sources:
             cores=_cores(pid) if alive and usage else (),
             commands=self._lives.commands(process) if usage else {},
             port=None if worker is None else boot.ports.workers[worker],
-            groups=groups,
+            groups=groups + sum(bool(row.start) for row in block.groups.values()),
             vshards=groups * VSHARDS // boot.groups,
         )
 

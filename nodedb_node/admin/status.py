@@ -8,7 +8,7 @@ no secrets: it may be pasted into a bug report.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from msgspec import Struct
@@ -25,6 +25,7 @@ from nodedb_node.native.metrics import Histogram, IndexRow
 from nodedb_node.placement.overview import VShardRow
 from nodedb_node.placement.tracker import Progress
 from nodedb_node.raft.messages import Role
+from nodedb_node.routing.partition import ranges
 from nodedb_node.rpc.reports import Replica, Report
 from nodedb_node.transport.board import LaneBoard
 from nodedb_node.transport.lane import LaneStatus
@@ -224,6 +225,7 @@ class Document(Struct, frozen=True, kw_only=True):
     subsystems: tuple[Health, ...] = ()  # of the control process
     paused: bool = False  # balancing by count and load
     pinned: tuple[int, ...] = ()  # groups
+    splits: dict[int, int] = {}  # the first vShard of each of `groups` that a split makes, by group number
     moves: tuple[Progress, ...] = ()  # of the whole cluster
     busiest: tuple[VShardRow, ...] = ()  # likewise
 
@@ -257,6 +259,7 @@ def document(now: NodeFacts, earlier: NodeFacts | None, loops: Iterable[LoopMetr
         http_port=now.http_port,
         data_dir=now.data_dir,
         groups=now.groups,
+        splits=dict(now.splits),
         vshards=sum(worker.vshards for worker in now.workers),
         disk_size_bytes=now.disk.size_bytes if now.disk else None,
         disk_free_bytes=now.disk.free_bytes if now.disk else None,
@@ -550,3 +553,8 @@ def _limits(now: NodeFacts, pairs: Pairs) -> Iterator[Limiting]:
             "disk_space_near",
             f"{now.disk.free_bytes >> 20} MiB free, writes stop at {now.limits.floor_bytes >> 20} MiB",
         )
+
+
+def group_ranges(document: Document) -> Mapping[int, range]:
+    """The vShards of each group, by ascending group number."""
+    return {int(group): run for group, run in ranges(document.groups - len(document.splits), document.splits).items()}

@@ -5,20 +5,21 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Iterator
+from itertools import accumulate
 from typing import NamedTuple
 
 import click
 import msgspec
 
-from nodedb_node.admin.orders import CancelMove, Done, MoveGroup, Moving, Transfer, Unpin
-from nodedb_node.admin.status import Document
+from nodedb_node.admin.orders import CancelMove, Done, MoveGroup, Moving, SplitGroup, Splitting, Transfer, Unpin
+from nodedb_node.admin.status import Document, group_ranges
 from nodedb_node.cli.ask import Asked, asks_a_node
-from nodedb_node.cli.progress import wait_for_move
+from nodedb_node.cli.progress import wait_for_group, wait_for_move
 from nodedb_node.cli.status import printable, table
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.membership import levels
 from nodedb_node.placement.overview import GroupRow
-from nodedb_node.routing.partition import vshards_of_group, worker_of_group
+from nodedb_node.routing.partition import worker_of_vshard
 from nodedb_node.routing.table import SLOTS_PER_VSHARD
 from nodedb_node.rpc.reports import Replica
 
@@ -53,7 +54,7 @@ def list_(as_json: bool, **asked: str | None) -> int:
     if document.level >= levels.PLACES:
         rows = {row.group: row for row in of.overview().groups if row.leader}
         document = _document(of)  # now with the reports that the overview asked for
-    for line in table(COLUMNS, (_row(document, group, rows.get(group)) for group in range(document.groups))):
+    for line in table(COLUMNS, (_row(document, group, rows.get(group)) for group in group_ranges(document))):
         click.echo(printable(line))
     return Exit.OK.value
 
@@ -64,7 +65,7 @@ def list_(as_json: bool, **asked: str | None) -> int:
 def show(group: int, **asked: str | None) -> int:
     """The replicas of one group."""
     document = _document(Asked(**asked))
-    if not 0 <= group < document.groups:
+    if group not in group_ranges(document):
         raise StartError(Exit.USAGE, f"there is no group {group}: they are 0 to {document.groups - 1}")
     for line in shown(document, group):
         click.echo(printable(line))
@@ -117,6 +118,35 @@ def move(
     return Exit.OK.value
 
 
+@command.command("split")
+@click.argument("group", type=int)
+@click.option("--at", type=int, metavar="VSHARD", help="the first vShard of the new group (default: the middle)")
+@click.option("--by", type=click.Choice(["load", "bytes"]), help="split where this is halved")
+@asks_a_node
+def split(group: int, at: int | None, by: str | None, **asked: str | None) -> int:
+    """Give the upper vShards of GROUP to a new group while clients keep working. No keys are copied: the new group
+    begins on the same nodes. Groups cannot be merged again."""
+    if at is not None and by:
+        raise StartError(Exit.USAGE, "give either --at or --by")
+    of = Asked(**asked)
+    child = of.order(SplitGroup(group, _halving(of, group, by) if by else at), Splitting).group
+    first, last = wait_for_group(of, child).vshards
+    click.echo(f"group {child} has vShards {first} to {last}")
+    return Exit.OK.value
+
+
+def _halving(of: Asked, group: int, by: str) -> int | None:
+    """The vShard that comes nearest to halving the group. None if there is no such group, or it has one vShard."""
+    found = of.placement()
+    if not 0 <= group < len(found.groups) or len(set(found.groups[group].vshards)) == 1:
+        return None
+    rows = [row for row in found.vshards if row.group == group]
+    sums = list(accumulate(row.bytes if by == "bytes" else row.commands_per_second for row in rows))
+    if len(sums) < 2 or not sums[-1]:
+        raise StartError(Exit.UNAVAILABLE, f"no {by} measured for group {group}: give --at, or neither option")
+    return rows[min(range(1, len(rows)), key=lambda at: abs(2 * sums[at - 1] - sums[-1]))].vshard
+
+
 def _document(of: Asked) -> Document:
     document = of.document()
     if not document.nodes:
@@ -141,11 +171,12 @@ def _row(document: Document, group: int, led: GroupRow | None) -> tuple[str, ...
     leader = led.leader if led else leader_of(replicas)
     answering = [node.number for node in document.nodes if node.report]
     nodes = [node for node in answering if node in (*led.voters, *led.learners)] if led else [r.node for r in replicas]
+    founding = document.groups - len(document.splits)
     spare = next((one.replica.can_lose for one in replicas if one.node == leader), None)
     return (
         str(group),
         _slots(document, group),
-        str(worker_of_group(group, document.groups, len(document.workers))),
+        str(worker_of_vshard(group_ranges(document)[group].start, founding, len(document.workers))),
         str(leader or "NONE"),
         " ".join(map(str, nodes)) or "NONE ANSWERS",
         "-" if spare is None else str(spare),
@@ -154,7 +185,7 @@ def _row(document: Document, group: int, led: GroupRow | None) -> tuple[str, ...
 
 
 def _slots(document: Document, group: int) -> str:
-    vshards = vshards_of_group(group, document.groups)
+    vshards = group_ranges(document)[group]
     return f"{vshards[0] * SLOTS_PER_VSHARD}-{(vshards[-1] + 1) * SLOTS_PER_VSHARD - 1}"
 
 

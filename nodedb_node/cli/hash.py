@@ -50,11 +50,11 @@ def compare(config_file: str | None, data_dir: str | None, peers: str | None, ti
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         found, silent = runner.run(run())
-    for line in lines(found, silent, cluster.groups):
+    for line in lines(found, silent, cluster.count):
         click.echo(line)
     if any(not verdict.equal for verdict in found.values()):
         return Exit.DATA.value
-    return Exit.OK.value if len(found) == cluster.groups else Exit.UNAVAILABLE.value
+    return Exit.OK.value if len(found) == cluster.count else Exit.UNAVAILABLE.value
 
 
 def lines(found: Mapping[int, Verdict], silent: Mapping[int, str], groups: int) -> Iterator[str]:

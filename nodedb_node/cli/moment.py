@@ -17,13 +17,13 @@ from contextlib import contextmanager, suppress
 import click
 
 from nodedb_node.admin import orders
+from nodedb_node.admin.status import group_ranges
 from nodedb_node.cli.ask import Asked
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.host.datadir import holder
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.multiraft.snapshot.files import INCOMING
-from nodedb_node.routing.partition import vshards_of_group
 
 ASK_SECONDS = 60.0  # to have all transactions whole
 BEHIND_SECONDS = 30.0
@@ -98,18 +98,18 @@ class Moment:
 
     def _gather(self, cluster: Cluster) -> None:
         """All copies are here, and not far behind."""
-        here, since, missing = 0, time.monotonic(), list(range(cluster.groups))
+        here, since, missing = 0, time.monotonic(), list(range(cluster.count))
         while missing:
             with suppress(StartError):  # a process of the node may be away for a moment
                 missing = missing if self._refusal else self._missing(cluster)
-            if here != cluster.groups - len(missing) or is_sent_rows(self._path):
-                here, since = cluster.groups - len(missing), time.monotonic()
+            if here != cluster.count - len(missing) or is_sent_rows(self._path):
+                here, since = cluster.count - len(missing), time.monotonic()
             if missing and time.monotonic() > min(since + STALLED_SECONDS, self._granted + KEPT_SECONDS):
                 line = (
                     f"no copy of group {missing[0]} is arriving{self._reason}: see nodedb-node group show {missing[0]}"
                 )
                 raise StartError(Exit.TEMPORARY, f"{line}, and whether this node has disk space")
-            self._told(f"copies of {here} of {cluster.groups} groups are here")
+            self._told(f"copies of {here} of {cluster.count} groups are here")
             time.sleep(LOOK_SECONDS)
         self.find(cluster)
 
@@ -119,7 +119,7 @@ class Moment:
 
     def _missing(self, cluster: Cluster) -> list[int]:
         held = {row.group for row in self._asked.document().replicas if row.applied}
-        return [group for group in range(cluster.groups) if group not in held]
+        return [group for group in range(cluster.count) if group not in held]
 
     # ---- where the logs are ----
 
@@ -155,8 +155,8 @@ class Moment:
             applied = {row.group: row.applied for row in document.replicas}
             behind = [
                 group
-                for group in range(document.groups)
-                if applied.get(group, -1) < max(indexes[vshard] for vshard in vshards_of_group(group, document.groups))
+                for group, vshards in group_ranges(document).items()
+                if applied.get(group, -1) < max(indexes[vshard] for vshard in vshards)
             ]
             if not behind:
                 return

@@ -15,7 +15,7 @@ import click
 from nodedb_node.cli.ask import Asked
 from nodedb_node.cli.status import bytes_text, printable
 from nodedb_node.errors import Exit, StartError
-from nodedb_node.placement.overview import Overview
+from nodedb_node.placement.overview import GroupRow, Overview
 from nodedb_node.placement.tracker import Progress
 
 LOOK_S = 0.2
@@ -83,11 +83,24 @@ def wait_for_move(of: Asked, group: int, target: int, epoch: int) -> None:
                 move = next(move for move in found.status.moves if move.group == group)
                 show(_share(move), move.blocked or describe(move))
                 timer.check(move.blocked)
-            elif found.epoch > epoch and target in found.groups[group].voters:
+            elif found.epoch > epoch and group < len(found.groups) and target in found.groups[group].voters:
                 show(1.0, "done")
                 return
             else:
                 timer.check(f"group {group} is not reported at node {target}")
+
+
+def wait_for_group(of: Asked, group: int, leader: int = 0) -> GroupRow:
+    """Returns the group once its split is done and it has a leader: this one, unless that is 0."""
+    timer = _BlockedTimer()
+    with _bar(f"group {group}") as show:
+        for found in _overviews(of):
+            row = found.groups[group] if group < len(found.groups) else None
+            if row is not None and row.leader and leader in (0, row.leader):
+                show(1.0, "done")
+                return row
+            timer.check(f"node {leader} does not lead group {group}" if leader else f"group {group} has no leader")
+    raise AssertionError("overviews never end")
 
 
 def wait_for_drain(of: Asked, node: int) -> None:

@@ -34,8 +34,8 @@ def command(config_file: str | None, data_dir: str | None, yes: bool) -> int:
     others = [f"{node.number} ({node.host}:{node.clients})" for node in cluster.nodes if node.number != own]
     click.echo(f"node {own} will be the only one; removed permanently: {', '.join(others) or 'none'}")
     arriving = {move.group for move in cluster.moves if move.target == own}
-    if gone := sum(own not in placement.holders(cluster, g) or g in arriving for g in range(cluster.groups)):
-        click.echo(f"it has no copy of {gone} of {cluster.groups} groups of keys: THESE KEYS ARE LOST with the others")
+    if gone := sum(own not in placement.holders(cluster, g) or g in arriving for g in range(cluster.count)):
+        click.echo(f"it has no copy of {gone} of {cluster.count} groups of keys: THESE KEYS ARE LOST with the others")
     if not yes:
         click.echo(
             "nothing was changed: start one of those nodes if you still can; otherwise run this again with --yes"

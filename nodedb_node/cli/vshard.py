@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import click
 
+from nodedb_node.admin.orders import MoveVShard, Splitting
 from nodedb_node.cli.ask import Asked, asks_a_node
+from nodedb_node.cli.progress import wait_for_group, wait_for_move
 from nodedb_node.cli.status import bytes_text, table
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.placement.overview import VShardRow, busiest
@@ -31,6 +33,23 @@ def list_(top: int | None, **asked: str | None) -> int:
         click.echo(line)
     if missing := VSHARDS - len(found.vshards):
         click.echo(f"{missing} vShards are not shown because no leader reports them: see nodedb-node group list")
+    return Exit.OK.value
+
+
+@command.command("move")
+@click.argument("vshard", type=int)
+@click.option("--to", "target", type=int, required=True, metavar="NODE", help="the node that is to hold and lead it")
+@click.option("--no-wait", is_flag=True, help="return as soon as the move is recorded")
+@asks_a_node
+def move(vshard: int, target: int, no_wait: bool, **asked: str | None) -> int:
+    """Make VSHARD a pinned group of its own, which NODE holds and leads."""
+    of = Asked(**asked)
+    moving = of.order(MoveVShard(vshard, target), Splitting)
+    if moving.epoch and not no_wait:
+        wait_for_move(of, moving.group, target, moving.epoch)
+    if not no_wait:
+        wait_for_group(of, moving.group, target)
+    click.echo(f"vShard {vshard} is group {moving.group}")
     return Exit.OK.value
 
 

@@ -22,7 +22,7 @@ from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.membership.placement import EVERYWHERE
 from nodedb_node.membership.rules import Refused
-from nodedb_node.placement import overview, planner, table, tracker
+from nodedb_node.placement import overview, planner, splits, table, tracker
 from nodedb_node.placement.load import Meter
 from nodedb_node.placement.overview import Overview, VShardRow
 from nodedb_node.placement.shares import lacks_room
@@ -172,6 +172,29 @@ class Balancer:
         plan = planner.plan(found, self._limits, wall_s(), self._meter.costs, self._meter.hot)
         return overview.overview(found, groups, self._tracker.progress(found, time.monotonic()), plan)
 
+    async def move_vshard(self, vshard: int, target: int) -> Cluster:
+        """Records the splits and the move that give the vShard to the target, if that is able to take it."""
+        await self._reports.refresh()
+        found = self._survey()
+        size = sum(row.bytes for row in overview.vshard_rows(found) if row.vshard == vshard)
+
+        def decide(cluster: Cluster) -> Cluster:
+            wanted = splits.move_vshard(table.fitted(cluster, wall_s()), vshard, target, wall_s())
+            if wanted.moves != cluster.moves:
+                self._check_target(found, target, size)
+            return wanted
+
+        cluster = await self._membership.change_cluster(decide)
+        log.info("an operator moves a vShard", vshard=vshard, target=target)
+        return cluster
+
+    def _check_target(self, found: Survey, target: int, size: int) -> None:
+        host = found.hosts.get(target)
+        if host is None or not host.serves:
+            raise Refused(f"node {target} does not answer or is still starting: start it, or choose another")
+        if why := lacks_room(host, size, self._limits):
+            raise Refused(f"{why}: make room there, or choose another node")
+
     async def move(self, group: int, source: int, target: int) -> Cluster:
         """Records an operator's move, if the target is able to take it."""
         await self._reports.refresh()
@@ -179,13 +202,8 @@ class Balancer:
 
         def decide(cluster: Cluster) -> Cluster:
             wanted = table.move_by_hand(cluster, group, source, target, wall_s())
-            if wanted == cluster:
-                return cluster
-            host = found.hosts.get(target)
-            if host is None or not host.serves:
-                raise Refused(f"node {target} does not answer or is still starting: start it, or choose another")
-            if why := lacks_room(host, found.groups[group].bytes, self._limits):
-                raise Refused(f"{why}: make room there, or choose another node")
+            if wanted != cluster:
+                self._check_target(found, target, sum(one.bytes for one in found.groups if one.number == group))
             return wanted
 
         cluster = await self._membership.change_cluster(decide)

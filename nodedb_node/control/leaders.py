@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from nodedb_node.control.memory import Memory
 from nodedb_node.host.boot import Boot
-from nodedb_node.ids import Process
+from nodedb_node.ids import Group, Process
 from nodedb_node.native import page, shm
+from nodedb_node.native.metrics import read_splits
 from nodedb_node.routing.partition import groups_of_worker
-from nodedb_node.routing.table import Leader, led
+from nodedb_node.routing.table import Leader, after_splits, led
 
 NOBODY = Leader(0, 0)
 
@@ -25,11 +26,25 @@ class Leaders:
         self._groups = {
             Process(worker + 1): groups_of_worker(worker, boot.groups, boot.workers) for worker in range(boot.workers)
         }
+        self.splits: dict[int, int] = {}  # those that workers know of: the first vShard of each child
         self._known: dict[int, Leader] = {}
         self._routes = page.Page(self._shared).routes()
 
+    def look_at_splits(self) -> None:
+        """Publishes the splits that workers have learned of."""
+        new = {}
+        for process, groups in self._groups.items():
+            for child, first in read_splits(self._shared.metrics(process)).items():
+                if child not in self.splits:
+                    self.splits[child] = new[child] = first
+                    groups.append(Group(child))
+        if new:
+            self._routes = after_splits(self._routes, new)
+            page.write(self._shared, self._routes)
+
     def look(self) -> None:
         """Publish what changed; cheap while nothing did."""
+        self.look_at_splits()
         changed = {}
         for process, groups in self._groups.items():
             if self._shared.info(process).state != shm.READY:

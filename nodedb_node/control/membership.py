@@ -30,7 +30,7 @@ from nodedb_node.membership.cluster import Cluster, Node
 from nodedb_node.membership.documents import Members, Replaced, Token
 from nodedb_node.membership.placement import holders
 from nodedb_node.membership.rules import Refused
-from nodedb_node.placement import table
+from nodedb_node.placement import splits, table
 
 T = TypeVar("T")
 AGAIN_S = 0.05
@@ -56,6 +56,7 @@ class Membership:
         self.host: Callable[[str], str] = lambda known: known  # of this node, if it listens on all addresses
         self.cluster = None if boot.cluster is None else places.applied(boot.cluster)  # every node where it is now
         self.left = False
+        self.splits: dict[int, int] = {}  # that its workers have applied, or are to: first vShard by child
         self._boot, self._users, self._places = boot, users, places
         self.changed: Callable[[Cluster], None] = lambda _: None  # set afterwards: it may need this object
         gathers = self.cluster is not None and self.me.number in self.cluster.gathering
@@ -70,13 +71,15 @@ class Membership:
         found = self._documents.read(documents.MEMBERS, Members)
         if found and self.cluster and found.cluster.epoch < self.cluster.epoch:
             if len(self.cluster.nodes) == 1:
-                return Members(self.cluster)  # it was recovered: nobody is left who could know more
+                return Members(
+                    splits.including(self.cluster, self.splits)
+                )  # it was recovered: nobody is left who could know more
             raise Behind("this node has not caught up with the cluster yet: try again in a moment, or ask another one")
         if found is None or len(found.cluster.nodes) == 1:
             alone = found is not None or self.cluster is None or len(self.cluster.nodes) == 1
             cluster = self._alone() if alone else self.cluster
             assert cluster is not None
-            found = Members(cluster, found.tokens if found else ())
+            found = Members(splits.including(cluster, self.splits), found.tokens if found else ())
         return found
 
     @property
@@ -152,7 +155,7 @@ class Membership:
                 why = str(error)
                 await asyncio.sleep(AGAIN_S)
                 continue
-            wanted = decide(members)
+            wanted = decide(replace(members, cluster=splits.including(members.cluster, self.splits)))
             if wanted == members:
                 return members
             fitted = table.fitted(wanted.cluster, wall_s())
@@ -169,6 +172,11 @@ class Membership:
     async def change_cluster(self, decide: Callable[[Cluster], Cluster]) -> Cluster:
         """As `change`, for a decision that does not concern tokens."""
         return (await self.change(lambda members: replace(members, cluster=decide(members.cluster)))).cluster
+
+    async def look_at_splits(self) -> None:
+        """Adds splits that the list lacks, because a node joined before this one's workers had all recovered."""
+        if self.cluster is not None and max(self.splits, default=0) >= self.cluster.count:
+            await self.change(lambda members: members)
 
     async def announce(self) -> None:
         """Tell the others where this node is, if it started at other ports or another address than they know."""

@@ -22,12 +22,15 @@ from nodedb_node.admin.orders import (
     Gather,
     ListTokens,
     MoveGroup,
+    MoveVShard,
     Moving,
     Pause,
     Places,
     Remove,
     Resume,
     RevokeToken,
+    SplitGroup,
+    Splitting,
     Token,
     Tokens,
     Transfer,
@@ -35,10 +38,11 @@ from nodedb_node.admin.orders import (
 )
 from nodedb_node.control.joinserver import JoinServer
 from nodedb_node.control.membership import Membership, wall_s
+from nodedb_node.control.splitting import Splits
 from nodedb_node.host.boot import Boot
 from nodedb_node.ids import CONTROL
 from nodedb_node.membership.rules import USES_MAX, Refused
-from nodedb_node.placement import table
+from nodedb_node.placement import splits, table
 from nodedb_node.transport import board
 
 if TYPE_CHECKING:
@@ -59,9 +63,10 @@ class Orders:
         joining: JoinServer,
         levels: Callable[[], Mapping[int, int]],
         balancer: Callable[[], Balancer | None],
+        splitting: Splits,
     ) -> None:
         """levels: of each node that answers, by its number. balancer: None while the node is alone."""
-        self._balancer = balancer
+        self._balancer, self._splitting = balancer, splitting
         self._boot, self._membership, self._joining, self._levels = boot, membership, joining, levels
 
     async def carry_out(self, order: AnyOrder) -> Struct:
@@ -95,6 +100,10 @@ class Orders:
                 await self._membership.lead(order.group, order.node)
             case MoveGroup():
                 return await self._move(order)
+            case SplitGroup(group, at):
+                return Splitting(await self._splitting.split(group, at))
+            case MoveVShard():
+                return await self._move_vshard(order)
             case CancelMove(group):
                 await self._membership.change_cluster(lambda cluster: table.cancel(cluster, group, wall_s()))
             case Unpin(group):
@@ -103,11 +112,20 @@ class Orders:
                 await self._membership.change_cluster(lambda cluster: table.pause(cluster, paused))
         return Done()
 
-    async def _move(self, order: MoveGroup) -> Moving:
+    def _needs_balancer(self) -> Balancer:
         balancer = self._balancer()
         if balancer is None:
             raise Refused("this node is alone: join other nodes first (nodedb-node token create)")
-        move = (await balancer.move(order.group, order.source, order.target)).move_of(order.group)
+        return balancer
+
+    async def _move_vshard(self, order: MoveVShard) -> Splitting:
+        cluster = await self._needs_balancer().move_vshard(order.vshard, order.target)
+        group = splits.group_of(cluster, order.vshard)
+        move = cluster.move_of(group)
+        return Splitting(group, move.epoch if move else 0)
+
+    async def _move(self, order: MoveGroup) -> Moving:
+        move = (await self._needs_balancer().move(order.group, order.source, order.target)).move_of(order.group)
         assert move is not None
         return Moving(move.epoch)
 

@@ -36,6 +36,7 @@ from nodedb_node.control.orders import Orders
 from nodedb_node.control.peersecurity import PeerSecurity, wall_s
 from nodedb_node.control.server import AdminServer
 from nodedb_node.control.sharedsecurity import SharedSecurity
+from nodedb_node.control.splitting import Splits
 from nodedb_node.control.subsystems import Subsystem, Subsystems
 from nodedb_node.control.usersync import UserSync
 from nodedb_node.errors import Exit, StartError
@@ -144,6 +145,9 @@ class Control:
         self._membership.host = lambda known: known if self._finder is None else self._finder.host(known)
         self._membership.changed = self._on_cluster
         self._users.lead = self._lead
+        self._leaders = Leaders(self._boot, self._memory)
+        self._splitting = Splits(self._membership, self._leaders, self._users.tell_splits, self._serves)
+        self._splitting.look()
         self._joining = JoinServer(self._boot, self._membership, self._certify)
         if self._membership.cluster is not None:
             self._on_cluster(self._membership.cluster)
@@ -171,7 +175,7 @@ class Control:
     def _on_cluster(self, cluster: Cluster) -> None:
         """There are other nodes, or others than before."""
         if self._reports is None:
-            self._look_at_leaders(asyncio.get_running_loop(), Leaders(self._boot, self._memory))
+            self._look_at_leaders(asyncio.get_running_loop(), self._leaders)
             self._reports = self._exchange_reports()
             self._balancer = self._balance(self._reports)
         assert self._balancer is not None
@@ -226,8 +230,14 @@ class Control:
         blocks = (self._memory.shared.metrics(Process(worker + 1)) for worker in range(self._boot.workers))
         return self._sources.holdings(self._users.worker_states, sum(block.store_data_bytes for block in blocks))
 
+    def _serves(self) -> bool:
+        return all(self._memory.life(Process(worker + 1)).state is State.READY for worker in range(self._boot.workers))
+
     async def _overview(self) -> Overview:
-        return await self._balancer.overview() if self._balancer else alone(self._membership.members.cluster)
+        if self._balancer:
+            return await self._balancer.overview()
+        self._splitting.look()
+        return alone(self._membership.members.cluster, self._leaders.splits)
 
     def _own_report(self) -> Report:
         own = next((node.report for node in self._document(usage=False).nodes if node.here), None)
@@ -264,6 +274,7 @@ class Control:
     async def _look_at_cluster(self) -> None:
         self._users.tick()
         await self._joining.look()
+        await self._membership.look_at_splits()
         if self._membership.cluster is None:
             return
         self._security.look()
@@ -319,7 +330,9 @@ class Control:
             measured=lambda: sources.facts(usage=True),
             document=self._document,
             loops=self._loops.all,
-            order=Orders(self._boot, self._membership, self._joining, self._levels, lambda: self._balancer).carry_out,
+            order=Orders(
+                self._boot, self._membership, self._joining, self._levels, lambda: self._balancer, self._splitting
+            ).carry_out,
             enter=Door(self._boot.door_fds[0]).enter,
             only_tls=self._boot.config.clients.tls == "only",
             placement=self._overview,
@@ -342,6 +355,7 @@ class Control:
             if self._finder is not None:
                 self._finder.tick()
             self._server.look()
+            self._splitting.look()
             if self._ticks % SAMPLE_TICKS == 0:
                 self._sample()
                 if self._reports is not None:

@@ -184,6 +184,12 @@ class UserSync:
         self._share()
         self._rings.publish()
 
+    def tell_splits(self, wanted: dict[int, int]) -> None:
+        """Tells the workers of a node without a cluster which splits to make."""
+        for worker in sorted(self._alive):
+            self._push(worker, documents.SPLITS, 0, msgspec.msgpack.encode(wanted))
+        self._rings.publish()
+
     def _read_log(self, worker: int, message: Message) -> None:
         asked = _decoded(message.data, messages.ReadLog)
         if asked.reset:

@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from nodedb_node.ids import NodeNumber
 from nodedb_node.membership import levels
-from nodedb_node.routing.partition import VSHARDS, vshards_of_group
+from nodedb_node.routing.partition import VSHARDS, ranges
 
 WORKERS_MAX = 64  # of one node
 REPLACE_AFTER_S = 600
@@ -101,7 +101,7 @@ class Cluster(Struct, frozen=True):
     """The facts that all nodes agree on."""
 
     cluster_id: str  # 32 hex digits
-    groups: int
+    groups: int  # that it was founded with
     workers: int  # of every node
     nodes: tuple[Node, ...]
     numbers: int = 0  # the highest that a node was ever given
@@ -117,11 +117,21 @@ class Cluster(Struct, frozen=True):
     undone: tuple[Undone, ...] = ()  # the latest ones
     pinned: tuple[int, ...] = ()  # groups that the planner moves only for a repair
     paused: bool = False  # the planner begins no steps for count and load
+    splits: tuple[int, ...] = ()  # the first vShard of each group from number `groups` on; some may be pending
+
+    @property
+    def count(self) -> int:
+        """The number of groups."""
+        return self.groups + len(self.splits)
+
+    @property
+    def children(self) -> dict[int, int]:
+        """The first vShard of each group that a split makes, by group number."""
+        return dict(enumerate(self.splits, self.groups))
 
     def ranges(self) -> list[tuple[int, int]]:
         """The first and the last vShard of each group, by group number."""
-        runs = (vshards_of_group(group, self.groups) for group in range(self.groups))
-        return [(run[0], run[-1]) for run in runs]
+        return [(run[0], run[-1]) for run in ranges(self.groups, self.children).values()]
 
     def bounds(self, node: Node) -> tuple[int, ...]:
         """The first vShard of each of the node's workers. A group runs in the worker that has its first vShard."""

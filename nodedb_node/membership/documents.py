@@ -33,6 +33,7 @@ REPLACE: Final = 20
 CLUSTER: Final = 21
 FIND_PLACES: Final = 22
 CHECK: Final = 23  # a Check or a Resume of admin/orders.py
+SPLITS: Final = 24  # those that a node without a cluster is to make: {child: first vShard}
 
 
 class Document(Struct, frozen=True, array_like=True):

@@ -71,8 +71,8 @@ def followers(cluster: Cluster, group: int) -> set[int]:
 
 def leaders(cluster: Cluster) -> list[int]:
     """The node that leads each group while every node is there."""
-    places = [place_of(cluster, group) for group in range(cluster.groups)]
-    asked = [cluster.leaders.get(group, 0) for group in range(cluster.groups)]
+    places = [place_of(cluster, group) for group in range(cluster.count)]
+    asked = [cluster.leaders.get(group, 0) for group in range(cluster.count)]
     return [named if named in place.holders else place.leader for named, place in zip(asked, places, strict=True)]
 
 

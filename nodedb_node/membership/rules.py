@@ -183,8 +183,8 @@ def upgraded(members: Members, told: Mapping[int, int]) -> Members:
 
 
 def check_group(cluster: Cluster, group: int) -> None:
-    if not 0 <= group < cluster.groups:
-        raise Refused(f"there is no group {group}: they are 0 to {cluster.groups - 1} (nodedb-node group list)")
+    if not 0 <= group < cluster.count:
+        raise Refused(f"there is no group {group}: they are 0 to {cluster.count - 1} (nodedb-node group list)")
 
 
 def moved(members: Members, node: Node) -> Members:

@@ -61,7 +61,7 @@ def carried_of(data: bytes, founders: Configuration) -> Carried:
 
 def carried(book: GroupBook, applied: int) -> Carried:
     """From the live book, for the next checkpoint: with the configuration in force at the entry it is cut at."""
-    if book.removed:
+    if book.removed or not book.known:
         return Carried(book.replica or 0, configuration=configurations.encode(Configuration()))
     term, vote, vote_replica = book.hard_state or (0, 0, 0)
     base = next(row for row in reversed(book.configs) if row.index <= applied)
@@ -164,6 +164,8 @@ def rewritten(group: int, log: Book, mark: tuple[int, int]) -> list[wal.Record]:
     A mark that the log does not have is a Reset's, of the same append: what it takes from the log is its own to say,
     and what the log has below it may be another history."""
     book = log.group(group)
+    if not book.known and not book.removed:
+        return []  # a child that has not begun here
     if book.removed:
         return [tombstone(group, ReplicaId(book.replica or 0)).rewritten()]
     rows = [wal.Record(wal.REPLICA, group, 0, book.replica or 0, b"\x01")]

@@ -212,6 +212,12 @@ class MultiRaft:
         self._touch(group)
         return self._rafts[group].campaign(now_us)
 
+    def announce_commit(self, group: GroupId) -> None:
+        """The members of a group that is led here hear of its commit now, not with its next entry."""
+        raft = self._rafts[group]
+        raft.sends_due = raft.changed = True
+        self._touch(group)
+
     def halt(self, group: GroupId, why: str) -> None:
         """The owner cannot go on with the group: it stops here, and leads no more."""
         self._rafts[group].halt(why)

@@ -40,6 +40,9 @@ class Departed:
         if group not in self.places:
             self._due[group] = now_us + REST_US
 
+    def is_clearing(self, group: GroupId) -> bool:
+        return not self.places.get(group, True)
+
     def renewed(self, group: GroupId) -> None:
         """Another replica has taken the place."""
         self._due.pop(group, None)

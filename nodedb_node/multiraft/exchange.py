@@ -65,7 +65,7 @@ class Exchange:
         """older: entries from the log's files, in the form of Machine.entries; none if some are gone."""
         self.service = Service(multi, self._serve)
         self.shared = self.service.groups
-        self.reset_turn = 0  # newest turn in which a group's log begins anew, behind a snapshot
+        self.reset_turn = 0  # newest turn in which a group's log begins anew, behind a snapshot or a split
         self._multi, self._machine, self._older = multi, machine, older
         self._members: Members | None = None
         self._out: dict[NodeNumber, list[LaneMessage]] = {}
@@ -102,8 +102,11 @@ class Exchange:
     def _configured(self, group: GroupId) -> None:
         raft = self._multi.glance(group)
         alone = raft.members.keys() == {self._multi.node} or (not raft.members and raft.halted)
-        if group in self.shared or alone:
-            return
+        if group not in self.shared and not alone:
+            self.share(group)
+
+    def share(self, group: GroupId) -> None:
+        """The group is served as one with members elsewhere from now on."""
         assert self._machine is not None, "this process has no part for groups with other members"
         self._machine.share(group, True)
         self.service.add(group)

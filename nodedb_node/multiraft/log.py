@@ -18,34 +18,35 @@ before: reads rest on that.
 
 import errno
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 from nodedb_node import log
 from nodedb_node._native import ffi, lib
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.multiraft import books
 from nodedb_node.multiraft.bundle import Bundles
+from nodedb_node.multiraft.children import Children, Owner
 from nodedb_node.multiraft.commits import Commits
-from nodedb_node.multiraft.core import MultiRaft
 from nodedb_node.multiraft.departed import Departed
-from nodedb_node.multiraft.exchange import Exchange, Machine, Members
+from nodedb_node.multiraft.exchange import Exchange, Members
 from nodedb_node.multiraft.figures import Figures
-from nodedb_node.multiraft.messages import LaneAck, LaneHeartbeat, LaneMessage, Turn
+from nodedb_node.multiraft.messages import LaneAck, LaneHeartbeat, LaneMessage
 from nodedb_node.multiraft.older import Apply, OlderEntries
-from nodedb_node.multiraft.rows import Rows, joined, mixed, picked
+from nodedb_node.multiraft.parts import END_WAIT_MS, Parts, append_and_wait
+from nodedb_node.multiraft.rows import Rows, joined, of_turn, picked
 from nodedb_node.multiraft.snapshot import messages as snapshot
 from nodedb_node.multiraft.snapshot.executor import SnapshotExecutor
-from nodedb_node.multiraft.snapshot.work import Clear, SnapshotDisk
+from nodedb_node.multiraft.snapshot.work import Clear
+from nodedb_node.multiraft.splits import Pairs
 from nodedb_node.native import wal
 from nodedb_node.native.engine import TEXT_CLUSTERDOWN, TEXT_DEPOSED, TEXT_HALTED, TEXT_OVERLOAD
 from nodedb_node.native.wake import Left, Wake
-from nodedb_node.native.wal import GROUPS_MAX, Book, Record
-from nodedb_node.native.walio import Io, IoStats, Walio
+from nodedb_node.native.wal import GROUPS_MAX, Record
+from nodedb_node.native.walio import IoStats, Walio
 from nodedb_node.raft.core import Raft
 from nodedb_node.raft.messages import (
     LEADER,
     NOBODY,
-    Append,
     AppendEntries,
     Busy,
     ConfigChange,
@@ -63,32 +64,14 @@ from nodedb_node.raft.messages import (
 )
 from nodedb_node.raft.quorum import EVERYTHING
 from nodedb_node.rpc.messages import Type
-from nodedb_node.storage.directory import Segments
-from nodedb_node.storage.segments import SegmentBook
 
 SLOW_APPEND_US = 1_000_000
-END_WAIT_MS = 30_000
 SNAPSHOT_US = 2_000  # of snapshots' work on disk and store before clients have their turn
 CATCH_UP_US = 5_000  # in one go, of committed entries that are read from the files
 IDLE_STEP_US = 50  # a step of less did nothing but look
 DISK_HANGS_US, DISK_LOOK_S = 30_000, 0.02  # an append this old keeps snapshots waiting, which look so often
 CHECKPOINT_LOOK_S = 0.005  # how often a cut or an install looks whether the checkpoint it waits for has ended
 MEMBERS_BYTES_MAX = 1 << 30  # of closed segments: beyond it nothing is kept for members that are behind
-
-
-class Parts(NamedTuple):
-    """The parts that a start made ready."""
-
-    source: Segments
-    io: Io
-    book: Book
-    segments: SegmentBook
-    multi: MultiRaft
-    groups: list[GroupId]
-    last: dict[int, int]  # highest index that the log ever held, by group
-    snapshots: SnapshotDisk | None  # None: this process keeps no store (a tool, a test)
-    machine: Machine | None  # None: no group has members elsewhere
-    gone: Sequence[GroupId] = ()  # groups whose replica left, with its rows
 
 
 class RaftLog:
@@ -136,8 +119,15 @@ class RaftLog:
         self._wants_checkpoint = False
         self._early: dict[GroupId, tuple[NodeNumber, AppendEntries]] = {}  # for replicas that cannot begin yet
         self._departed = Departed(parts.multi, parts.machine, self._clear, parts.gone)
+        self.children = self._children_of(parts)
         self.wake = self._wake_of(parts)  # runs the log while it is lent
         self.lent = False
+
+    def _children_of(self, parts: Parts) -> Children | None:
+        if parts.machine is None or parts.splits is None:
+            return None
+        lent = (parts.multi, parts.book, self._exchange, parts.groups, self._write_first, self._clear)
+        return Children(Owner(*lent, self._departed.is_clearing, self._now_us), parts.machine, parts.splits)
 
     def _wake_of(self, parts: Parts) -> Wake | None:
         if parts.machine is None or not isinstance(parts.io, Walio):
@@ -302,15 +292,54 @@ class RaftLog:
             self._older.apply_some()
             if self._now_us() >= until_us:
                 break
+        self._take_splits()
         return self._give()
 
     def applied(self) -> None:
         """The engine has applied what reap or commits gave last."""
         self._commits.applied()
+        self._take_splits()
 
     def _give(self) -> tuple[Any, int]:
         self._exchange.keep()
         return self._commits.give()
+
+    # ---- splits ----
+
+    @property
+    def groups(self) -> Sequence[GroupId]:
+        """The worker's groups. Splits add to this list."""
+        return self._groups
+
+    def split(self, child: int, first: int) -> bool:
+        """Has the engine gather a split; False: not here, or not now. Ask when no append is in flight."""
+        self.take_back()
+        self._settle()
+        return self.children is not None and self.children.propose(child, first)
+
+    def hear_splits(self, told: Pairs) -> None:
+        self.take_back()
+        if self.children is not None:
+            self.children.hear(told)
+
+    def _take_splits(self) -> None:
+        """Begins the children of the splits that the engine has applied."""
+        while self.children is not None and (split := self.children.engine.next()):
+            self.take_back()
+            self._settle()
+            for member, message in self.children.begin(split):
+                self.step(member, [message])
+            self._take_turns(self._now_us(), None)
+            # Commands of a group without other members cannot wait for a leader, so it has one before the next turn.
+            while split.child not in self._exchange.shared and (self.busy or self._waiting or self._rest):
+                self._drain()
+                self._write()
+
+    def _write_first(self, records: list[Record]) -> None:
+        self._take_turns(self._now_us(), None)
+        array, keep = wal.records_array(records)
+        self._waiting.append(Rows(array, len(records), keep))
+        self._turn = self._exchange.reset_turn = self._multi.open_turn()
 
     # ---- members elsewhere ----
 
@@ -349,6 +378,8 @@ class RaftLog:
         self.take_back()
         now_us = self._now_us()
         known = self._multi.groups()
+        if self.children is not None:
+            messages = [row for row in messages if self.children.takes(member, row)]
         for message in messages:
             if type(message) is not AppendEntries or message.group not in known:
                 continue
@@ -377,7 +408,8 @@ class RaftLog:
     def step_bulk(self, member: NodeNumber, messages: Sequence[snapshot.Message]) -> None:
         self.take_back()
         now_us = self._now_us()
-        messages = [message for message in messages if message.group not in self._departed.places]
+        absent = self._departed.places.keys() | (self.children.dormant if self.children else set())
+        messages = [message for message in messages if message.group not in absent]
         self._multi.step_bulk(now_us, member, messages)
         self._take_turns(now_us, None)
 
@@ -386,6 +418,8 @@ class RaftLog:
         for commits afterwards."""
         self.take_back()
         assert not self.busy and self._own_turn is None
+        if self.children is not None and self.children.engine.is_splitting(group):
+            return Busy("the group is splitting")
         now_us = self._now_us()
         self._settle()
         self._take_turns(now_us, None)
@@ -454,8 +488,8 @@ class RaftLog:
         checkpoint has yet to hold what that one applied."""
         raft = self._multi.raft(group)
         applied = raft.applied
-        if not self._departed.places.get(group, True):
-            return False  # its rows are being deleted
+        if self._departed.is_clearing(group):
+            return False
         if self.busy or self._commits.waits(group) or applied > self._covered.get(group, 0):
             self._wants_checkpoint = self._wants_checkpoint or applied > self._covered.get(group, 0)
             return False
@@ -485,7 +519,7 @@ class RaftLog:
     def _clean_up(self, now_us: int) -> None:
         """Replicas that left for good get their tombstones, and give their rows back."""
         for group in self._departed.due(now_us):
-            if not self._commits.waits(group):
+            if not self._commits.waits(group) and self._is_settled:
                 self._take_turns(now_us, None)  # the records that it has still to write stand before it
                 array, keep = wal.records_array([books.tombstone(group, self._multi.raft(group).replica)])
                 self._waiting.append(Rows(array, 1, keep))
@@ -526,6 +560,7 @@ class RaftLog:
         for group in self._groups:
             if group not in self.halted and (index := stopped_at(group)):
                 self.stop(group, index)
+        self._take_splits()
 
     def tick(self) -> None:
         """A few times a second: Raft's deadlines, compaction of an idle log, and a word about a slow disk."""
@@ -546,6 +581,8 @@ class RaftLog:
                 self._take_early()
             if self._departed and not self.busy:
                 self._clean_up(now_us)
+            if self.children is not None and not self.busy:
+                self.children.look()
         if self._kept_to and not self._compact_to and self.nospace():
             self._compact_to = self._kept_to
         if not self.busy:
@@ -605,30 +642,13 @@ class RaftLog:
                 assert self._executor is not None, "snapshots need a store"
                 self._executor.take(turn.work)
             if turn.records:
-                self._waiting.append(self._rows(turn, own))
+                self._waiting.append(of_turn(turn, own))
             for group, first, last in turn.committed:
                 self._committed(group, first, last)
             for group, event in turn.events:
                 self._tell(group, event)
         if number != self._turn:
             self._look_who_is_alone()
-
-    def _rows(self, turn: Turn, own: Rows | None) -> Rows:
-        """The turn's records as the log writes them; the engine's array as it is, when there is nothing else."""
-        if own is not None and all(type(row.record) is Append for row in turn.records):
-            entries = [entry for row in turn.records if type(row.record) is Append for entry in row.record.entries]
-            if len(entries) == own.n and all(type(entry.data) is int for entry in entries):
-                return own
-        rows: list[Record | int] = []
-        for row in turn.records:
-            if type(row.record) is Append and any(type(entry.data) is int for entry in row.record.entries):
-                rows += [
-                    entry.data if type(entry.data) is int else books.entry(row.group, index, entry)
-                    for index, entry in enumerate(row.record.entries, row.record.first)
-                ]
-            else:
-                rows += books.written(row.group, row.record)
-        return mixed(rows, own)
 
     def _committed(self, group: int, first: int, last: int) -> None:
         """Note the engine's part of first..last in the commits; the rest is applied from the log."""
@@ -665,6 +685,8 @@ class RaftLog:
             self._halt(GroupId(group), event.why)
         elif isinstance(event, QuarantineChanged) and group in self._exchange.shared:
             log.warning("group in quarantine" if event.on else "group is whole again", group=group, why=event.why)
+            if self.children is not None and not event.on:
+                self.children.left_quarantine(GroupId(group))
         elif isinstance(event, QuarantineChanged) and event.on:
             self._halt(GroupId(group), f"{event.why}; there is no other replica to refill it")
         elif isinstance(event, Removed):
@@ -806,12 +828,19 @@ class RaftLog:
         return books.carried_bytes(books.carried(self._book.group(group), applied))
 
     def may_checkpoint(self) -> bool:
-        """No snapshot was installed that the log does not know durably yet: a checkpoint would forget it."""
+        """The log durably knows of every installed snapshot and every child: a checkpoint may not be ahead of it."""
+        self._take_splits()  # a turn in C may have applied one a moment ago
         return self._exchange.reset_turn <= self._turn_durable
 
     def wants_checkpoint(self) -> bool:
-        """A member needs a snapshot, and the last checkpoint ends before the log begins; or a new replica waits."""
-        return self._wants_checkpoint or (self._executor is not None and self._executor.wants_checkpoint())
+        """A member needs a snapshot, and the last checkpoint ends before the log begins; or a new replica or a split
+        waits."""
+        waits = self._wants_checkpoint or not self._is_settled
+        return waits or (self._executor is not None and self._executor.wants_checkpoint())
+
+    @property
+    def _is_settled(self) -> bool:
+        return self.children is None or self.children.settled
 
     def inflight_us(self) -> int:
         return self._io.inflight_us()
@@ -863,11 +892,3 @@ class RaftLog:
         array, keep = wal.records_array([Record(wal.MARK)])
         append_and_wait(self._io, array, 1, self._source.path)
         del keep
-
-
-def append_and_wait(io: Io, records: Any, n: int, path: str) -> None:
-    """One append of the start or the end, until it is durable."""
-    if not io.append(records, n, True):
-        raise OSError(errno.ENOSPC, "no disk space for the log; free some and start again", path)
-    if not io.wait(END_WAIT_MS):
-        raise OSError(errno.ETIMEDOUT, "the disk does not answer", path)

@@ -9,8 +9,11 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from nodedb_node._native import ffi
+from nodedb_node.multiraft import books
+from nodedb_node.multiraft.messages import Turn
 from nodedb_node.native import wal
 from nodedb_node.native.wal import Record
+from nodedb_node.raft.messages import Append
 
 
 class Rows(NamedTuple):
@@ -53,3 +56,21 @@ def mixed(rows: list[Record | int], own: Rows | None) -> Rows:
             assert own is not None
             array[i] = own.array[row]
     return Rows(array, len(rows), keep)
+
+
+def of_turn(turn: Turn, own: Rows | None) -> Rows:
+    """The turn's records as the log writes them; the engine's array as it is, when there is nothing else."""
+    if own is not None and all(type(row.record) is Append for row in turn.records):
+        entries = [entry for row in turn.records if type(row.record) is Append for entry in row.record.entries]
+        if len(entries) == own.n and all(type(entry.data) is int for entry in entries):
+            return own
+    rows: list[Record | int] = []
+    for row in turn.records:
+        if type(row.record) is Append and any(type(entry.data) is int for entry in row.record.entries):
+            rows += [
+                entry.data if type(entry.data) is int else books.entry(row.group, index, entry)
+                for index, entry in enumerate(row.record.entries, row.record.first)
+            ]
+        else:
+            rows += books.written(row.group, row.record)
+    return mixed(rows, own)

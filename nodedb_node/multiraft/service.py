@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.multiraft.core import MultiRaft
 from nodedb_node.multiraft.messages import LaneAck, LaneMessage, Turn
+from nodedb_node.native.wal import GROUPS_MAX
 from nodedb_node.raft.messages import LEADER, NOBODY, Micros, RoleChanged, TimeoutNow, TransferEnded
 
 Serve = Callable[[int, bool, Micros, int, int], None]
@@ -55,8 +56,8 @@ class Service:
         self._stale |= self.groups
 
     def led_by(self, group: GroupId, term: int, member: NodeNumber) -> None:
-        """A member says so of itself."""
-        if group in self.groups and term >= self._elsewhere.get(group, (0, NOBODY))[0]:
+        """A member says so of itself, perhaps of a group whose split is not known here yet."""
+        if group < GROUPS_MAX and term >= self._elsewhere.get(group, (0, NOBODY))[0]:
             self._elsewhere[group] = term, member
             self._stale.add(group)
 

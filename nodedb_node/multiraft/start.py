@@ -15,15 +15,19 @@ from typing import Any, NamedTuple
 
 from msgspec import Struct
 
+from nodedb_node._native import ffi
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.ids import GroupId, NodeNumber
-from nodedb_node.multiraft import books
+from nodedb_node.multiraft import books, splits
 from nodedb_node.multiraft.core import MultiConfig, MultiRaft
 from nodedb_node.multiraft.exchange import Machine
-from nodedb_node.multiraft.log import Parts, RaftLog, append_and_wait
+from nodedb_node.multiraft.log import RaftLog
 from nodedb_node.multiraft.older import Apply
+from nodedb_node.multiraft.parts import Parts, append_and_wait
 from nodedb_node.multiraft.snapshot.work import SnapshotDisk
+from nodedb_node.multiraft.splits import SplitTable
 from nodedb_node.native import wal
+from nodedb_node.native.splits import SplitEngine, child_of
 from nodedb_node.native.wal import Book, Record
 from nodedb_node.native.walio import Io, IoConfig
 from nodedb_node.raft import configuration as configurations
@@ -76,6 +80,7 @@ def open_log(
     sync_us: Any = None,
     snapshots: SnapshotDisk | None = None,
     machine: Machine | None = None,
+    table: SplitTable | None = None,
 ) -> RaftLog:
     """Recover the log of these groups, open it, and lead those that nobody else is a member of. The entries of such a
     group behind held[group].index are handed to apply(records, n) at once, those of the others once they are committed.
@@ -85,7 +90,7 @@ def open_log(
     try:
         recovered = recovery.recover(source)
         try:
-            opened = _open(recovered, config, held, apply, now_us, sync_us, snapshots, machine)
+            opened = _open(recovered, config, held, apply, now_us, sync_us, snapshots, machine, table)
         except BaseException:
             recovered.close()
             raise
@@ -106,6 +111,7 @@ def _open(
     sync_us: Any,
     snapshots: SnapshotDisk | None,
     machine: Machine | None,
+    table: SplitTable | None,
 ) -> RaftLog:
     """Takes the book over."""
     gone = {group for group in held if recovered.book.group(group).removed}
@@ -131,9 +137,13 @@ def _open(
         if (machine is None or config.members == (config.node,)) and len(alone) < len(held):
             group = min(held.keys() - alone.keys())
             raise LogTooNew(recovered.source.path, f"group {group} has other voters than this node")
-        after = {group: row.index if group in alone else EVERYTHING for group, row in held.items()}
-        after |= dict.fromkeys(gone, EVERYTHING)
-        recovery.replay(recovered, after, _noting(apply, halts))
+        born = _born(book, held) if table is not None else {}
+        after = dict.fromkeys([*held, *gone, *born], EVERYTHING)
+        recovery.replay(recovered, after | {group: row.index for group, row in alone.items()}, _noting(apply, halts))
+        if table is not None and machine is not None:
+            children = _Children(recovered, io, config, SplitEngine(machine.handle), table, _noting(apply, halts))
+            children.begin(held, alone, born)
+            promised |= born.keys()
         replayed = sum(_data_entries(book, group, row.index) for group, row in alone.items())
         restored = _restored(book, alone, config, halts)
         for group in held.keys() - alone.keys():
@@ -144,13 +154,83 @@ def _open(
         multi = MultiRaft(_multi(config), restored, random.Random(), config.began_us or now_us())
         left = [GroupId(group) for group in sorted(gone)]
         groups = [*map(GroupId, held), *left]
-        parts = Parts(recovered.source, io, book, segments, multi, groups, last, snapshots, machine, left)
+        parts = Parts(recovered.source, io, book, segments, multi, groups, last, snapshots, machine, left, table)
         opened = RaftLog(parts, apply, now_us, replayed)
         opened.lead()
         return opened
     except BaseException:
         io.close()
         raise
+
+
+def _born(book: Book, held: Mapping[int, Held]) -> dict[int, int]:
+    """Children that are in the log but in no checkpoint, each with the index of its split: its log begins there."""
+    found = ((group, book.group(group)) for group in range(wal.GROUPS_MAX) if group not in held)
+    return {group: row.compact_index for group, row in found if row.known and not row.removed and row.compact_index}
+
+
+class _Children(NamedTuple):
+    """Begins the children of splits that no checkpoint holds. A child's rows are what the parent's log makes of them,
+    so the parent is applied up to the split before any entry of the child."""
+
+    recovered: Recovered
+    io: Io
+    config: LogConfig
+    engine: SplitEngine
+    table: SplitTable
+    apply: Callable[[Any, int], None]
+
+    def begin(self, held: dict[int, Held], alone: dict[int, Held], born: Mapping[int, int]) -> None:
+        """Adds the children to `held` and `alone`, and advances the parents in `held` that it applies entries of."""
+        self._take_applied(held, alone)
+        for child, index in sorted(born.items(), key=lambda row: row[1]):
+            if child not in held:
+                self._apply_parent(held, child, index)
+                self._take_applied(held, alone)
+            if child not in held:
+                what = f"group {child} began at entry {index} of another group, and that entry cannot be applied"
+                raise LogDamaged(self.recovered.source.path, 0, what)
+
+    def _apply_parent(self, held: dict[int, Held], child: int, index: int) -> None:
+        """The child's first records prove that its split is committed, even before a leader says so."""
+        book, part = self.recovered.book, self.recovered.source.part
+        for group, row in held.items():
+            if not row.index < index <= book.group(group).last or book.entry(group, index).kind != wal.DATA:
+                continue
+            array, _, _payloads = book.read(group, index, index, part)
+            if child_of(bytes(ffi.buffer(array[0].data, array[0].len))) != child:
+                continue
+            first = row.index + 1
+            while first <= index:
+                array, n, _payloads = book.read(group, first, index, part)
+                self.apply(array, n)
+                first += n
+            held[group] = Held(index, book.entry(group, index).term)
+            return
+
+    def _take_applied(self, held: dict[int, Held], alone: dict[int, Held]) -> None:
+        book = self.recovered.book
+        while split := self.engine.next():
+            child, parent = split.child, book.group(split.parent)
+            self.table.own[child] = split.first
+            if not book.group(child).known:
+                if split.parent not in alone and not splits.is_member(split, parent, self.config.node):
+                    self.engine.empty(child)
+                    continue
+                records, _ = splits.inherited(split, parent, parent.quarantined)
+                _append(self.io, records, self.recovered.source.path)
+                _note(book, self.io, records)
+            held[child] = Held(split.at, split.term)
+            if self.config.forsakes_others or _is_alone(book, child, self.config.node):
+                alone[child] = held[child]
+                self._replay(child, split.at)
+
+    def _replay(self, child: int, index: int) -> None:
+        book = self.recovered.book
+        while index < book.group(child).last:
+            array, n, _payloads = book.read(child, index + 1, book.group(child).last, self.recovered.source.part)
+            self.apply(array, n)
+            index += n
 
 
 def _without_rows(

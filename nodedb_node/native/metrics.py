@@ -100,6 +100,7 @@ class GroupRow(Struct, frozen=True):
     reason: int
     commands: int = 0
     spare: int = 0  # 1 + how many more members may fail; 0 = it is not led here
+    start: int = 0  # its first vShard if a split made it
     why: str = ""
 
 
@@ -244,3 +245,10 @@ def _halts(raw: bytes | memoryview) -> Iterator[tuple[int, str]]:
         if held:
             text = bytes(raw[at + _WHY_AT : at + _HALT_BYTES])
             yield group, text.partition(b"\0")[0].decode(errors="replace")
+
+
+def read_splits(metrics: Any) -> dict[int, int]:
+    """The first vShard of each group that the worker knows a split has made, by group number."""
+    words = memoryview(ffi.buffer(metrics.groups)).cast("Q")
+    starts = words[ffi.offsetof("nd_group_row", "start") // 8 :: _GROUP_WORDS].tolist()
+    return {group: start for group, start in enumerate(starts) if start} if any(starts) else {}

@@ -38,6 +38,7 @@ class GroupCut(NamedTuple):
 
 
 GROUP_STATE_BYTES_MAX = 1 << 20
+SPLITS_HEADER: int = lib.ND_STORE_SPLITS  # in place of a group's number
 
 
 def check(code: int, what: str) -> int:
@@ -83,8 +84,10 @@ class Store:
         """`late`: nothing that is installed is synced until this is called again without it, which syncs everything."""
         check(lib.nd_store_sync_late(self.handle, late), "sync of the store")
 
-    def own(self, vshard: int, group: int) -> None:
-        check(lib.nd_store_own(self.handle, vshard, group), f"vShard {vshard}")
+    def own(self, vshard: int, group: int, founder: int | None = None) -> None:
+        """founder: the group that had the vShard before any split, if that is another."""
+        founder = group if founder is None else founder
+        check(lib.nd_store_own_split(self.handle, vshard, founder, group), f"vShard {vshard}")
 
     def group(self, group: int) -> GroupHeader:
         """The group's header in the last synced checkpoint."""

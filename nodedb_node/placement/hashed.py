@@ -33,7 +33,7 @@ def plan(cluster: Cluster, lost: frozenset[int]) -> Plan:
     whole = [node for node in staying if node.number not in lost]
     chosen = whole if len(whole) >= cluster.replicas else staying
     ids = tuple(sorted((node.number, node.node_id) for node in chosen))
-    return _plan(ids, cluster.groups, cluster.replicas, cluster.level >= levels.BALANCED)
+    return _plan(ids, cluster.count, cluster.replicas, cluster.level >= levels.BALANCED)
 
 
 @lru_cache(maxsize=8)

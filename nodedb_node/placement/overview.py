@@ -5,7 +5,7 @@ The fields of `GroupRow` and `Status` are those of `group list --json` and `plac
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 
 from msgspec import Struct
 
@@ -130,7 +130,7 @@ def vshard_rows(survey: Survey, idle: bool = True) -> list[VShardRow]:
         if group.leader and group.state is not None:
             price = prices.get(group.number, Cost()).lead
             measured = zip(group.state.bytes, group.state.commands_per_second, strict=True)
-            for vshard, (size, rate) in enumerate(measured, group.first):
+            for vshard, (size, rate) in zip(range(group.first, group.last + 1), measured, strict=False):
                 if rate or idle:
                     rows.append(VShardRow(vshard, group.number, group.leader, size, rate, round(rate * price, 3)))
     return sorted(rows, key=lambda row: row.vshard)
@@ -141,9 +141,10 @@ def busiest(rows: Iterable[VShardRow], count: int) -> list[VShardRow]:
     return sorted(rows, key=lambda row: (-row.cores, -row.commands_per_second, -row.bytes))[:count]
 
 
-def alone(cluster: Cluster) -> Overview:
-    """The overview of a node without others."""
+def alone(cluster: Cluster, applied: Container[int] = ()) -> Overview:
+    """The overview of a node without others. applied: the children whose splits are done."""
     number = cluster.nodes[0].number
-    rows = tuple(GroupRow(group, run, number, (number,), (), False) for group, run in enumerate(cluster.ranges()))
+    leaders = [number if group < cluster.groups or group in applied else 0 for group in range(cluster.count)]
+    rows = tuple(GroupRow(at, run, leaders[at], (number,), (), False) for at, run in enumerate(cluster.ranges()))
     notes = ("this node is alone and leads every group",)
     return Overview(epoch=cluster.epoch, groups=rows, status=Status(False, True, ()), notes=notes)

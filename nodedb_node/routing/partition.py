@@ -1,10 +1,13 @@
 """The arithmetic that assigns vShards to groups, and groups to workers.
 
-Invariant: a group is a contiguous range of vShards, and a worker has a contiguous range of groups. So a worker covers
-one range of the key space, and splitting a group never moves a key to another worker. The number of groups is a power
-of two, fixed when the data directory is created. The vShards that a group owns after moves are recorded in its own log,
-not here.
+Invariant: a group is a contiguous range of vShards, and a worker has a contiguous range of groups. A data directory is
+created with a power of two of equal groups, its founding groups, and `groups` below is always their number. A split
+divides a group within its worker, so the founding groups alone decide which worker has a vShard. `ranges` gives the
+groups as they are after splits.
 """
+
+from collections.abc import Mapping
+from itertools import pairwise
 
 from nodedb_node.ids import Group, VShard, Worker
 
@@ -21,7 +24,7 @@ def default_groups(workers: int) -> int:
 
 
 def vshards_of_group(group: int, groups: int) -> range:
-    """The vShards of a group, in order."""
+    """The vShards that a founding group began with."""
     assert 0 <= group < groups <= VSHARDS
     per = VSHARDS // groups
     return range(group * per, (group + 1) * per)
@@ -46,3 +49,10 @@ def groups_of_worker(worker: int, groups: int, workers: int) -> list[Group]:
 
 def vshards_of_worker(worker: int, groups: int, workers: int) -> list[VShard]:
     return [VShard(v) for group in groups_of_worker(worker, groups, workers) for v in vshards_of_group(group, groups)]
+
+
+def ranges(groups: int, splits: Mapping[int, int]) -> dict[Group, range]:
+    """The vShards of each group, by ascending group number. splits: the first vShard of each later group."""
+    starts = {group: vshards_of_group(group, groups).start for group in range(groups)} | dict(splits)
+    stops = dict(pairwise([*sorted(starts.values()), VSHARDS]))
+    return {Group(group): range(start, stops[start]) for group, start in sorted(starts.items())}

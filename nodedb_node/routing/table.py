@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from nodedb_node.ids import Group, VShard, Worker
 from nodedb_node.membership.cluster import node_of
@@ -101,3 +102,15 @@ def slot_ranges(routes: Sequence[Route], node: int, worker: int) -> list[tuple[i
         else:
             ranges.append((first, last))
     return ranges
+
+
+def after_splits(now: Sequence[Route], splits: Mapping[int, int]) -> list[Route]:
+    """`now` with these splits, given as the first vShard of each child. A child has its parent's place at first."""
+    rows = list(now)
+    for child, first in splits.items():
+        parent = rows[first].group
+        for vshard in range(first, VSHARDS):
+            if rows[vshard].group != parent:
+                break
+            rows[vshard] = replace(rows[vshard], group=Group(child))
+    return rows

@@ -71,12 +71,12 @@ class Survey:
         try:
             for node, lane, address in self._lanes():
                 self._hub.meet(NodeId(node.node_id), lane, address)
-            while len(found) < self._cluster.groups and time.monotonic() < end:
+            while len(found) < self._cluster.count and time.monotonic() < end:
                 told = dict(zip(self._cluster.nodes, await self._ask_all(), strict=True))
                 self.silent = {node.number: why for node, why in told.items() if isinstance(why, str)}
                 if not self.silent:
                     rows = {node.number: row for node, row in told.items() if not isinstance(row, str)}
-                    left = [group for group in range(self._cluster.groups) if group not in found]
+                    left = [group for group in range(self._cluster.count) if group not in found]
                     found |= hashes.compare(rows, left)
                 await asyncio.sleep(AGAIN_S)
             return found

@@ -30,7 +30,7 @@ class Running:
     def document(self) -> Any:
         assert self.now < 10_000, "it waits for ever"
         replicas = [SimpleNamespace(group=group, applied=5) for group in range(self.held)]
-        return SimpleNamespace(groups=GROUPS, replicas=replicas)
+        return SimpleNamespace(groups=GROUPS, splits={}, replicas=replicas)
 
     def sleep(self, _: float) -> None:
         self.now += 1

@@ -85,6 +85,12 @@ class Checkers:
     def add_group(self, group: int, founders: Configuration) -> None:
         self.truths[group] = Truth(group, founders)
 
+    def add_child(self, group: int, parent: int, index: int, members: Configuration) -> None:
+        """A split made the group. Its log goes on from the parent's entry `index`."""
+        truth = self.truths[group] = Truth(group, members)
+        truth.committed = self.truths[parent].committed[: index + 1]
+        truth.committed_in, truth.chains = [0] * (index + 1), [0] * (index + 1)
+
     # ---- the log ----
 
     def appended(self, group: int, log: ReplicaLog, first: int, entries: Any) -> None:

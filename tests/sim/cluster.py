@@ -49,6 +49,8 @@ class Cluster:
     def __init__(self, world: World, spec: Spec) -> None:
         self.world, self.spec = world, spec
         self.checkers = Checkers()
+        self.splits: dict[int, tuple[int, int, int]] = {}  # applied somewhere; by child: parent, index, first vShard
+        self.wanted = 0  # the first vShard of the next child, once an operator has asked for one
         shape = spec.cluster
         self.network = Network(world, shape.nodes, Weather(*_values(spec.network)))
         self.clocks = {node: self._clock() for node in self.nodes}
@@ -83,7 +85,7 @@ class Cluster:
 
     @property
     def groups(self) -> range:
-        return range(1, self.spec.cluster.groups + 1)
+        return range(1, self.spec.cluster.groups + len(self.splits) + 1)
 
     def _found(self, group: int) -> None:
         shape = self.spec.cluster
@@ -276,6 +278,29 @@ class Cluster:
             victim = orders if orders is not None and self.world.chance(0.6) else process
             self.world.fault(f"crash.{what}")
             self.world.after(self.world.between(0, 3_000), self._end, victim, victim.life)
+
+    def split(self, child: int, parent: int, index: int, first: int, members: Configuration) -> None:
+        """A replica has applied a split."""
+        if child not in self.splits:
+            self.checkers.add_child(child, parent, index, members)
+            self.splits[child], self.caught_up[child], self.wanted = (parent, index, first), set(), 0
+        require(self.splits[child] == (parent, index, first), "one split", f"group {child} began twice")
+
+    def around_split(self, process: Process, point: str) -> None:
+        """The process has proposed or applied a split: it may end, or be cut off, a moment later."""
+        if self.crash_at(point):
+            self.world.fault(f"crash.{point}")
+            delay_us = self.world.between(0, 2_000)
+            if self.world.chance(0.5):
+                self.world.after(delay_us, self._end, process, process.life)
+            else:
+                self.world.after(delay_us, self._cut_off, process.node)
+
+    def _cut_off(self, node: int) -> None:
+        if self.crashing:
+            links = self.network.across({node})
+            self.network.block(links)
+            self.world.after(self.world.between(100_000, 2_500_000), self.network.unblock, links)
 
     def _end(self, process: Process, life: int) -> None:
         if process.alive and process.life == life:

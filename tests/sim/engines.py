@@ -2,6 +2,7 @@
 over several groups; its turns are the worker's (workers/shard/turn.py), on the log that the simulator has.
 
 What differs from a worker: its groups' logs are never compacted, so a new life and a new member begin with empty rows.
+A new life makes the children of splits again from their parents' logs.
 Invariants: the engine knows no time but the simulated one, and is told who leads a group before any message leaves that
 lets another be elected. After a claim nothing but the slice of its transaction changes a vShard.
 """
@@ -12,26 +13,32 @@ import shutil
 import socket
 import tempfile
 from collections import deque
+from collections.abc import Callable
 from functools import cache
 from typing import Any, Protocol
 from zlib import crc32
+
+import msgspec
 
 from nodedb_node._native import ffi, lib
 from nodedb_node.clocks.hlc import Hlc
 from nodedb_node.ids import Group, Worker
 from nodedb_node.membership import levels
+from nodedb_node.multiraft import splits
 from nodedb_node.multiraft.books import KIND_TO_WAL
 from nodedb_node.native import engine as native
 from nodedb_node.native import page, shm
 from nodedb_node.native.engine import Engine, EngineConfig
 from nodedb_node.native.page import Page
 from nodedb_node.native.ringset import NativeRingSet
+from nodedb_node.native.splits import SplitEngine
 from nodedb_node.native.store import Store, StoreConfig
 from nodedb_node.raft.messages import Append, Busy, NotLeader, Role, Transferring
-from nodedb_node.routing.partition import VSHARDS, group_of_vshard, vshards_of_group
+from nodedb_node.routing.partition import VSHARDS, group_of_vshard
 from nodedb_node.routing.table import Route
 from tests.sim.checkers import require
 from tests.sim.process import Process
+from tests.sim.replica import Log
 from tests.sim.store import Snapshot
 from workers.commands.table import build_cmdtab
 from workers.shard.turn import Turns
@@ -64,8 +71,8 @@ class Died(Exception):
 class Rows:
     """A group's part of the engine's rows, as checkers ask for it."""
 
-    def __init__(self, store: Store, vshards: list[int]) -> None:
-        """vshards: those that the run's keys are in."""
+    def __init__(self, store: Store, vshards: Callable[[], list[int]]) -> None:
+        """vshards: returns those of the group that the run's keys are in."""
         self.applied = self.chain = 0
         self.claims: dict[int, tuple[int, int]] = {}  # open ones, by vShard: transaction, hash of the rows
         self._store, self._vshards, self._claim = store, vshards, ffi.new("nd_claim *")
@@ -77,7 +84,7 @@ class Rows:
         """The entry is applied. Returns the claims that were open before."""
         before, claim, hashes = self.claims, self._claim, []
         self.applied, self.claims = index, {}
-        for vshard in self._vshards:
+        for vshard in self._vshards():
             hashes.append(self._store.hash(vshard))
             if lib.nd_claim_get(self._store.handle, vshard, claim) == 1 and claim.open:
                 self.claims[vshard] = (claim.last.epoch << 32 | claim.last.count, hashes[-1])
@@ -186,6 +193,7 @@ class EngineProcess(Process):
         self.remotes = {}
         self._calls_again = False
         self._refused_ticks = 0
+        self.splitting = SplitEngine(self.engine.handle)
         super().start()
         self.world.after(TICK_US, self._beat, self.life)
 
@@ -319,15 +327,78 @@ class EngineProcess(Process):
     # ---- logs and rows ----
 
     def new_store(self, group: int, configuration: bytes, snapshot: Snapshot | None = None) -> Any:
-        mine = vshards_of_group(group - 1, self.cluster.spec.cluster.groups)
-        return Rows(self._rows, [vshard for vshard in self.cluster.vshards if vshard in mine])
+        rows = Rows(self._rows, lambda: [v for v in self.cluster.vshards if v in self.splitting.rows(group - 1)])
+        if group in self.cluster.splits:
+            rows.follow(self.cluster.splits[group][1])
+        return rows
+
+    def _first_records(self, group: int, book: Any) -> Any:
+        """A child whose first records were lost begins again when its parent applies the split."""
+        if group in self.cluster.splits and not book.known:
+            self.present.pop(group, None)
+        return super()._first_records(group, book)
 
     def _add_group(self, now: int, group: int, replica: int, restored: Any) -> None:
         assert self.engine is not None
         self.engine.share(group - 1, True)
-        for index, entry in enumerate(self.logs[group].entries, 1):
+        for index, entry in enumerate(self.logs[group].entries, self.logs[group].mark_index + 1):
             self.engine.keep(group - 1, index, entry.term, KIND_TO_WAL[entry.kind], entry.data or b"")
-        super()._add_group(now, group, replica, restored)
+        super()._add_group(now, group, replica, self._up_to_children(group, restored))
+
+    def _up_to_children(self, group: int, restored: Any) -> Any:
+        """At a start, applies the group up to its last child that has begun here."""
+        assert self.engine is not None
+        born = [at for child, (of, at, _) in self.cluster.splits.items() if of == group and self._has_begun(child)]
+        if not born:
+            return restored
+        commit = ffi.new("nd_commit *", {"group": group - 1, "first": restored.applied + 1, "last": max(born)})
+        self.engine.commit(commit, 1, self.tell_time())
+        while self.splitting.next():
+            pass
+        self.stores[group].follow(max(born))
+        return msgspec.structs.replace(restored, applied=max(born))
+
+    def _has_begun(self, child: int) -> bool:
+        return child in self.present and child not in self.logs
+
+    # ---- splits ----
+
+    def propose_split(self, now: int, child: int, first: int) -> None:
+        if self.splitting.propose(child - 1, first):
+            self.turns.propose()
+            self.cluster.around_split(self, "split-proposed")
+
+    def _begin_children(self) -> None:
+        """As multiraft/children.py does it for members."""
+        while found := self.splitting.next():
+            split = found._replace(parent=found.parent + 1, child=found.child + 1)
+            records, restored = splits.inherited(split, self.log.book.group(split.parent), quarantined=False)
+            self.cluster.split(split.child, split.parent, split.at, split.first, restored.configuration)
+            log = self.logs[split.child] = Log(self.node, 0, split.child)
+            log.mark_index, log.mark_term, log.durable, log.vote = split.at, split.term, split.at, (split.term, 0, 0)
+            self.before.pop(split.child, None)
+            self.present[split.child], self.stores[split.child] = 0, self.new_store(split.child, b"")
+            self.pending.append((self.taken_turn, records, [(log, None, log.vote)]))
+            self._add_group(self.now(), split.child, 0, restored)
+            if self.machine.groups[split.parent].role is Role.LEADER:
+                self.machine.multi.announce_commit(split.parent)
+                self.world.after(
+                    self.world.between(1_000, 4_000), self.complete, self.life, self._campaign, split.child
+                )
+            for other in self.cluster.hosts(split.parent):
+                if other is not self and self.cluster.network.open(self.node, other.node):
+                    self.world.after(self.world.between(100, 3_000), other.arrive, other.hear_split, found)
+            self.cluster.around_split(self, "split-applied")
+
+    def _campaign(self, now: int, group: int) -> None:
+        self.machine.multi.campaign(now, group)
+        self.stirred = True
+
+    def hear_split(self, now: int, split: Any) -> None:
+        """Another member has applied it. Like a member's list of splits, the news includes all earlier ones."""
+        for child, (_, _, first) in self.cluster.splits.items():
+            if child <= split.child + 1 and self.splitting.route(child - 1, first):
+                self.turns.on_remote(False)
 
     def _took(self, group: int, record: Any) -> None:
         """Entries of others go into the engine's tail; its own are there."""
@@ -349,6 +420,7 @@ class EngineProcess(Process):
             now = rows.claims.get(vshard, (tx, digest))
             require(now[0] != tx or now[1] == digest, "claims", f"group {group} {index}: vShard {vshard} has changed")
         self.checkers.applied(group, index, rows.chain)
+        self._begin_children()
         if before.keys() != rows.claims.keys() and self.machine.groups[group].role is Role.LEADER:
             self.cluster.claims_changed(self, "claimed" if len(rows.claims) > len(before) else "sliced")
 

@@ -8,6 +8,7 @@ is counted; a fault of the spec that never happened fails the run.
 from typing import Any
 
 from nodedb_node.raft.messages import NOBODY, ConfigChange, TimeoutNow
+from nodedb_node.routing.partition import VSHARDS
 from tests.sim.cluster import Cluster
 from tests.sim.disk import SimDisk
 from tests.sim.forging import false_votes, from_itself, nonsense
@@ -15,6 +16,8 @@ from tests.sim.process import Process
 from tests.sim.spec import FaultShape
 
 COMEBACK_US = 60_000
+
+SPLITS_MAX = 24
 
 
 class Injector:
@@ -367,6 +370,18 @@ class Injector:
         return core is not None and not core.quarantine and not host.logs[group].quarantined
 
     # ---- the operator ----
+
+    def do_split(self, for_us: int) -> bool:
+        """Asks every process for the next split, as a rule at a vShard that has keys. Only its leader can do it."""
+        cluster, founding = self.cluster, self.cluster.spec.cluster.groups
+        if len(cluster.splits) >= SPLITS_MAX:
+            return False
+        starts = {*range(0, VSHARDS, VSHARDS // founding), *(first for _, _, first in cluster.splits.values())}
+        near = sorted({vshard + step for vshard in cluster.vshards for step in (0, 1)} - starts - {VSHARDS})
+        cluster.wanted = cluster.wanted or self.world.rng.choice(near or sorted({*range(VSHARDS)} - starts))
+        for process in cluster.processes.values():
+            process.arrive(process.propose_split, len(cluster.groups) + 1, cluster.wanted)
+        return True
 
     def do_transfer(self, for_us: int) -> bool:
         group = self.world.rng.choice(list(self.cluster.groups))

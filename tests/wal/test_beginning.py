@@ -7,7 +7,7 @@ import pytest
 
 from nodedb_node.ids import GroupId
 from nodedb_node.multiraft import books
-from nodedb_node.multiraft.log import append_and_wait
+from nodedb_node.multiraft.parts import append_and_wait
 from nodedb_node.multiraft.start import LogConfig, open_log
 from nodedb_node.native import wal
 from nodedb_node.native.wal import Record, Segment

@@ -71,3 +71,14 @@ def test_an_error_of_a_part_is_the_answer() -> None:
         assert str(error) == "ERR syntax error"
     else:
         raise AssertionError("the error was swallowed")
+
+
+def test_a_group_that_has_split_is_asked_in_parts() -> None:
+    ends = {0: 100, 100: 300, 300: 512, 512: 1024}
+
+    async def splitting(worker: int, vshard: int, argv: list[bytes]) -> bytes:
+        first, end = vshard & 0xFFFF, vshard >> 16
+        return b":%d\r\n" % (end - first) if end == ends[first] else b"-SPLIT %d\r\n" % ends[first]
+
+    ctx = SimpleNamespace(**vars(CTX) | {"call": splitting})
+    assert asyncio.run(keyspace.each_group(ctx, GROUPS, [b"count"])) == [100, 200, 212, 512]

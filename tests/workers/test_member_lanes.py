@@ -16,6 +16,8 @@ OTHER = Node(2, "b" * 40, "127.0.0.1", 1, 2, 3, 4)
 class Stage:
     """Log, engine, turns and loop in one: notes what it is asked to do."""
 
+    children, groups = None, range(8)
+
     def __init__(self) -> None:
         self.done: list[tuple[Any, ...]] = []
         self.later: list[Any] = []

@@ -5,6 +5,7 @@ from pathlib import Path
 
 from nodedb_node.config import MIB
 from nodedb_node.ids import Group
+from nodedb_node.multiraft.splits import SplitTable
 from nodedb_node.native import wal
 from tests.storage.rows import engine_on, keys_of_group, open_store, set_entry
 from workers.shard.recovery import segment_bytes, write_rows
@@ -26,7 +27,7 @@ def test_a_replay_writes_rows_to_disk_before_they_fill_the_memory(tmp_path: Path
 
         def make_room() -> None:
             memory.append(store.read_stats().memory_bytes)
-            assert write_rows([Group(GROUP)], store, engine)
+            assert write_rows([Group(GROUP)], store, engine, SplitTable())
 
         entries = [set_entry([(key, b"x" * (10 * MIB))]) for key in keys]
         records = [wal.Record(wal.ENTRY, GROUP, 1, i, entry, wal.DATA) for i, entry in enumerate(entries, 1)]

@@ -81,6 +81,8 @@ ROWS = (
         function="nd_borrow", more_flags=Flag.INTERNAL),
     row("nd.time", 590, 2, "write", "1.0.0", "The time by which the other commands of its entry judge expiry.",
         function="nd_time", more_flags=Flag.INTERNAL, level=6),
+    row("nd.split", 980, 2, "write", "1.0.0", "Gives the upper vShards of a group to a new group.",
+        function="nd_split", more_flags=Flag.INTERNAL, level=8),
     row("nd.ask", 58, 2, "readonly", "1.0.0", "What a worker's Python asks another's.",
         more_flags=Flag.INTERNAL | Flag.PYTHON),
 )

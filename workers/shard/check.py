@@ -13,7 +13,7 @@ from typing import Any, Protocol
 from nodedb_node import log
 from nodedb_node.admin.orders import Check, Checked, Resume
 from nodedb_node.host.boot import Boot
-from nodedb_node.ids import Group, GroupId
+from nodedb_node.ids import GroupId
 from nodedb_node.membership import levels
 from nodedb_node.native.engine import Engine
 from nodedb_node.native.store import Store
@@ -35,7 +35,16 @@ class Workers(Protocol):
 class Checks:
     """Checks and repairs as one worker does them. boot: returns the worker's current Boot."""
 
-    def __init__(self, boot: Callable[[], Boot], store: Store, engine: Engine, workers: Workers) -> None:
+    def __init__(
+        self,
+        boot: Callable[[], Boot],
+        store: Store,
+        engine: Engine,
+        workers: Workers,
+        groups: Callable[[], list[range]],
+    ) -> None:
+        """groups: returns the vShards of each group of the node."""
+        self._groups = groups
         self._boot, self._store, self._engine, self._workers = boot, store, engine, workers
         self._damaged: dict[GroupId, str] = {}
 
@@ -63,9 +72,7 @@ class Checks:
         return checked
 
     async def _resume(self) -> Checked:
-        groups = self._boot().groups
-        vshards = [vshards_of_group(Group(group), groups)[0] for group in range(groups)]
-        await asyncio.gather(*(self._write(vshard, [b"nd.resume"]) for vshard in vshards))
+        await asyncio.gather(*(self._write(group.start, [b"nd.resume"]) for group in self._groups()))
         return Checked()
 
     async def _write(self, vshard: int, argv: list[bytes]) -> None:

@@ -2,19 +2,20 @@
 
 Invariant: the log is told of an applied index only after the checkpoint that carries it is durable. At most one
 checkpoint runs. It is started by the bytes of changed rows, by the bytes of log that it would let go (at their bound,
-or any while disk space is short), by a member's snapshot that needs a newer one, and by a start that applied entries,
-or found more log than its bound and has applied it since: so a node that crashes again and again, or writes the same
-few rows, keeps no more log than its bound. The less space the disk has above its floor, the fewer bytes of either there
-may be: the floor must suffice for writing what is changed. Below it any change starts one: what was deleted takes its
-space until then. Never by time: an idle worker writes nothing. A checkpoint that finds the disk full is tried again
-later, with what `make_room` gives; any other failure ends the worker. The writing itself is a C thread's part
-(csrc/store/store.h).
+or any while disk space is short), by a split, by a member's snapshot that needs a newer one, and by a start that
+applied entries, or found more log than its bound and has applied it since: so a node that crashes again and again, or
+writes the same few rows, keeps no more log than its bound. The less space the disk has above its floor, the fewer bytes
+of either there may be: the floor must suffice for writing what is changed. Below it any change starts one: what was
+deleted takes its space until then. Never by time: an idle worker writes nothing. A checkpoint that finds the disk full
+is tried again later, with what `make_room` gives; any other failure ends the worker. The writing itself is a C thread's
+part (csrc/store/store.h).
 """
 
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
 from nodedb_node import log
+from nodedb_node.multiraft.splits import SplitTable
 from nodedb_node.native.store import GroupCut
 
 RETRY_US = 2_000_000
@@ -82,8 +83,11 @@ class Checkpointer:
         applied: Callable[[int], tuple[int, int]],
         limits: Limits,
         make_room: Callable[[], object],
+        splits: SplitTable | None = None,
     ) -> None:
-        """applied(group) = (index, term); make_room() is called when a checkpoint found the disk full."""
+        """applied(group) = (index, term); make_room() is called when a checkpoint found the disk full. Splits add to
+        `groups`."""
+        self._splits = splits or SplitTable()
         self._rows = rows
         self._kept = kept
         self._groups = groups
@@ -146,7 +150,7 @@ class Checkpointer:
             self._cut[group] = index
         self._closed_cut = self._kept.closed_bytes()
         self._began_us, self.requested = now_us, False
-        self._rows.checkpoint_begin(cuts)
+        self._rows.checkpoint_begin(cuts + self._splits.cuts())
 
     def on_thread(self, now_us: int) -> int | None:
         """The thread's descriptor is readable; the duration in ms when a checkpoint has become durable."""
@@ -161,5 +165,6 @@ class Checkpointer:
             return None
         self._after_replay, self._closed = False, self._closed_cut
         self._found = {group: index for group, index in self._found.items() if cut[group] < index}
+        self._splits.checkpointed()
         self._kept.compact(cut)
         return (now_us - self._began_us) // 1000

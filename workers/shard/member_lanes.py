@@ -20,7 +20,7 @@ from nodedb_node._native import lib
 from nodedb_node.ids import GroupId, NodeId, NodeNumber, Process
 from nodedb_node.membership import levels, placement
 from nodedb_node.membership.cluster import Cluster, Node, node_of
-from nodedb_node.multiraft import wire
+from nodedb_node.multiraft import splits, wire
 from nodedb_node.multiraft.log import RaftLog
 from nodedb_node.multiraft.snapshot import messages as snapshot
 from nodedb_node.native.engine import Engine
@@ -50,6 +50,8 @@ REMOTE_TYPES = {
     lib.ND_REMOTE_REPLIES: Type.REPLIES,
     lib.ND_REMOTE_MESSAGES: Type.MESSAGES,
 }
+MEMBER_TYPES = {Type.BUNDLE, Type.RAFT, Type.SNAPSHOT, Type.LEADERS, Type.SPLITS, Type.NOTIFY, Type.MAXMEMORY}
+EAGER_US = 500_000  # after a split, members hear of its leader at once and not with the next tick
 FAREWELL_S = 1.0  # a node that was removed has to hear of it
 UNSENT_MAX = 64  # messages of channels are kept no longer: their subscribers miss some, as if they had been away
 REMOTE_KINDS: dict[int, int] = {type_: kind for kind, type_ in REMOTE_TYPES.items()}
@@ -115,6 +117,8 @@ class MemberLanes:
         self._notifications = notifications
         self._told: dict[NodeNumber, dict[Type, object]] = {}  # what each member has heard of what we lead, and want
         self._working = False  # snapshots have work for the next turns of the loop
+        self._splits = raft_log.children.known if raft_log.children else {}
+        self._splits_seen = self._eager_until_us = 0
         raft_log.connect(self)
         self.follow(cluster)
         self._arm()
@@ -255,7 +259,7 @@ class MemberLanes:
         kind = REMOTE_KINDS.get(arrival.type)
         if kind and not self._changed:
             self._take_remote(kind, arrival)
-        elif kind or arrival.type in (Type.BUNDLE, Type.RAFT, Type.SNAPSHOT, Type.LEADERS, Type.NOTIFY, Type.MAXMEMORY):
+        elif kind or arrival.type in MEMBER_TYPES:
             self._put(arrival.peer, arrival.lane, arrival)
         else:
             return False
@@ -280,6 +284,7 @@ class MemberLanes:
             if isinstance(what, PeerUp):
                 self._up.add(member)
                 self._told.pop(member, None)
+                self._splits_seen = 0
                 self._silent_us.pop(member, None)
                 self._log.lane_up(member, what.generation)
                 if self._transport is not None:
@@ -324,7 +329,7 @@ class MemberLanes:
         for group, (first, _) in enumerate(self._cluster.ranges()):
             if bisect_right(bounds, first) - 1 != self._worker:
                 continue
-            if self._log.holds(GroupId(group)):
+            if group in self._log.groups and self._log.holds(GroupId(group)):
                 yield {node_of(member.node) for member in self._log.raft(GroupId(group)).configs[-1][1].voters}
             else:
                 yield set(placement.holders(self._cluster, group))
@@ -337,6 +342,8 @@ class MemberLanes:
                 self._log.step(member, wire.messages_of(arrival.body))
             elif arrival.type == Type.LEADERS:
                 self._log.hear_led(member, _decode_led(arrival.body))
+            elif arrival.type == Type.SPLITS:
+                self._log.hear_splits(splits.decode(arrival.body))
             elif arrival.type == Type.NOTIFY:
                 self._notifications.hear(*_decode_wanted(arrival.body))
             elif arrival.type == Type.MAXMEMORY:
@@ -351,6 +358,10 @@ class MemberLanes:
     def _go_on(self) -> None:
         """Whatever follows from what the log has taken in, snapshots' work included."""
         self._turns.on_members()
+        if self._splits_seen != len(self._splits):
+            self._splits_seen, self._eager_until_us = len(self._splits), self._now_us() + EAGER_US
+        if self._splits and self._now_us() < self._eager_until_us:
+            self._tell()
         if not self._working:
             self._work()
         self._turns.lend()
@@ -367,7 +378,8 @@ class MemberLanes:
         """Tells the other members which groups are led here, and which changes of keys clients here want to hear of. A
         member without a replica of a group can only send its commands to where it is led; and a key's changes are told
         by its leader to the subscribers of all nodes."""
-        news = {Type.LEADERS: self._log.led(), Type.NOTIFY: self._notifications.wanted}
+        news: dict[Type, object] = {Type.SPLITS: sorted(self._splits.items())} if self._splits else {}
+        news |= {Type.LEADERS: self._log.led(), Type.NOTIFY: self._notifications.wanted}
         if any(self._notifications.memory[::2]):  # older versions do not know it
             news[Type.MAXMEMORY] = self._notifications.memory
         for member in self._up:

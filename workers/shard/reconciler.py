@@ -7,7 +7,7 @@ new leader looks at the same description of the cluster and goes on. World file:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 from nodedb_node import log
@@ -37,7 +37,7 @@ class Reconciler:
         cluster: Cluster,
         worker: int,
         raft_log: RaftLog,
-        groups: Iterable[int],
+        groups: Sequence[GroupId],
         idle: Callable[[Callable[[], None]], None],
         lost: Callable[[], frozenset[int]],
         loop: asyncio.AbstractEventLoop,
@@ -46,7 +46,7 @@ class Reconciler:
     ) -> None:
         """idle: runs what it is given when no append is in flight; lost: nodes that were silent for very long."""
         self.cluster, self.reporter = cluster, reporter
-        self._worker, self._log, self._groups = worker, raft_log, [GroupId(group) for group in groups]
+        self._worker, self._log, self._groups = worker, raft_log, groups
         self._idle, self._lost, self._loop, self._now_us = idle, lost, loop, now_us
         self._said: dict[GroupId, str] = {}
         self._handover_at = loop.time() + HANDOVER_S
@@ -94,7 +94,7 @@ class Reconciler:
     def _step_of(self, group: GroupId, raft: Raft, lost: frozenset[int], absent: frozenset[int]) -> bool:
         """Whether it is not as it should be."""
         index, configuration = raft.configs[-1]
-        if index > raft.commit or configuration.outgoing:
+        if index > raft.commit or configuration.outgoing or self._awaits_split(group, lost):
             return True
         numbers = {node_of(member): member for member in raft.members}
         view = View(
@@ -126,6 +126,14 @@ class Reconciler:
             self._said[group] = str(refusal)
             log.debug("group waits for a change of its members", group=group, why=refusal, **_named(wanted))
         return True
+
+    def _awaits_split(self, group: GroupId, lost: frozenset[int]) -> bool:
+        """A child has no place until this node hears of it. A parent splits before it changes members, so that its
+        child is not moved along, unless a lost node has to be replaced."""
+        if group >= self.cluster.count:
+            return True
+        assert self._log.children is not None
+        return not lost and self._log.children.engine.rows(group).stop > self.cluster.ranges()[group][1] + 1
 
     def _change(self, wanted: Change, numbers: Mapping[int, NodeNumber]) -> ConfigChange:
         rows = (wanted.promote, wanted.demote, wanted.remove)

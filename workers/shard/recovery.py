@@ -6,7 +6,9 @@ passed over where its vShard's rows hold it already (csrc/groups/apply.h, replay
 
 import os
 import select
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 from nodedb_node.config import GIB, MIB
@@ -18,10 +20,12 @@ from nodedb_node.ids import Group, NodeNumber
 from nodedb_node.multiraft import start
 from nodedb_node.multiraft.log import RaftLog
 from nodedb_node.multiraft.snapshot.files import SnapshotFiles
+from nodedb_node.multiraft.splits import SplitTable
 from nodedb_node.multiraft.start import Held, LogConfig
 from nodedb_node.native.engine import Engine
-from nodedb_node.native.store import GroupCut, Store, StoreConfig
-from nodedb_node.routing.partition import vshards_of_group
+from nodedb_node.native.splits import SplitEngine
+from nodedb_node.native.store import SPLITS_HEADER, GroupCut, Store, StoreConfig
+from nodedb_node.routing.partition import group_of_vshard, ranges, worker_of_vshard
 from nodedb_node.storage.directory import LogDirectory
 from workers.shard.checkpoint import Checkpointer, Limits
 
@@ -32,8 +36,9 @@ ENDING_S = 10.0  # a worker of a node that was killed ends a little later than t
 MAP_BYTES = 64 * GIB  # address space, not memory; the store enlarges it between transactions
 
 
-def open_store(boot: Boot, groups: list[Group]) -> Store:
-    """The rows as of the last checkpoint; every vShard of the groups is owned."""
+def open_store(boot: Boot, splits: Mapping[int, int] | None = None) -> Store:
+    """The rows as of the last checkpoint; every vShard of the worker is owned. splits: those of a store that is about
+    to be filled; None: those that it holds."""
     config, memory = boot.config.store, memory_of(boot)
     path = os.path.join(boot.worker_dir, "store")
     os.makedirs(path, exist_ok=True)
@@ -50,10 +55,21 @@ def open_store(boot: Boot, groups: list[Group]) -> Store:
         )
     )
     child.Place(boot).put_thread(store.checkpoint_thread(), own_core=False)
-    for group in groups:
-        for vshard in vshards_of_group(group, boot.groups):
-            store.own(vshard, group)
+    for group, vshards in own_groups(boot, splits_of(store).own if splits is None else splits).items():
+        for vshard in vshards:
+            store.own(vshard, group, group_of_vshard(vshard, boot.groups))
     return store
+
+
+def splits_of(store: Store) -> SplitTable:
+    """The splits that the store's last checkpoint holds."""
+    return SplitTable(store.group(SPLITS_HEADER).state)
+
+
+def own_groups(boot: Boot, splits: Mapping[int, int]) -> dict[Group, range]:
+    """The worker's groups after these splits, with their vShards."""
+    found = ranges(boot.groups, splits).items()
+    return {group: run for group, run in found if worker_of_vshard(run.start, boot.groups, boot.workers) == boot.worker}
 
 
 def memory_of(boot: Boot) -> Budget:
@@ -61,10 +77,12 @@ def memory_of(boot: Boot) -> Budget:
     return budget(cgroup.memory_bytes(read_text), process_bytes(), boot.workers, boot.config.store, boot.config.index)
 
 
-def checkpointer(boot: Boot, groups: list[Group], store: Store, kept: RaftLog, engine: Engine) -> Checkpointer:
+def checkpointer(boot: Boot, store: Store, kept: RaftLog, engine: Engine) -> Checkpointer:
     """The checkpointer of the worker's rows and log; a full disk is given the node's reserve."""
     limits = Limits(boot.config.store.log_bytes_max, boot.config.wal.floor_bytes, boot.workers)
-    return Checkpointer(store, kept, groups, engine.applied, limits, lambda: reserve.give_up(boot.data_dir))
+    assert kept.children is not None
+    make_room = partial(reserve.give_up, boot.data_dir)
+    return Checkpointer(store, kept, kept.groups, engine.applied, limits, make_room, kept.children.table)
 
 
 def segment_bytes(wanted: int, disk_bytes: int, workers: int) -> int:
@@ -73,24 +91,26 @@ def segment_bytes(wanted: int, disk_bytes: int, workers: int) -> int:
     return min(wanted, max(SEGMENT_BYTES_MIN, disk_bytes // (SEGMENT_DISK_SHARE * workers) // 4096 * 4096))
 
 
-def write_rows(groups: list[Group], store: Store, engine: Engine) -> bool:
+def write_rows(groups: list[Group], store: Store, engine: Engine, table: SplitTable) -> bool:
     """A checkpoint in the middle of a replay, so that no log can hold more than memory does; False: the disk is full.
     Its facts about the groups, beside their rows, are as old as the last one: the log knows better, and keeps them."""
     cuts = [GroupCut(group, *engine.applied(group), store.group(group).state) for group in groups]
-    store.checkpoint_begin(cuts)
+    store.checkpoint_begin(cuts + table.cuts())
     while (done := store.checkpoint_end()) is False:
         select.select([store.checkpoint_fd()], [], [])
     while store.housekeep(HOUSEKEEP_ROWS):
         pass
+    if done is not None:
+        table.checkpointed()
     return done is not None
 
 
-def open_log(
-    boot: Boot, groups: list[Group], store: Store, engine: Engine, now_us: Callable[[], int], sync_us: Any
-) -> RaftLog:
+def open_log(boot: Boot, store: Store, engine: Engine, now_us: Callable[[], int], sync_us: Any) -> RaftLog:
     """The worker's log, ready to write, with everything it holds applied to the rows."""
-    held = {}
-    for group in groups:
+    held, table, split = {}, splits_of(store), SplitEngine(engine.handle)
+    for number, first in table.own.items():
+        split.narrow(number, first)
+    for group in own_groups(boot, table.own):
         header = store.group(group)
         held[int(group)] = Held(header.applied_index, header.applied_term, header.state)
         engine.set_applied(group, header.applied_index, header.applied_term)
@@ -108,22 +128,24 @@ def open_log(
         forsakes_others=boot.forsakes_others,
         began_us=boot.spawned_us,
     )
-    snapshots = SnapshotFiles(
-        os.path.join(boot.worker_dir, "snapshots"),
-        store,
-        lambda group: vshards_of_group(Group(group), boot.groups),
-        wal.floor_bytes,
-    )
+    snapshots = SnapshotFiles(os.path.join(boot.worker_dir, "snapshots"), store, split.rows, wal.floor_bytes)
+    for number in table.own:  # the last process may have ended before it had deleted the rows of an empty child
+        if not held[number].index and split.has_rows(number):
+            deque(snapshots.clear(number), maxlen=0)
     may_write = True  # while this starts, and until the disk is full
 
     def make_room() -> None:
         nonlocal may_write
-        may_write = may_write and write_rows(groups, store, engine)
+        groups = own_groups(boot, table.own)
+        # A child that the engine has just made is not in the log yet, and no checkpoint may be ahead of the log.
+        if all(split.rows(group) == vshards for group, vshards in groups.items()):
+            may_write = may_write and write_rows(list(groups), store, engine, table)
 
     def apply(records: Any, n: int) -> dict[int, int]:
         return engine.replay(records, n, make_room)
 
     directory = LogDirectory(path, patience_s=ENDING_S)
-    opened = start.open_log(directory, config, held, apply, now_us, sync_us, snapshots, engine)
+    opened = start.open_log(directory, config, held, apply, now_us, sync_us, snapshots, engine, table)
+    snapshots.splits = opened.children
     may_write = False
     return opened

@@ -63,8 +63,8 @@ class Reporter:
     ) -> None:
         """lost: nodes that have been silent for very long; refusals: why Raft refused a group's change of members."""
         ranges = cluster.ranges()
-        vshards = {group: range(ranges[group][0], ranges[group][1] + 1) for group in groups}
-        if not self._samples or time.monotonic() >= self._counters.at_s + SAMPLE_S:
+        vshards = {group: range(ranges[group][0], ranges[group][1] + 1) for group in groups if group < len(ranges)}
+        if self._samples.keys() != vshards.keys() or time.monotonic() >= self._counters.at_s + SAMPLE_S:
             self._sample(vshards)
         held = [group for group in vshards if self._log.holds(group)]
         states = tuple(self._state(group, lost, refusals.get(group, "")) for group in held)

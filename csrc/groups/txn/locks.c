@@ -116,7 +116,7 @@ static bool stops(const nd_engine *e, uint32_t vshard)
 uint32_t locks_bar(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard)
 {
     const group *g = vshard_group(e, vshard);
-    if (passes(e, row) || (g->shared && !g->leads))
+    if (passes(e, row) || (g->shared && (!g->leads || g->splitting)))
         return ND_VSHARD_NONE;
     if (!(row->flags & ND_CMD_GROUP_ALL))
         return stops(e, vshard) ? vshard : ND_VSHARD_NONE;
@@ -173,8 +173,7 @@ void locks_look(nd_engine *e)
 
 /* ---- who leads ---- */
 
-/* Lets the waiting commands go on: they are the next leader's. */
-static void let_go(nd_engine *e, const group *g)
+void locks_let_go(nd_engine *e, const group *g)
 {
     for (uint32_t v = g->first; v <= g->last && e->locks->n && !e->fatal; v++)
         while (e->locks->v[v].first && !e->fatal) {
@@ -208,7 +207,15 @@ void locks_led(nd_engine *e, uint32_t number)
     if (!g->leads && *term != g->term)
         forget(e, number);
     if (!g->leads)
-        let_go(e, g);
+        locks_let_go(e, g);
+}
+
+void locks_split(nd_engine *e, uint32_t parent, uint32_t child)
+{
+    if (e->groups[child].shared)
+        forget(e, child); /* its leader reads them from the rows */
+    else
+        e->locks->terms[child] = e->locks->terms[parent];
 }
 
 void locks_shared(nd_engine *e, uint32_t number)

@@ -58,6 +58,10 @@ void locks_learn(nd_engine *e);
 void locks_led(nd_engine *e, uint32_t group);
 /* The group has members elsewhere from now on, or has none any more. */
 void locks_shared(nd_engine *e, uint32_t group);
+/* Submits the commands that wait for claims again. The group takes none now, so they wait for its leader instead. */
+void locks_let_go(nd_engine *e, const group *g);
+/* The child has taken over vShards of the parent, and their claims. */
+void locks_split(nd_engine *e, uint32_t parent, uint32_t child);
 /* nd.claim, nd.slice or nd.glance, as another node sends it. */
 bool locks_are_whole(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
 /* The vShard whose claim a command has to wait for, or ND_VSHARD_NONE. Asked only while claims.n is not 0. */

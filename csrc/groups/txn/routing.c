@@ -25,7 +25,7 @@ const char *txn_find_leader(nd_engine *e, txn *t, const command *c)
     if (!waits && !g->leads)
         return leader_text(e, g, c->row, c->argv, c->argc, t->to.tls, e->txns->text);
     if (t->to.src & SRC_REMOTE && number != group_number(e, t->to.seq))
-        return e->texts[ND_TEXT_GROUPS]; /* it came here for the one group, and others are led elsewhere */
+        return spread_may(e) ? TXN_DISTRIBUTED : e->texts[ND_TEXT_GROUPS]; /* it came here for another group */
     if (t->away == ND_VSHARD_NONE)
         t->away = c->vshard;
     return NULL;

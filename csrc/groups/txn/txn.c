@@ -211,7 +211,9 @@ void txn_submit_script(nd_engine *e, const script_call *call, const dest *to)
         enqueue(e, t);
         return;
     }
-    if (error)
+    if (error == TXN_DISTRIBUTED)
+        coordinator_script(e, call, NULL, to);
+    else if (error)
         deliver_text(e, to, error);
     else if (t->away != ND_VSHARD_NONE)
         send_call(e, call, to, t->away, false);
@@ -479,6 +481,16 @@ uint32_t txns_seal(nd_engine *e, uint64_t stamp, uint64_t seed, bool alone, size
     return a.n;
 }
 
+void txns_split(nd_engine *e, uint32_t parent, uint32_t child)
+{
+    for (txn *t = e->txns->first; t; t = t->next) {
+        if (!groups_have(&t->groups, parent))
+            continue;
+        groups_add(&t->groups, child);
+        t->wide |= t->tried && t->ask.watches.len; /* it is not measured again, and the child may be led elsewhere */
+    }
+}
+
 /* ---- out of the log ---- */
 
 void txns_apply(nd_engine *e, batch *b)
@@ -538,7 +550,9 @@ static bool watches_here(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv,
         error = txn_find_leader(e, &t,
                                 &(command){.row = row, .vshard = nd_vshard_of_key(&argv[i]), .argc = 2, .argv = key});
     }
-    if (error)
+    if (error == TXN_DISTRIBUTED)
+        coordinator_watch(e, argv + 1, argc - 1, to);
+    else if (error)
         deliver_text(e, to, error);
     else if (t.away != ND_VSHARD_NONE)
         forward_keep(e, vshard_group(e, t.away), row, t.away, argv, argc, to);

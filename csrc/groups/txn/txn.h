@@ -125,6 +125,8 @@ void txn_take(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t a
 uint32_t txns_seal(nd_engine *e, uint64_t stamp, uint64_t seed, bool alone, size_t *total);
 /* Whether a transaction waits until nothing of the group is in flight: its other writes wait behind it. */
 static inline bool txns_hold(const txn_state *s, uint32_t group) { return s->first && groups_have(&s->held, group); }
+/* Waiting transactions that need the parent may need the child too. */
+void txns_split(nd_engine *e, uint32_t parent, uint32_t child);
 void txns_apply(nd_engine *e, struct batch *b);                    /* committed */
 void txns_refuse(nd_engine *e, struct batch *b, const char *text); /* not done, or not known: as the text says */
 /* Nothing was done of the batch, as its group is led elsewhere from now on: so are its transactions. */

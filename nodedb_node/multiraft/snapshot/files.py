@@ -8,6 +8,8 @@ removed there, as transfers do not survive their sender; of what arrived, the ch
 import errno
 import os
 from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
+from typing import Protocol
 
 from nodedb_node.host.datadir import make_dirs
 from nodedb_node.multiraft.snapshot.messages import Manifest
@@ -15,6 +17,17 @@ from nodedb_node.multiraft.snapshot.spools import Incoming, Spool, clear
 from nodedb_node.native.store import Store
 
 SPOOL, INCOMING = "cut-", "in-"
+
+
+class Splits(Protocol):
+    """What snapshots need to know of splits (multiraft/children.py)."""
+
+    @property
+    def settled(self) -> bool:
+        """The last checkpoint holds every split."""
+
+    def fit(self, group: int, vshards: int) -> bool:
+        """Narrows the group to this many vShards, if it has more. False: not yet."""
 
 
 class SnapshotFiles:
@@ -25,6 +38,7 @@ class SnapshotFiles:
     ) -> None:
         """floor_bytes: free space that snapshots leave to the log."""
         self._path, self._store, self._vshards_of, self._floor_bytes = path, store, vshards_of, floor_bytes
+        self.splits: Splits | None = None
         make_dirs(path)
         self._spools: dict[tuple[int, int, bytes], Spool] = {}
         self._incoming: dict[int, Incoming] = {}
@@ -38,7 +52,7 @@ class SnapshotFiles:
     def cut(self, group: int, index: int, chunk_bytes: int) -> Iterator[None]:
         self._waiting = True
         try:
-            while self._store.group(group).applied_index < max(index, 1):
+            while self._store.group(group).applied_index < max(index, 1) or not self._is_settled():
                 yield
         finally:
             self._waiting = False
@@ -56,7 +70,7 @@ class SnapshotFiles:
         return self._waiting
 
     def waits(self) -> bool:
-        return self._waiting or not self._store.wants_checkpoint(True)
+        return self._waiting or not self._is_settled() or not self._store.wants_checkpoint(True)
 
     def made(self, group: int) -> Manifest:
         return self._made.pop(group)
@@ -83,10 +97,24 @@ class SnapshotFiles:
         self._known(manifest).write(number, data)
 
     def install(self, manifest: Manifest, state: bytes) -> Iterator[None]:
-        yield from self._known(manifest).install(self._store, state)
+        incoming = self._known(manifest)
+        while self.splits is not None and not self.splits.fit(manifest.group, incoming.vshards()):
+            yield
+        wanted = None if self.splits is None else self._vshards_of(manifest.group)
+        yield from self._while_settled(incoming.install(self._store, state, wanted))
 
     def clear(self, group: int) -> Iterator[None]:
-        return clear(self._store, group, self._vshards_of(group))
+        return self._while_settled(clear(self._store, group, self._vshards_of(group)))
+
+    def _is_settled(self) -> bool:
+        return self.splits is None or self.splits.settled
+
+    def _while_settled(self, steps: Iterator[None]) -> Iterator[None]:
+        """The same steps, none of which runs between a split and the checkpoint that holds it."""
+        for _ in chain([None], steps):
+            yield
+            while not self._is_settled():
+                yield
 
     def discard(self, manifest: Manifest) -> None:
         known = self._incoming.get(manifest.group)

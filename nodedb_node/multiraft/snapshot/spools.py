@@ -12,7 +12,7 @@ import errno
 import hashlib
 import os
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from typing import Any
 
 import msgspec
@@ -130,9 +130,13 @@ class Incoming:
         slot = SLOT.pack(kernels.crc32c(data), len(data))
         _pwrite_all(self._fd, slot + data, self._offset(number))
 
-    def install(self, store: Store, state: bytes) -> Iterator[None]:
+    def vshards(self) -> int:
+        """The number of vShards that the snapshot has."""
+        return int(HEAD.unpack(_Reader(self).take(HEAD.size))[2])
+
+    def install(self, store: Store, state: bytes, wanted: Container[int] | None = None) -> Iterator[None]:
         """Steps: sync, verify the digest, then switch each vShard and at last the group's header, with this state (the
-        sender's own is of no use here).
+        sender's own is of no use here). Only the `wanted` vShards are taken; None: all.
 
         SnapshotDamaged: the bytes are not what the manifest promised; nothing was switched if the digest differs.
         """
@@ -143,7 +147,7 @@ class Incoming:
             yield
         if digest.digest() != self.manifest.digest:
             raise SnapshotDamaged("the whole differs from its digest")
-        yield from _install(_Reader(self), store, self.manifest, state)
+        yield from _install(_Reader(self), store, self.manifest, state, wanted)
 
     def close(self, remove: bool) -> None:
         os.close(self._fd)
@@ -216,7 +220,9 @@ def _cut(store: Store, vshard: int) -> Cut | None:
         raise
 
 
-def _install(reader: _Reader, store: Store, manifest: Manifest, state: bytes) -> Iterator[None]:
+def _install(
+    reader: _Reader, store: Store, manifest: Manifest, state: bytes, wanted: Container[int] | None
+) -> Iterator[None]:
     magic, group, vshards, index, term, state_bytes = HEAD.unpack(reader.take(HEAD.size))
     told = (MAGIC, manifest.group, manifest.index, manifest.entry_term)
     if (magic, group, index, term) != told or state_bytes > GROUP_STATE_BYTES_MAX:
@@ -224,7 +230,12 @@ def _install(reader: _Reader, store: Store, manifest: Manifest, state: bytes) ->
     reader.take(state_bytes)
     for _ in range(vshards):
         vshard, *seal = SECTION.unpack(reader.take(SECTION.size))
-        yield from _install_vshard(reader, store, vshard, group, Seal(*seal))
+        if wanted is None or vshard in wanted:
+            yield from _install_vshard(reader, store, vshard, group, Seal(*seal))
+            continue
+        while length := PIECE.unpack(reader.take(PIECE.size))[0]:
+            reader.take(length)
+            yield
     if not reader.at_end():
         raise SnapshotDamaged("bytes follow its end")
     yield from _until_no_checkpoint_runs(store)

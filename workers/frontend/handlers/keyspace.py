@@ -8,8 +8,8 @@ node. So the result is not a point-in-time snapshot. Invariant: if one part fail
 import asyncio
 import random
 import sys
-from collections.abc import AsyncIterator, Iterable, Sequence
-from typing import NamedTuple
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from typing import NamedTuple, TypeVar
 
 from nodedb_node.errors import Kind
 from nodedb_node.routing.partition import VSHARDS, worker_of_vshard
@@ -19,6 +19,7 @@ from workers.engines import EngineCatalog
 from workers.frontend.context import Context
 from workers.frontend.handlers.auth import AsyncHandler
 
+T = TypeVar("T")
 KEYS_STEP = b"1024"
 DATABASES = 16
 DROPPED_ROWS = 10_000  # deleted in one go: some milliseconds
@@ -31,10 +32,11 @@ ATTEMPTS = 5
 LEADERS_CHANGE = "TRYAGAIN leaders changed while the keys were listed: ask again"
 
 
-async def _ask(ctx: Context, vshard: int, argv: list[bytes]) -> bytes:
-    """The raw reply of whoever leads the vShard's group, which is always the same worker of its node."""
+async def _ask(ctx: Context, vshard: int, argv: list[bytes], end: int = 0) -> bytes:
+    """The raw reply of whoever leads the vShard's group, which is always the same worker of its node. `end` is
+    where the caller believes the group ends; 0: anywhere."""
     worker = worker_of_vshard(vshard, ctx.groups, ctx.workers)
-    reply = await ctx.call(int(worker), vshard, argv)
+    reply = await ctx.call(int(worker), vshard | end << 16, argv)
     if reply.startswith(b"-"):
         raise resp.ReplyError(reply[1:-2].decode())
     return reply
@@ -43,20 +45,38 @@ async def _ask(ctx: Context, vshard: int, argv: list[bytes]) -> bytes:
 async def each_group(ctx: Context, groups: Iterable[range], argv: list[bytes]) -> list[resp.Reply]:
     """The answer of each of these groups; all are waited for: an answer says that nothing of the command happens any
     more."""
-    return await _all_of(ctx, (group.start for group in groups), argv)
+    return [resp.decode(reply) for _, reply in await ask_leaders(ctx, groups, lambda _: argv)]
 
 
-async def _all_of(ctx: Context, vshards: Iterable[int], argv: list[bytes]) -> list[resp.Reply]:
-    return [resp.decode(reply) for reply in await ask_leaders(ctx, ((vshard, argv) for vshard in vshards))]
+async def ask_leaders(
+    ctx: Context, groups: Iterable[range], command: Callable[[int], list[bytes]]
+) -> list[tuple[range, bytes]]:
+    """The raw reply of each group's leader to command(first vShard), with the vShards that it is about. A request
+    names its range. If the group has split meanwhile, it does nothing, and both parts are asked. The first error is
+    raised when all have answered."""
+
+    async def ask(group: range) -> list[tuple[range, bytes]]:
+        try:
+            return [(group, await _ask(ctx, group.start, command(group.start), group.stop))]
+        except resp.ReplyError as error:
+            code, _, end = str(error).partition(" ")
+            if code != "SPLIT":
+                raise
+        return await ask_leaders(ctx, [range(group.start, int(end)), range(int(end), group.stop)], command)
+
+    return [row for rows in await _all(map(ask, groups)) for row in rows]
 
 
-async def ask_leaders(ctx: Context, questions: Iterable[tuple[int, list[bytes]]]) -> list[bytes]:
-    """The raw reply of each vShard's leader to its command; the first error is raised when all have answered."""
-    found = await asyncio.gather(*(_ask(ctx, vshard, argv) for vshard, argv in questions), return_exceptions=True)
+async def _all_of(ctx: Context, vshards: Iterable[int], argv: list[bytes]) -> None:
+    await _all(_ask(ctx, vshard, argv) for vshard in vshards)
+
+
+async def _all(requests: Iterable[Awaitable[T]]) -> list[T]:
+    found = await asyncio.gather(*requests, return_exceptions=True)
     for reply in found:
         if isinstance(reply, BaseException):
             raise reply
-    return [reply for reply in found if isinstance(reply, bytes)]
+    return [reply for reply in found if not isinstance(reply, BaseException)]
 
 
 async def databases(ctx: Context, groups: Sequence[range]) -> list[tuple[int, int]]:

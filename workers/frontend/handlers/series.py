@@ -76,17 +76,18 @@ async def _slices(ctx: Context, argv: list[bytes]) -> AsyncIterator[list[bytes]]
     """The strings that the leaders answer with, in bounded parts between which other clients are served."""
     head = [b"nd.series", b"%d" % ctx.db, b"%d" % ctx.resp]
     in_slices = ctx.search.sidecar.level >= levels.SERIES_SLICES
-    starts, at_once = [group.start for group in ctx.covered()], ASKED_FIRST
-    while starts:  # all at once could answer with many times what a client may be owed
-        asked, starts = starts[:at_once], starts[at_once:]
-        questions = [(at, [*head, *([b"FROM", b"%d" % at] if in_slices else []), *argv]) for at in asked]
-        replies = await ask_leaders(ctx, questions)
-        at_once = ASKED_FIRST if sum(map(len, replies)) > SMALL_BYTES else at_once * 4
-        for reply in replies:
+    left, at_once = list(ctx.covered()), ASKED_FIRST
+    while left:  # all at once could answer with many times what a client may be owed
+        asked, left = left[:at_once], left[at_once:]
+        replies = await ask_leaders(
+            ctx, asked, lambda at: [*head, *([b"FROM", b"%d" % at] if in_slices else []), *argv]
+        )
+        at_once = ASKED_FIRST if sum(len(reply) for _, reply in replies) > SMALL_BYTES else at_once * 4
+        for vshards, reply in replies:
             part = resp.decode(reply)
             assert isinstance(part, list)
             if part and isinstance(part[-1], int) and part[-1]:
-                starts.append(part[-1])
+                left.append(range(part[-1], vshards.stop))
             yield [text for text in part if isinstance(text, bytes)]
             if len(reply) > SMALL_BYTES:
                 await asyncio.sleep(0)

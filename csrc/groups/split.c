@@ -1,0 +1,202 @@
+/* split.c: see split.h. */
+#include "groups/split.h"
+
+#include <stdio.h>
+
+#include "groups/apply.h"
+#include "groups/forward.h"
+#include "groups/log_tail.h"
+#include "groups/txn/coordinator.h"
+#include "groups/txn/locks.h"
+#include "groups/txn/txn.h"
+#include "waiting/blocking.h"
+
+#define SPLIT_BYTES 4
+
+static uint32_t number_of(const nd_engine *e, const group *g) { return (uint32_t)(g - e->groups); }
+
+/* Whether a split could have these numbers: the child is unknown and `first` starts no group, or the child starts there. */
+static bool is_possible(const nd_engine *e, uint32_t child, uint32_t first)
+{
+    if (child < e->cfg.groups || child >= ND_GROUPS_MAX || first < e->vshard_first || first > e->vshard_last)
+        return false;
+    return e->groups[child].mine ? e->groups[child].first == first : vshard_group(e, first)->first != first;
+}
+
+/* ---- the leader ---- */
+
+int nd_engine_split_propose(nd_engine *e, uint32_t child, uint32_t first)
+{
+    if (!is_possible(e, child, first) || e->groups[child].mine || e->level < e->split_row->level)
+        return 0;
+    group *g = vshard_group(e, first);
+    if (g->splitting || g->halted || g->damaged || (g->shared && !is_leased(g)))
+        return 0;
+    if (g->away.first && e->locks->n)
+        return 0; /* commands that wait for a claim would be put behind later ones */
+    uint8_t numbers[SPLIT_BYTES];
+    put16(numbers, (uint16_t)child);
+    put16(numbers + 2, (uint16_t)first);
+    batch_of_split(e, g, (nd_arg[]){row_name(e->split_row), {numbers, sizeof numbers}});
+    g->splitting = true;
+    if (g->shared) {
+        g->paused_lease_us = g->lease_us;
+        g->lease_us = 0;
+        locks_let_go(e, g); /* they are older than the commands that wait from now on */
+    }
+    return 1;
+}
+
+int nd_engine_splitting(nd_engine *e, uint32_t number) { return e->groups[number].splitting; }
+
+void split_ended(nd_engine *e, group *g)
+{
+    g->splitting = false;
+    if (!g->shared)
+        return;
+    g->lease_us = g->paused_lease_us;
+    g->paused_lease_us = 0;
+    e->went_on = true;
+    locks_led(e, number_of(e, g));
+    if (g == e->groups)
+        coordinator_led(e);
+}
+
+void split_refuse(nd_engine *e, const group *g, const dest *to)
+{
+    char text[24];
+    snprintf(text, sizeof text, "SPLIT %u", g->last + 1);
+    if (to->src & SRC_REMOTE)
+        forward_refuse(e, to);
+    else
+        deliver_text(e, to, text);
+}
+
+/* ---- routing ---- */
+
+static void set_range(const nd_engine *e, group *g, uint32_t first, uint32_t last)
+{
+    g->first = first;
+    g->last = last;
+    g->narrowed = ND_VSHARDS / e->cfg.groups - (last - first + 1);
+}
+
+/* Commands for the vShards from `first` on are the child's from now on, and so are those that wait. */
+static void reroute(nd_engine *e, uint32_t number, uint32_t first)
+{
+    group *parent = vshard_group(e, first), *child = &e->groups[number];
+    if (child->mine)
+        return;
+    batch *gathered = batches_take(parent);
+    if (parent->shared)
+        batches_return(e, parent, gathered);
+    set_range(e, child, first, parent->last);
+    set_range(e, parent, parent->first, first - 1);
+    child->mine = true;
+    child->rows_end = first;
+    for (uint32_t v = child->first; v <= child->last; v++)
+        e->group_numbers[v] = (uint16_t)number;
+    e->groups_n = number < e->groups_n ? e->groups_n : number + 1;
+    e->m->groups[number].start = first;
+    e->m->groups[number].held = 1;
+    nd_engine_share(e, number, parent->shared);
+    locks_split(e, number_of(e, parent), number);
+    txns_split(e, number_of(e, parent), number);
+    if (parent->shared)
+        forward_split(e, parent, child);
+    else
+        batches_gather_again(e, gathered);
+    blocking_changed_all(e);
+}
+
+int nd_engine_split_route(nd_engine *e, uint32_t child, uint32_t first)
+{
+    if (!is_possible(e, child, first))
+        return 0;
+    group *parent = vshard_group(e, first);
+    if (!e->groups[child].mine && (!parent->shared || parent->leads || parent->flying))
+        return 0;
+    reroute(e, child, first);
+    forward_look(e, parent);
+    return 1;
+}
+
+/* ---- rows ---- */
+
+/* The replica that has the vShard's rows. */
+static group *holder_of(const nd_engine *e, uint32_t vshard)
+{
+    group *g = vshard_group(e, vshard);
+    while (g->rows_end == g->first)
+        g = vshard_group(e, g->first - 1);
+    return g;
+}
+
+/* The rows from the child's first vShard on become the child's. They hold the parent's log up to `applied`. */
+static void hand_rows(nd_engine *e, group *parent, uint32_t number, uint64_t applied)
+{
+    group *child = &e->groups[number];
+    child->rows_end = parent->rows_end;
+    parent->rows_end = child->first;
+    for (uint32_t v = child->first; v < child->rows_end; v++)
+        nd_store_regroup(e->store, v, number, applied);
+}
+
+void nd_engine_split_narrow(nd_engine *e, uint32_t child, uint32_t first)
+{
+    ND_ASSERT(is_possible(e, child, first));
+    group *parent = holder_of(e, first);
+    ND_ASSERT(parent->first < first);
+    while (parent->flying) { /* of an earlier leadership; if they are committed, they are applied from the tail */
+        batch *b = parent->flying;
+        parent->flying = b->next;
+        refuse_batch(e, b, e->texts[ND_TEXT_UNKNOWN]);
+    }
+    reroute(e, child, first);
+    hand_rows(e, parent, child, parent->applied);
+    memset(parent->hashes, 0, sizeof parent->hashes);
+}
+
+bool split_apply(nd_engine *e, group *g, const uint8_t *entry, size_t len, uint64_t index, uint64_t term)
+{
+    const uint32_t number = get16(entry + len - SPLIT_BYTES), first = get16(entry + len - 2);
+    if (!is_possible(e, number, first) || first <= g->first)
+        return false;
+    memset(g->hashes, 0, sizeof g->hashes); /* they cover other vShards than later ones */
+    if (first >= g->rows_end)
+        return true; /* this replica has already given those vShards up */
+    reroute(e, number, first);
+    hand_rows(e, g, number, index);
+    group *child = &e->groups[number];
+    child->applied = index;
+    child->applied_term = term;
+    child->stamp = g->stamp;
+    child->now_ms = g->now_ms;
+    const nd_split done = {number_of(e, g), number, first, index, term};
+    bytes_add(&e->splits, &done, sizeof done);
+    return true;
+}
+
+int nd_engine_split_next(nd_engine *e, nd_split *out)
+{
+    if (!e->splits.len)
+        return 0;
+    memcpy(out, e->splits.p, sizeof *out);
+    e->splits.len -= sizeof *out;
+    memmove(e->splits.p, e->splits.p + sizeof *out, e->splits.len);
+    return 1;
+}
+
+void nd_engine_rows_range(nd_engine *e, uint32_t number, uint32_t *first, uint32_t *end)
+{
+    *first = e->groups[number].first;
+    *end = e->groups[number].rows_end;
+}
+
+int nd_engine_has_rows(nd_engine *e, uint32_t number)
+{
+    for (uint32_t v = e->groups[number].first; v < e->groups[number].rows_end; v++)
+        if (nd_store_hash(e->store, v))
+            return 1;
+    return 0;
+}

@@ -1,0 +1,56 @@
+/* split.h: divides a group in two at one entry of its log. docs/internals/splits.md has the rules and their reasons.
+ *
+ * A group has two ranges, which begin at the same vShard. Commands are routed by `first..last`, which follows every
+ * split that is known to be committed. Entries are applied to `first..rows_end`, the vShards whose rows the replica here
+ * has. The two are equal on a leader. They differ while this worker has heard of a split that its replica has not
+ * reached; the child then has no rows here, and its commands are forwarded.
+ *
+ * From proposing a split until applying it, the leader puts nothing else into the group's log. A replicated group also
+ * runs no commands meanwhile, as if it had no lease: other members may already have elected a leader for the child.
+ */
+#ifndef ND_SPLIT_H
+#define ND_SPLIT_H
+#include "groups/batch.h"
+
+/* cffi:begin */
+#define ND_ENTRY_SPLITS 1 /* in an entry's flags: it ends with u16 child, u16 first vShard of the child */
+
+typedef struct nd_split {
+    uint32_t parent, child, first;
+    uint64_t index, term; /* of its entry */
+} nd_split;
+
+/* Gathers the entry that gives the vShards from `first` on to a new group. Returns 0, with nothing done, if the group
+ * that has `first` is not led here, is halted, or cannot split now. */
+int nd_engine_split_propose(nd_engine *e, uint32_t child, uint32_t first);
+/* Returns 1 from a proposal until its entry is applied or lost. */
+int nd_engine_splitting(nd_engine *e, uint32_t group);
+/* Returns 1 and the oldest split that was applied here since the last call, or 0. The child has its rows. */
+int nd_engine_split_next(nd_engine *e, nd_split *out);
+/* Routes by a split that another member has applied. Returns 0, with nothing done, while the parent is led here or has
+ * entries in flight: ask again later. */
+int nd_engine_split_route(nd_engine *e, uint32_t child, uint32_t first);
+/* Takes the vShards from `first` on away from the replica that has them, without applying the split. They become the
+ * child's, which has applied nothing. Later entries of the parent leave them alone. */
+void nd_engine_split_narrow(nd_engine *e, uint32_t child, uint32_t first);
+/* The first vShard of a group, and the end of those whose rows it has here. They are equal if it has none. */
+void nd_engine_rows_range(nd_engine *e, uint32_t group, uint32_t *first, uint32_t *end);
+int nd_engine_has_rows(nd_engine *e, uint32_t group); /* 1 if any of those vShards is not empty */
+/* cffi:end */
+
+static inline bool entry_splits(const uint8_t *entry) { return get16(entry + 2) & ND_ENTRY_SPLITS; }
+
+/* Applies an entry for which entry_splits is true. Returns false, with nothing done, if it is malformed. */
+bool split_apply(nd_engine *e, group *g, const uint8_t *entry, size_t len, uint64_t index, uint64_t term);
+/* The batch of a proposed split is applied or lost, so the group takes commands again. */
+void split_ended(nd_engine *e, group *g);
+
+/* Whether a command about a whole group was planned for more vShards than the group has now. */
+static inline bool split_outdates(const group *g, const nd_cmdrow *row, const dest *to)
+{
+    return (row->flags & ND_CMD_GROUP_ALL) && to->end > g->last + 1;
+}
+
+/* Replies to such a command, of which nothing was done: "-SPLIT end", with the vShard at which the group ends now. */
+void split_refuse(nd_engine *e, const group *g, const dest *to);
+#endif

@@ -1,0 +1,65 @@
+"""Carries out an operator's order to split a group. World file: it waits for workers.
+
+In a cluster the split is recorded in the list of members, and the parent's leader does it. A node without a cluster has
+no such list, so its worker is told directly and the order ends when the split is applied. Invariant: a child's number
+is chosen only while every worker has recovered its log, so no log holds another split with that number.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+
+from nodedb_node import log
+from nodedb_node.control.leaders import Leaders
+from nodedb_node.control.membership import Membership
+from nodedb_node.membership.cluster import Cluster
+from nodedb_node.membership.rules import Refused
+from nodedb_node.placement import splits
+
+LOOK_S = 0.02
+WAIT_S = 8.0
+
+
+class Splits:
+    """`tell` sends the wanted splits to the workers; `serves` says whether all of them are ready."""
+
+    def __init__(
+        self,
+        membership: Membership,
+        leaders: Leaders,
+        tell: Callable[[dict[int, int]], None],
+        serves: Callable[[], bool],
+    ) -> None:
+        self._membership, self._leaders, self._tell, self._serves = membership, leaders, tell, serves
+
+    def look(self) -> bool:
+        """Follows the workers, and reminds those of a node without a cluster. Returns whether a split is pending."""
+        self._leaders.look_at_splits()
+        self._membership.splits |= self._leaders.splits
+        pending = self._membership.splits != self._leaders.splits
+        if pending:
+            self._tell(self._membership.splits)
+        return pending
+
+    async def split(self, group: int, at: int | None) -> int:
+        """Returns the child's number. at: its first vShard; None: the middle. Raises Refused."""
+        if not self._serves():
+            raise Refused("a worker of this node is starting: try again in a moment")
+        self.look()
+        first = splits.middle(self._membership.members.cluster, group) if at is None else at
+
+        def decide(cluster: Cluster) -> Cluster:
+            return splits.split(cluster, group, first)
+
+        if self._membership.cluster is not None:
+            cluster = await self._membership.change_cluster(decide)
+        else:
+            cluster = decide(self._membership.members.cluster)
+            self._membership.splits |= cluster.children
+            end = time.monotonic() + WAIT_S
+            while self.look() and time.monotonic() < end:
+                await asyncio.sleep(LOOK_S)
+        log.info("an operator splits a group", group=group, child=cluster.count - 1, first=first)
+        return cluster.count - 1

@@ -1,0 +1,193 @@
+"""Starts the groups that splits make while a worker runs. It does no IO: the log writes, the executor deletes.
+
+A child gets here in one of three ways. If the parent's replica applies the split as a member, the child begins at once
+with its rows. If the replica passes the split by a snapshot, or has no log at all, the child begins empty. Until either
+happens, a split that another member has told of only changes where commands are sent.
+
+Invariant: a replica that has entries gives vShards up only by applying the split or for a snapshot, never on another
+member's word: its rows may be one of the child's last copies. A child takes no messages and has no records while it is
+`dormant`. See docs/internals/splits.md.
+"""
+
+import errno
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
+
+from nodedb_node import log
+from nodedb_node.ids import GroupId, NodeNumber
+from nodedb_node.multiraft import splits
+from nodedb_node.multiraft.core import MultiRaft
+from nodedb_node.multiraft.departed import Clear
+from nodedb_node.multiraft.exchange import Exchange, Machine
+from nodedb_node.multiraft.messages import LaneAck, LaneHeartbeat, LaneMessage
+from nodedb_node.multiraft.splits import Pairs, SplitTable
+from nodedb_node.native.splits import Split, SplitEngine
+from nodedb_node.native.wal import GROUPS_MAX, Book, Record
+from nodedb_node.raft.messages import LEADER, NOBODY, AppendEntries, Micros, ReplicaId, RequestVote, Restored
+
+
+class Owner(NamedTuple):
+    """What the worker's log lends to its children."""
+
+    multi: MultiRaft
+    book: Book
+    exchange: Exchange
+    groups: list[GroupId]  # children are appended
+    write: Callable[[list[Record]], None]  # into the next append; no checkpoint begins until they are durable
+    clear: Clear
+    is_clearing: Callable[[GroupId], bool]  # the rows of a removed replica are being deleted
+    now_us: Callable[[], Micros]
+
+
+class Children:
+    """The splits of one worker's groups."""
+
+    def __init__(self, owner: Owner, machine: Machine, table: SplitTable) -> None:
+        self.table = table
+        self.known = dict(table.own)  # all splits known to be committed: first vShard by child
+        self.dormant: set[GroupId] = set()
+        self.engine = SplitEngine(machine.handle)
+        self._owner, self._multi, self._machine = owner, owner.multi, machine
+        self._emptied: set[GroupId] = set()  # dormant, and about to begin without rows
+        self._clearing: set[GroupId] = set()
+        self._early: dict[tuple[GroupId, type], tuple[NodeNumber, LaneMessage]] = {}  # the newest of each kind
+        self._whole_at: dict[GroupId, int] = {}  # the log's end when the replica left quarantine
+        for child in table.own.keys() - set(owner.groups):
+            self._empty(GroupId(child))
+
+    @property
+    def settled(self) -> bool:
+        return self.table.settled
+
+    # ---- the leader ----
+
+    def propose(self, child: int, first: int) -> bool:
+        """Has the engine gather the split, if the parent is led here and its members are not changing."""
+        parent = self._holder(first)
+        raft = self._multi.raft(parent)
+        index, configuration = raft.configs[-1]
+        steady = index <= raft.commit and not configuration.outgoing and raft.transfer_to == NOBODY
+        return raft.role is LEADER and raft.own_committed and steady and self.engine.propose(child, first)
+
+    # ---- the split is applied ----
+
+    def begin(self, split: Split) -> list[tuple[NodeNumber, LaneMessage]]:
+        """The engine has applied a split. Returns the messages that came too early for the child."""
+        self.known[split.child] = self.table.own[split.child] = split.first
+        book, parent = self._owner.book.group(split.parent), self._multi.glance(split.parent)
+        if not splits.is_member(split, book, self._multi.node):
+            self.engine.empty(split.child)
+            self._empty(split.child)
+            return []
+        # A replica that was refilled may have had the child before, and has forgotten its votes there.
+        quarantined = bool(parent.quarantine) or split.at <= self._whole_at.get(split.parent, 0)
+        shared = split.parent in self._owner.exchange.shared
+        self._start(split.child, parent.replica, *splits.inherited(split, book, quarantined), shared)
+        if parent.role is LEADER:
+            self._multi.announce_commit(split.parent)
+            self._multi.campaign(self._owner.now_us(), split.child)
+        log.info("a group has split", group=split.parent, child=split.child, first=split.first, index=split.at)
+        return [self._early.pop(key) for key in list(self._early) if key[0] == split.child]
+
+    def left_quarantine(self, group: GroupId) -> None:
+        self._whole_at[group] = self._multi.raft(group).log.last_index
+
+    def takes(self, member: NodeNumber, message: LaneMessage) -> bool:
+        """Whether Raft may have the message now. A child's election may come before its split is applied here, and a
+        dropped vote would cost an election timeout, so such messages are kept."""
+        if isinstance(message, LaneHeartbeat | LaneAck):
+            return True
+        if message.group in self._multi.groups() and message.group not in self.dormant:
+            return True
+        if isinstance(message, RequestVote | AppendEntries) and message.group < GROUPS_MAX:
+            self._early[message.group, type(message)] = member, message
+        return False
+
+    # ---- others have applied it ----
+
+    def hear(self, told: Pairs) -> None:
+        """A member knows these splits to be committed."""
+        for child, first in told:
+            self.known.setdefault(child, first)
+        self._follow()
+
+    def look(self) -> None:
+        """Goes on with whatever had to wait. Call it when no append is in flight."""
+        if len(self.known) > len(self.table.own):
+            self._follow()
+        for child in sorted(self._emptied - self._clearing) if self.table.settled else ():
+            if self.engine.has_rows(child):
+                self._clearing.add(child)
+                self._owner.clear(child, partial(self._cleared, child))
+            else:
+                self._emptied.remove(child)
+                self._early = {key: row for key, row in self._early.items() if key[0] != child}
+                self._start(child, ReplicaId(0), *splits.empty(child), shared=True)
+
+    def _follow(self) -> None:
+        for child, first in self.known.items():
+            if child in self.table.own or not self.engine.route(child, first):
+                continue
+            self._sleep(GroupId(child))
+            if self._is_blank(self._holder(first)):
+                self._narrow(GroupId(child))
+
+    def _is_blank(self, group: GroupId) -> bool:
+        """Whether the replica has no log, and nothing is being done to its rows."""
+        busy = group in self._multi.transfers.installing or group in self._clearing or self._owner.is_clearing(group)
+        return not busy and not self._multi.raft(group).log.last_index
+
+    def fit(self, group: int, vshards: int) -> bool:
+        """Narrows the group to the size of a snapshot that is about to replace it. Returns False while it has committed
+        entries to apply, as the split may be among them. OSError: nobody has told of that split yet."""
+        rows, raft = self.engine.rows(group), self._multi.raft(GroupId(group))
+        beyond = {child: first for child, first in self.known.items() if first in rows[vshards:]}
+        if len(rows) > vshards and rows[vshards] not in beyond.values():
+            raise OSError(errno.EAGAIN, f"the snapshot of group {group} follows a split that is not known here")
+        if beyond and raft.applied < raft.delivered:
+            return False
+        for child in beyond:
+            self._narrow(GroupId(child))
+        return True
+
+    def _narrow(self, child: GroupId) -> None:
+        self.table.own[child] = self.known[child]
+        self.engine.narrow(child, self.known[child])
+        self._empty(child)
+
+    def _empty(self, child: GroupId) -> None:
+        self._sleep(child)
+        self._emptied.add(child)
+
+    def _cleared(self, child: GroupId, done: bool) -> None:
+        self._clearing.remove(child)
+        if done:
+            self._machine.forget(child)
+
+    # ---- Raft's replicas ----
+
+    def _holder(self, vshard: int) -> GroupId:
+        """The group that has the vShard's rows here."""
+        return next(group for group in self._owner.groups if vshard in self.engine.rows(group))
+
+    def _sleep(self, child: GroupId) -> None:
+        """Gives the child a replica that only keeps its place."""
+        if child not in self._multi.groups():
+            self.dormant.add(child)
+            self._add(child, ReplicaId(0), Restored(), shared=True)
+
+    def _start(self, child: GroupId, replica: ReplicaId, records: list[Record], start: Restored, shared: bool) -> None:
+        self._owner.write(records)
+        self.dormant.discard(child)
+        self._add(child, replica, start, shared)
+
+    def _add(self, child: GroupId, replica: ReplicaId, start: Restored, shared: bool) -> None:
+        now_us = self._owner.now_us()
+        if child in self._multi.groups():
+            self._multi.remove_group(now_us, child)
+        else:
+            self._owner.groups.append(child)
+        self._multi.add_group(child, replica, start, now_us)
+        if shared:
+            self._owner.exchange.share(child)

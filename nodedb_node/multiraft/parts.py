@@ -1,0 +1,41 @@
+"""What a start hands to the worker's log, and the appends that are waited for at its start and end. World file."""
+
+import errno
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from nodedb_node.ids import GroupId
+from nodedb_node.multiraft.core import MultiRaft
+from nodedb_node.multiraft.exchange import Machine
+from nodedb_node.multiraft.snapshot.work import SnapshotDisk
+from nodedb_node.multiraft.splits import SplitTable
+from nodedb_node.native.wal import Book
+from nodedb_node.native.walio import Io
+from nodedb_node.storage.directory import Segments
+from nodedb_node.storage.segments import SegmentBook
+
+END_WAIT_MS = 30_000
+
+
+class Parts(NamedTuple):
+    """The parts that a start made ready."""
+
+    source: Segments
+    io: Io
+    book: Book
+    segments: SegmentBook
+    multi: MultiRaft
+    groups: list[GroupId]
+    last: dict[int, int]  # highest index that the log ever held, by group
+    snapshots: SnapshotDisk | None  # None: this process keeps no store (a tool, a test)
+    machine: Machine | None  # None: no group has members elsewhere
+    gone: Sequence[GroupId] = ()  # groups whose replica left, with its rows
+    splits: SplitTable | None = None  # None: this process has no rows to split
+
+
+def append_and_wait(io: Io, records: Any, n: int, path: str) -> None:
+    """One append of the start or the end, until it is durable."""
+    if not io.append(records, n, True):
+        raise OSError(errno.ENOSPC, "no disk space for the log; free some and start again", path)
+    if not io.wait(END_WAIT_MS):
+        raise OSError(errno.ETIMEDOUT, "the disk does not answer", path)

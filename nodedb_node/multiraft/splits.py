@@ -1,0 +1,83 @@
+"""The splits that a worker's rows have gone through, and the first records of a group that a split makes. Pure.
+
+Invariant: the list of splits is stored by checkpoints alone, in the transaction that stores the groups' headers. Until
+a checkpoint has the newest split, the table is not `settled`: a start would need the parent's log to make the child's
+rows again, so no replica may be deleted or replaced by a snapshot. See docs/internals/splits.md.
+"""
+
+from collections.abc import Mapping, Sequence
+
+import msgspec
+
+from nodedb_node.ids import NodeNumber
+from nodedb_node.multiraft import books
+from nodedb_node.native import wal
+from nodedb_node.native.splits import Split
+from nodedb_node.native.store import SPLITS_HEADER, GroupCut
+from nodedb_node.raft import configuration as configurations
+from nodedb_node.raft.messages import Configuration, Restored
+
+Pairs = Sequence[tuple[int, int]]
+"""Splits as (child, its first vShard)."""
+
+decode = msgspec.msgpack.Decoder(list[tuple[int, int]]).decode
+
+
+class SplitTable:
+    """`own` has the first vShard of each group that has been given rows here by a split, by group number."""
+
+    def __init__(self, stored: bytes = b"") -> None:
+        """stored: the state of the store's header SPLITS_HEADER."""
+        self.own: dict[int, int] = dict(decode(stored)) if stored else {}
+        self._cut = self._durable = len(self.own)
+
+    @property
+    def settled(self) -> bool:
+        return self._durable == len(self.own)
+
+    def cuts(self) -> list[GroupCut]:
+        """A checkpoint begins. Returns the header that it must store beside those of the groups, if any."""
+        self._cut = len(self.own)
+        return [GroupCut(SPLITS_HEADER, 0, 0, encode(self.own))] if self.own else []
+
+    def checkpointed(self) -> None:
+        """That checkpoint is durable."""
+        self._durable = self._cut
+
+
+def encode(splits: Mapping[int, int]) -> bytes:
+    return msgspec.msgpack.encode(sorted(splits.items()))
+
+
+def is_member(split: Split, parent: wal.GroupBook, node: NodeNumber) -> bool:
+    """Whether the parent's replica here was a member at the split. One that was added later only passes through it."""
+    found = books.configuration_of(split.parent, books.carried(parent, split.at).configuration)
+    members = (*found.voters, *found.outgoing, *found.learners, *found.observers)
+    return any((member.node, member.replica) == (node, parent.replica or 0) for member in members)
+
+
+def inherited(split: Split, parent: wal.GroupBook, quarantined: bool) -> tuple[list[wal.Record], Restored]:
+    """The first records and the state of a child with the parent's members. Its log continues the parent's indexes."""
+    base = books.carried(parent, split.at)
+    carried = books.Carried(base.replica, config_index=base.config_index, configuration=base.configuration)
+    records = books.beginning(split.child, carried, split.at, split.term)
+    start = Restored(
+        term=split.term,
+        mark_index=split.at,
+        mark_term=split.term,
+        config_index=base.config_index,
+        configuration=books.configuration_of(split.child, base.configuration),
+        applied=split.at,
+        quarantined=quarantined,
+    )
+    return [*records, _quarantine(split.child)] if quarantined else records, start
+
+
+def empty(child: int) -> tuple[list[wal.Record], Restored]:
+    """The same for a child without rows, which waits for a snapshot like a replica whose log was lost."""
+    carried = books.Carried(configuration=configurations.encode(Configuration()))
+    return [*books.beginning(child, carried, 0, 0), _quarantine(child)], Restored(quarantined=True)
+
+
+def _quarantine(group: int) -> wal.Record:
+    return wal.Record(wal.QUARANTINE, group, data=b"\x01")

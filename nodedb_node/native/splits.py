@@ -1,0 +1,62 @@
+"""The engine's part of splits (csrc/groups/split.h)."""
+
+from typing import Any, NamedTuple
+
+from nodedb_node._native import ffi, lib
+from nodedb_node.ids import GroupId
+
+ENTRY_SPLITS: int = lib.ND_ENTRY_SPLITS
+
+
+class Split(NamedTuple):
+    """A split that was applied here, with the index and the term of its entry."""
+
+    parent: GroupId
+    child: GroupId
+    first: int
+    at: int
+    term: int
+
+
+def child_of(entry: bytes) -> int | None:
+    """The group that a log entry creates; None if it is no split."""
+    splits = int.from_bytes(entry[2:4], "little") & ENTRY_SPLITS
+    return int.from_bytes(entry[-4:-2], "little") if splits else None
+
+
+class SplitEngine:
+    """Borrows an nd_engine."""
+
+    def __init__(self, handle: Any) -> None:
+        self._handle, self._split = handle, ffi.new("nd_split *")
+
+    def propose(self, child: int, first: int) -> bool:
+        return bool(lib.nd_engine_split_propose(self._handle, child, first))
+
+    def is_splitting(self, group: int) -> bool:
+        return bool(lib.nd_engine_splitting(self._handle, group))
+
+    def next(self) -> Split | None:
+        row = self._split
+        if not lib.nd_engine_split_next(self._handle, row):
+            return None
+        return Split(row.parent, row.child, row.first, row.index, row.term)
+
+    def route(self, child: int, first: int) -> bool:
+        return bool(lib.nd_engine_split_route(self._handle, child, first))
+
+    def narrow(self, child: int, first: int) -> None:
+        lib.nd_engine_split_narrow(self._handle, child, first)
+
+    def rows(self, group: int) -> range:
+        """The vShards whose rows the group has here."""
+        first, end = ffi.new("uint32_t *"), ffi.new("uint32_t *")
+        lib.nd_engine_rows_range(self._handle, group, first, end)
+        return range(first[0], end[0])
+
+    def has_rows(self, group: int) -> bool:
+        return bool(lib.nd_engine_has_rows(self._handle, group))
+
+    def empty(self, group: int) -> None:
+        """The group has applied nothing; its rows, if any, are to be deleted."""
+        lib.nd_engine_applied_set(self._handle, group, 0, 0)

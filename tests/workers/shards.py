@@ -1,0 +1,232 @@
+"""Workers of several nodes in one process: the real engine, log, store and snapshots, with a clock, lanes and
+checkpoints that the test drives."""
+
+import os
+import select
+from collections import deque
+from pathlib import Path
+from typing import Any
+
+from nodedb_node._native import lib
+from nodedb_node.clocks.hlc import Hlc
+from nodedb_node.config import MIB, Config, WalSection
+from nodedb_node.host.boot import Boot, Ports
+from nodedb_node.membership.cluster import Cluster, Node
+from nodedb_node.multiraft import wire
+from nodedb_node.native import engine as native
+from nodedb_node.native import page, shm
+from nodedb_node.native.engine import Engine, EngineConfig
+from nodedb_node.native.ringset import NativeRingSet
+from nodedb_node.raft.messages import LEADER, ConfigChange
+from nodedb_node.routing.table import one_node, vshard_of_slot
+from tests.process.wire import slot
+from tests.sim.engines import table
+from workers.shard import recovery
+from workers.shard.turn import Turns
+
+GROUPS = 2
+STEP_US = 20_000
+NODES = tuple(Node(number, f"{number:040x}", "", 0, 0, 0, 0) for number in (1, 2, 3, 4))
+CLUSTER = Cluster("0" * 32, GROUPS, 1, NODES)
+
+
+def vshard_of(key: bytes) -> int:
+    return vshard_of_slot(slot(key))
+
+
+class Shard:
+    """One life of a node's worker. It is its log's lanes and its turns' hooks."""
+
+    awaits_commits = False
+
+    def __init__(self, shards: "Shards", number: int, alone: bool) -> None:
+        self.shards, self.number, self.member = shards, number, NODES[number - 1].member(0)
+        self.checkpoints = True
+        self.answers: dict[int, bytes] = {}
+        shards.lives += 1
+        directory = str(shards.path / str(number))
+        boot = Boot(
+            role="worker", process=1, generation=shards.lives, workers=1, supervisor_pid=0, started_us=0,
+            node_id=NODES[number - 1].node_id, cluster_id=CLUSTER.cluster_id, node_generation=1, groups=GROUPS,
+            data_dir=directory, layout_dir=directory, ports=Ports("", 0, [], "", 0), pins=[[], []], spares=[[], []],
+            memory_nodes=[-1, -1], shm_fd=-1, bell_fds=[], status_fd=-1, cluster=None if alone else CLUSTER,
+            config=Config(wal=WalSection(segment_bytes=20 * MIB, floor_bytes=MIB)),
+        )  # fmt: skip
+        self.life = boot.life
+        self.descriptors = [shm.create(2, lib.ND_RING_BYTES_MIN), *(os.eventfd(0, os.EFD_NONBLOCK) for _ in range(2))]
+        self.shm = shm.SharedMemory(self.descriptors[0])
+        page.write(self.shm, one_node(GROUPS, 1))
+        self.rings, self.page = NativeRingSet(self.shm, 1, self.descriptors[1:], 1 << 24), page.Page(self.shm)
+        self.store = recovery.open_store(boot)
+        sizes = dict.fromkeys(("output_bytes_max", "query_bytes_max", "forward_bytes_max", "gather_bytes_max"), 1 << 26)
+        config = EngineConfig(0, 1, GROUPS, boot.life, 64, 60_000, **sizes, moved=False)
+        self.engine = Engine(config, self.store, table(), self.shm.metrics(1))
+        for kind, text in native.texts(60_000).items():
+            self.engine.text(kind, text)
+        self.engine.rings(self.rings.handle, self.page.handle)
+        self.engine.member(self.member)
+        self.log = recovery.open_log(boot, self.store, self.engine, shards.now, None)
+        self.log.connect(self)
+        self.children = self.log.children
+        self.turns = Turns(self.engine, self.log, Hlc(), self, shards.now, lambda: shards.now() // 1000, lambda: 1)
+        self.checkpointer = recovery.checkpointer(boot, self.store, self.log, self.engine)
+
+    def close(self) -> None:
+        """As a crash does: nothing is marked, and no checkpoint follows."""
+        self.log.close(mark=False)
+        for part in (self.engine, self.rings, self.page, self.store):
+            part.close()
+        self.shm.unmap()
+        for descriptor in self.descriptors:
+            os.close(descriptor)
+
+    def finish_appends(self) -> None:
+        while self.log.busy:
+            select.select([self.log.fd], [], [], 30)
+            self.turns.on_log()
+
+    def tick(self) -> None:
+        self.log.tick()
+        self.turns.on_deadlines(False)
+        self.log.do_snapshots()
+        self.turns.on_members()
+        self.turns.on_clients()
+        self.finish_appends()
+        if self.checkpoints and self.checkpointer.maybe_begin(self.shards.now()):
+            while self.checkpointer.running:
+                select.select([self.store.checkpoint_fd()], [], [], 30)
+                self.checkpointer.on_thread(self.shards.now())
+        while self.store.housekeep(1000):
+            pass
+        splits, led = sorted(self.children.known.items()), self.log.led()
+        for other in self.shards.running.values():
+            if self.shards.tells_splits:
+                self._post(other.member, lambda to: to.log.hear_splits(splits))
+            self._post(other.member, lambda to: to.log.hear_led(self.member, led))
+
+    def ask(self, *argv: bytes, vshard: int | None = None) -> int:
+        """Returns the token under which `answers` gets the reply."""
+        self.shards.tokens += 1
+        at = vshard_of(argv[1]) if vshard is None else vshard
+        self.engine.call(self.shards.tokens, 0, at, list(argv), 2, self.shards.now())
+        return self.shards.tokens
+
+    def leads(self, group: int) -> bool:
+        return group in self.log.groups and self.log.raft(group).role is LEADER and self.log.raft(group).own_committed
+
+    # ---- lanes ----
+
+    def _post(self, member: int, take: Any) -> None:
+        if member != self.member:
+            self.shards.mail.append((member, take))
+
+    def send(self, member: int, kind: Any, body: bytes) -> None:
+        self._post(member, lambda to, body=bytes(body): to.log.step(self.member, wire.messages_of(body)))
+
+    def send_bundle(self, member: int, kind: Any, body: bytes) -> None:
+        self._post(member, lambda to, body=bytes(body): to.log.take(self.member, body))
+
+    def send_snapshot(self, member: int, messages: Any) -> None:
+        self._post(member, lambda to: to.log.step_bulk(self.member, messages))
+
+    def forward(self) -> None:
+        for member, kind, body in self.engine.remotes():
+            self._post(member, lambda to, row=(kind, body): to.take_remote(self.member, *row))
+
+    def take_remote(self, member: int, kind: int, body: bytes) -> None:
+        found = self.engine.take_remote(member, kind, body, self.shards.now(), self.turns.read_stamp())
+        assert found >= 0
+        self.turns.on_remote(found > 0)
+
+    # ---- hooks ----
+
+    def run_commands(self) -> None:
+        while answer := self.engine.next_answer():
+            self.answers[answer[0]] = answer[1]
+
+    def log_events(self) -> None:
+        assert self.engine.next_event() is None
+
+    def again(self) -> None:
+        """The next tick is a turn."""
+
+    def committed(self) -> None:
+        """The next tick looks at checkpoints."""
+
+
+class Shards:
+    """Node 1 begins alone with both groups."""
+
+    def __init__(self, path: Path) -> None:
+        self.path, self.now_us, self.lives, self.tokens = path, 1 << 40, 0, 0
+        self.mail: deque[tuple[int, Any]] = deque()
+        self.running: dict[int, Shard] = {}
+        self.tells_splits = True
+        self.start(1, alone=True)
+
+    def __getitem__(self, number: int) -> Shard:
+        return self.running[number]
+
+    def now(self) -> int:
+        self.now_us += 1
+        lib.nd_clock_set(self.now_us)
+        return self.now_us
+
+    def start(self, number: int, alone: bool = False) -> Shard:
+        new = Shard(self, number, alone)
+        for other in self.running.values():
+            for one, peer in ((new, other), (other, new)):
+                one.log.lane_up(peer.member, peer.life)
+                one.engine.remote_up(peer.member, True)
+        self.running[number] = new
+        return new
+
+    def crash(self, *numbers: int) -> None:
+        for number in numbers:
+            gone = self.running.pop(number)
+            gone.close()
+            self.mail = deque(row for row in self.mail if row[0] != gone.member)
+            for other in self.running.values():
+                other.log.lane_down(gone.member)
+                other.engine.remote_up(gone.member, False)
+
+    def close(self) -> None:
+        self.crash(*self.running)
+        lib.nd_clock_set(0)
+
+    def step(self) -> None:
+        self.now_us += STEP_US
+        for shard in self.running.values():
+            shard.tick()
+        while self.mail:
+            member, take = self.mail.popleft()
+            for shard in self.running.values():
+                if shard.member == member:
+                    take(shard)
+                    shard.turns.on_members()
+                    shard.finish_appends()
+
+    def until(self, condition: Any, what: str) -> Any:
+        for _ in range(3_000):
+            if found := condition():
+                return found
+            self.step()
+        raise AssertionError(f"never: {what}")
+
+    def leader(self, group: int) -> Shard:
+        return self.until(lambda: next((one for one in self.running.values() if one.leads(group)), None), "a leader")
+
+    def replies(self, shard: Shard, tokens: list[int]) -> list[bytes]:
+        self.until(lambda: all(token in shard.answers for token in tokens), "replies")
+        return [shard.answers.pop(token) for token in tokens]
+
+    def add_voters(self, group: int, *numbers: int) -> None:
+        members = tuple(NODES[number - 1].member(0) for number in numbers)
+        for change in (ConfigChange(add_learners=members), ConfigChange(promote=members)):
+            self.until(lambda change=change: self.leader(group).log.change(group, change) is None, "a change begins")
+        self.until(lambda: not self.leader(group).log.raft(group).configs[-1][1].outgoing, "the change ends")
+        self.step()
+
+    def split(self, parent: int, child: int, first: int) -> None:
+        """Proposes it, and no more."""
+        self.until(lambda: self.leader(parent).log.split(child, first), "a split begins")

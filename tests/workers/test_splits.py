@@ -1,0 +1,145 @@
+"""Splits on the real log and store: crashes around a checkpoint, snapshots across a split, and waiting commands."""
+
+import shutil
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.workers.shards import Shard, Shards, vshard_of
+
+KEYS = [key for key in (b"k%d" % i for i in range(120)) if vshard_of(key) < 512]  # of group 0
+CHILD, FIRST = 2, 256
+
+
+@pytest.fixture
+def shards(tmp_path: Path) -> Iterator[Shards]:
+    with closing(Shards(tmp_path)) as made:
+        yield made
+
+
+@pytest.fixture
+def three(shards: Shards) -> Shards:
+    shards.start(2)
+    shards.start(3)
+    shards.add_voters(0, 2, 3)
+    shards.add_voters(1, 2, 3)
+    return shards
+
+
+def increment(shards: Shards, at: Shard, to: int) -> None:
+    """An entry that is applied twice, or not at all, shows in the next count."""
+    assert shards.replies(at, [at.ask(b"incr", key) for key in KEYS]) == [b":%d\r\n" % to] * len(KEYS)
+
+
+def wait_equal(shards: Shards, group: int, *numbers: int) -> None:
+    def state(shard: Shard) -> object:
+        rows = shard.children.engine.rows(group)
+        return shard.engine.applied(group), rows, [shard.store.hash(vshard) for vshard in rows]
+
+    shards.until(lambda: all(state(shards[n]) == state(shards.leader(group)) for n in numbers), f"group {group} equal")
+
+
+def test_a_lone_child_is_made_again_from_the_log(shards: Shards) -> None:
+    one = shards[1]
+    one.checkpoints = False
+    increment(shards, one, 1)
+    shards.split(0, CHILD, FIRST)
+    one.turns.propose()
+    tokens = [one.ask(b"incr", key) for key in KEYS]  # they gather while the split is written
+    assert shards.replies(one, tokens) == [b":2\r\n"] * len(KEYS)
+    shards.split(CHILD, 3, 400)
+    increment(shards, one, 3)
+    assert not one.children.settled
+    for count in (4, 5):  # the second start finds a checkpoint
+        shards.crash(1)
+        one = shards.start(1, alone=True)
+        assert one.children.table.own == {CHILD: FIRST, 3: 400}
+        increment(shards, one, count)
+        shards.until(lambda one=one: one.children.settled, "a checkpoint")
+
+
+def test_a_command_about_a_whole_group_names_its_range(three: Shards) -> None:
+    increment(three, three[2], 1)
+    three.split(0, CHILD, FIRST)
+    for shard in (three[1], three[2]):
+        shard.flush = shard.ask(b"nd.flush", vshard=512 << 16)
+    for shard in (three[1], three[2]):
+        assert three.replies(shard, [shard.flush]) == [b"-SPLIT 256\r\n"]
+    increment(three, three[2], 2)
+
+
+def test_pipelines_keep_their_order_across_a_split(three: Shards) -> None:
+    follower = three[2]
+    three.split(0, CHILD, FIRST)
+    tokens = []
+    for _ in range(4):
+        tokens += [follower.ask(b"incr", key) for key in KEYS]
+        three.step()
+    assert three.replies(follower, tokens) == [b":%d\r\n" % count for count in (1, 2, 3, 4) for _ in KEYS]
+    assert three.leader(CHILD) is three[1]
+
+
+def test_all_members_crash_before_a_checkpoint_has_the_split(three: Shards) -> None:
+    for shard in three.running.values():
+        shard.checkpoints = False
+    increment(three, three[1], 1)
+    three.split(0, CHILD, FIRST)
+    increment(three, three[1], 2)
+    three.split(CHILD, 3, 400)
+    increment(three, three[1], 3)
+    three.crash(1, 2, 3)
+    for number in (2, 3):
+        assert three.start(number).children.table.own == {CHILD: FIRST, 3: 400}
+    increment(three, three[3], 4)
+    three.start(1)
+    for group in (0, CHILD, 3):
+        wait_equal(three, group, 1, 2, 3)
+
+
+def test_a_member_passes_a_split_by_a_snapshot(three: Shards) -> None:
+    increment(three, three[1], 1)
+    wait_equal(three, 0, 3)
+    three.crash(3)
+    three.split(0, CHILD, FIRST)
+    increment(three, three[1], 2)
+    three.until(lambda: three[1].children.settled, "a checkpoint")
+    leader = three[1].log
+    leader._multi.compacted({0: (three[1].store.group(0).applied_index, 0)})
+    increment(three, three[1], 3)
+    behind = three.start(3)
+    increment(three, behind, 4)
+    for group in (0, CHILD):
+        wait_equal(three, group, 2, 3)
+    assert behind.log.raft(0).log.mark_index, "it took a snapshot"
+    three.crash(3)
+    increment(three, three.start(3), 5)
+
+
+@pytest.mark.parametrize("told", [True, False], ids=["told-first", "log-first"])
+def test_a_later_member_of_the_parent_gets_no_child(three: Shards, told: bool) -> None:
+    increment(three, three[1], 1)
+    three.split(0, CHILD, FIRST)
+    increment(three, three[1], 2)
+    three.tells_splits = told
+    new = three.start(4)
+    three.add_voters(0, 4)
+    wait_equal(three, 0, 4)
+    three.until(lambda: not new.children.dormant, "the child has an empty replica")
+    assert not new.children.engine.has_rows(CHILD)
+    increment(three, new, 3)
+    three.add_voters(CHILD, 4)
+    wait_equal(three, CHILD, 4)
+
+
+def test_a_member_that_lost_its_disk_gets_both_groups_back(three: Shards) -> None:
+    increment(three, three[1], 1)
+    three.split(0, CHILD, FIRST)
+    increment(three, three[1], 2)
+    three.crash(1)
+    shutil.rmtree(three.path / "1")
+    three.start(1)
+    increment(three, three[2], 3)
+    for group in (0, CHILD):
+        wait_equal(three, group, 1, 2, 3)
