@@ -35,12 +35,7 @@ MUTATIONS = {
         (
             (PAGES, " || !nd_rec_live(r))\n        return false;", ")\n        return false;"),
             ("csrc/store/memtable.h", "ND_ASSERT(!(r->flags & ND_REC_TOMB));", ""),
-            ("csrc/store/coll.c", "if (len != OWNER_BYTES) {", "if (false) {"),
-            (
-                "csrc/store/coll.c",
-                "if (fatal && fatal != ND_COLL_DAMAGED)\n        return fatal;\n    owner",
-                "if (fatal)\n        return fatal;\n    owner",
-            ),
+            ("csrc/store/coll.c", "if (len != OWNER_BYTES) {", "if (len != OWNER_BYTES) {\n return -EIO;"),
         ),
     ),
     "script-undoes-writes": Mutation(
