@@ -204,6 +204,18 @@ def read_both_streams(rng: random.Random) -> list[Command]:
     return [*made, (b"XREADGROUP", b"GROUP", group, b"anna", b"COUNT", b"3", b"STREAMS", *logs, b">", b">")]
 
 
+def large_at_an_end(rng: random.Random) -> list[Command]:
+    """A new list or sorted set of about one page, or two, that then gets an element of more than 64 KiB at one end."""
+    key, large = b"{t}edge", b"L" * rng.randrange(65_400, 67_000)
+    small = [b"%020d" % number for number in range(rng.randint(40, 54) * rng.choice((1, 1, 2)))]
+    if rng.random() < 0.3:
+        filled = (b"ZADD", key, *(word for one in small for word in (b"0", one[8:])))
+        added = (b"ZADD", key, rng.choice((b"-1", b"1")), large)
+        return [(b"DEL", key), filled, added, (b"ZRANGE", key, b"0", b"-1")]
+    push = rng.choice((b"LPUSH", b"LPUSH", b"RPUSH"))
+    return [(b"DEL", key), (push, key, *small), (push, key, large), (b"LRANGE", key, b"0", b"-1")]
+
+
 def whole_value(rng: random.Random, keys: Sequence[bytes]) -> Command:
     """A command that moves, copies or deletes any of these keys, whatever its type."""
     key, other, db = rng.choice(keys), rng.choice(keys), b"%d" % rng.choice(DATABASES)

@@ -188,6 +188,8 @@ class Plan:
             drawn = [(b"DEL", rng.choice(extended.KEYS if is_extended else MIXED_KEYS))]
         elif which < 0.06:
             drawn = bulk.read_both_streams(rng)
+        elif which < 0.063:
+            drawn = bulk.large_at_an_end(rng)
         elif is_extended and which < 0.7:
             drawn = [self._extended.command(kind)]
         elif which < (0.9 if is_extended else 0.5):
