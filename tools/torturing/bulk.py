@@ -216,6 +216,12 @@ def large_at_an_end(rng: random.Random) -> list[Command]:
     return [(b"DEL", key), (push, key, *small), (push, key, large), (b"LRANGE", key, b"0", b"-1")]
 
 
+def overwrite(rng: random.Random) -> list[Command]:
+    """A value, and then a somewhat shorter one that fits into its memory."""
+    key, value = b"{t}text%d" % rng.randrange(8), blob(rng)
+    return [(b"SET", key, value), (b"SET", key, value[rng.randrange(len(value) // 2) :])]
+
+
 def whole_value(rng: random.Random, keys: Sequence[bytes]) -> Command:
     """A command that moves, copies or deletes any of these keys, whatever its type."""
     key, other, db = rng.choice(keys), rng.choice(keys), b"%d" % rng.choice(DATABASES)

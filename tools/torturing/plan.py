@@ -78,6 +78,7 @@ class Plan:
         # The node counts bytes exactly only until it restarts, and the replies that ONCE keeps would count too.
         yield self._rules()
         yield from (self._batch() for _ in range(BATCHES))
+        yield self._plain([one for _ in range(50) for one in bulk.overwrite(rng)], self._families.classic[0])
         yield Drain()
         self._once = True
         yield self._rules()
@@ -123,8 +124,10 @@ class Plan:
         return tuple(steps)
 
     def _rules(self) -> Batch:
-        made = [keys.placed(command, self._families.rules) for command in self._extended.rules()]
-        return Batch(tuple(Step(Way.PLAIN, (command,)) for command in made))
+        return self._plain(self._extended.rules(), self._families.rules)
+
+    def _plain(self, commands: list[Command], family: bytes) -> Batch:
+        return Batch(tuple(Step(Way.PLAIN, (keys.placed(command, family),)) for command in commands))
 
     def _expiry(self) -> Expiry:
         rng, families = self._rng, self._families
