@@ -277,7 +277,7 @@ static void head_insert(nd_cmd *c, size_t at, char type, uint64_t n)
 void cmd_reply_shaped(nd_cmd *c, void (*write)(nd_cmd *c, const void *what), const void *what)
 {
     nd_reply *kept = c->reply;
-    if (kept->resp != ND_RESP_KEPT || c->level < ND_LEVEL_KEPT_SHAPES) {
+    if (kept->discard || kept->resp != ND_RESP_KEPT || c->level < ND_LEVEL_KEPT_SHAPES) {
         write(c, what);
         return;
     }
