@@ -146,12 +146,14 @@ class Plan:
         if rng.random() < 0.2:  # only the first script of a pipeline can be answered as a read is
             drawn[0] = Way.READ_SCRIPT
         steps = [step for way in drawn for step in self._steps(way, db)]
-        if db and rng.random() < 0.03:
+        flushes = db != 0 and rng.random() < 0.03
+        if flushes:
             steps.insert(rng.randrange(len(steps) + 1), Step(Way.PLAIN, ((b"FLUSHDB",),)))
         if self._family == self._families.extended:
             steps.insert(rng.randrange(len(steps) + 1), Step(Way.PLAIN, (self._extended.by_label(),)))
         used = [key for step in steps for command in step.commands for key in keys.keys_of(command[:3])]
-        rival = self._rival(used, 1 + len(steps) // 4) if used and rng.random() < 0.4 else ()
+        contested = used and not flushes  # the rival also writes to other databases, before or after a FLUSHDB
+        rival = self._rival(used, 1 + len(steps) // 4) if contested and rng.random() < 0.4 else ()
         return Batch(tuple(steps), rival, db, rng.choice((2, 2, 2, 3)), rng.getrandbits(16))
 
     def _any_family(self) -> bytes:
