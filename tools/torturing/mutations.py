@@ -40,7 +40,13 @@ MUTATIONS = {
     ),
     "script-undoes-writes": Mutation(
         "a script that reads keys of several slots leaves the undo log on",
-        ((SPECULATE, "if (vshard == ND_VSHARD_ANY) {", "if (vshard == ND_VSHARD_ANY) {\n nd_store_try(e->store);"),),
+        (
+            (
+                MULTIKEY,
+                "txn_run_command(e, row, ND_VSHARD_ANY,",
+                "nd_store_try(e->store), txn_run_command(e, row, ND_VSHARD_ANY,",
+            ),
+        ),
     ),
     "series-renamed": Mutation(
         "a series and the index of labels give their pages the same names",
