@@ -49,7 +49,7 @@ def test_witnesses_get_only_what_the_node_says_it_ran():
     script, multi = Step(Way.SCRIPT, (INCR, GET), salt=1), Step(Way.MULTI, (INCR,), salt=1)
     ran = ways.outcome(script, 0, [b"*2\r\n:1\r\n$1\r\n1\r\n"])
     assert ran == [Ran(INCR, 0, b":1\r\n", True), Ran(GET, 0, b"$1\r\n1\r\n", True)]
-    assert not ways.outcome(script, 0, [b"-ERR the script took too much time, and nothing of it is done\r\n"])
+    assert not ways.outcome(script, 0, [b"-ERR the script took too much time and was rolled back\r\n"])
     with pytest.raises(ways.Retry):
         ways.outcome(multi, 0, [OK, QUEUED, b"-TRYAGAIN no leader; send it again\r\n"])
     with pytest.raises(Inconclusive):
