@@ -1,8 +1,8 @@
 """`python -m workers.check --boot-fd N`: `nodedb-node check` on a directory where no node runs.
 
 A node that is alone is first recovered as at a start. Its repairs are stored by a checkpoint, since there is no replica
-to tell. Of a cluster's node only the last checkpoint is read: which later entries are committed, only the cluster
-knows. World file: a process of its own, which prints the findings.
+to tell. For a cluster member, only the last checkpoint is read, because only the cluster knows which later entries are
+committed. World file: a process of its own, which prints the findings.
 """
 
 import sys
