@@ -48,6 +48,8 @@
 #define ND_LEVEL_UNLABELLED 8
 /* From this level on, ONCE keeps both shapes of a reply whose shape depends on the protocol. */
 #define ND_LEVEL_KEPT_SHAPES 8
+/* From this level on, FLUSHDB leaves the replies that ONCE keeps, which may belong to any database. */
+#define ND_LEVEL_FLUSHDB_KEEPS_REPLIES 8
 #define ND_ACL_READ 1 /* the access of a command to a key, as access rules see it */
 #define ND_ACL_WRITE 2
 

@@ -60,12 +60,19 @@ static uint32_t database(const nd_cmd *c, uint32_t i)
     return good ? (uint32_t)db : 0;
 }
 
+/* Whether a database with this many keys in the vShard has it to itself, so that a flush can drop all of its rows. */
+static bool fills_vshard(const nd_cmd *c, uint32_t vshard, uint64_t keys)
+{
+    const bool has_replies = c->level >= ND_LEVEL_FLUSHDB_KEEPS_REPLIES && nd_store_answers(c->store, vshard) > 0;
+    return !has_replies && keys == nd_store_count(c->store, vshard);
+}
+
 /* nd.flushdb db: drops the rows of the vShards where there are no others, which takes no time. */
 static void cmd_nd_flushdb(nd_cmd *c)
 {
     for (uint32_t v = c->vshard_first; v <= c->vshard_last; v++) {
         uint64_t expiring, rows = nd_store_db_count(c->store, v, database(c, 1), &expiring);
-        int rc = rows > 0 && rows == nd_store_count(c->store, v) ? nd_state_flush(c->store, v) : 0;
+        int rc = rows > 0 && fills_vshard(c, v, rows) ? nd_state_flush(c->store, v) : 0;
         if (rc < 0) {
             cmd_failed(c, rc);
             return;
@@ -151,7 +158,8 @@ static void cmd_nd_empty(nd_cmd *c)
     }
     const uint64_t all = nd_store_count(c->store, c->vshard);
     const uint64_t own = db == ND_DATABASES ? all : nd_store_db_count(c->store, c->vshard, (uint32_t)db, &expiring);
-    int rc = own == 0 ? 0 : own == all ? nd_state_flush(c->store, c->vshard) : drop_database(c, (uint32_t)db);
+    const bool whole = db == ND_DATABASES || fills_vshard(c, c->vshard, own);
+    int rc = own == 0 ? 0 : whole ? nd_state_flush(c->store, c->vshard) : drop_database(c, (uint32_t)db);
     if (rc < 0)
         cmd_failed(c, rc);
     else

@@ -207,6 +207,8 @@ uint64_t nd_store_count(nd_store *s, uint32_t vshard)
     return v->keys.count - v->answers;
 }
 
+uint64_t nd_store_answers(nd_store *s, uint32_t vshard) { return nd_vs_of(s, vshard)->answers; }
+
 uint64_t nd_store_db_count(nd_store *s, uint32_t vshard, uint32_t db, uint64_t *expiring)
 {
     const nd_vs *v = nd_vs_of(s, vshard);

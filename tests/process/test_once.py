@@ -155,6 +155,20 @@ def test_answers_are_no_keys(node: Node) -> None:
             client.set(b"\0once\0" + token, 1)
 
 
+@pytest.mark.parametrize("in_transaction", [False, True])
+@pytest.mark.parametrize("flushed", [0, 9])
+def test_flushdb_keeps_the_replies_of_other_databases(node: Node, flushed: int, in_transaction: bool) -> None:
+    with connect(node, db=9 - flushed) as client, connect(node, db=flushed) as other:
+        request = ("ONCE", new_token(), "INCR", "{same}visits")
+        assert client.execute_command(*request) == 1
+        client.delete("{same}visits")
+        other.rpush("{same}list", *range(5000))
+        other.execute_command("TS.ADD", "{same}series", 1, 1, "LABELS", "room", "hall")
+        assert other.pipeline(transaction=in_transaction).flushdb().execute() == [True]
+        assert other.dbsize() == 0 and other.execute_command("TS.QUERYINDEX", "room=hall") == []
+        assert client.execute_command(*request) == 1 and not client.exists("{same}visits")
+
+
 def test_a_user_needs_the_permission_for_both(node: Node) -> None:
     with connect(node) as client:
         client.execute_command("ACL", "SETUSER", "u", "on", ">p", "~n*", "+incr")

@@ -163,7 +163,7 @@ class Plan:
 
     def _steps(self, way: Way, db: int) -> list[Step]:
         rng, salt = self._rng, self._rng.getrandbits(16)
-        if way in (Way.PLAIN, Way.ONCE):  # FLUSHDB would delete the replies that ONCE keeps in other databases
+        if way in (Way.PLAIN, Way.ONCE):  # after a disruption, ONCE requests are repeated in database 0
             return [
                 Step(_single(one, way is Way.ONCE and self._once and db == 0), (one,), salt) for one in self._commands()
             ]
