@@ -157,7 +157,7 @@ def _once(step: Step, db: int, replies: list[bytes]) -> list[Ran]:
     _raise_if_undecided(first)
     if first != second and not second.startswith((b"-UNKNOWN", *RETRYABLE)):
         raise _unexpected(step, replies)
-    refused = first[0] == ERROR and (first.startswith(b"-CROSSSLOT") or b"ONCE" in first)
+    refused = first[0] == ERROR and (first.startswith(b"-CROSSSLOT") or b"ONCE" in first or b"'once'" in first)
     return [] if refused else [Ran(step.commands[0], db, first)]
 
 
