@@ -64,3 +64,9 @@ def test_replies_may_differ_only_as_lua_and_clocks_explain():
     assert agree(Ran((b"TTL", b"k"), 0, b":5000\r\n"), b":5030\r\n")
     assert not agree(Ran((b"TTL", b"k"), 0, b":5\r\n"), b":-1\r\n")
     assert not agree(Ran(INCR, 0, b":1\r\n", scripted=True), b":2\r\n")
+
+
+def test_an_underscore_in_the_reply_of_a_script_is_not_taken_for_nil():
+    ran = Ran((b"SMEMBERS", b"key"), 0, b"*2\r\n$1\r\n_\r\n$1\r\na\r\n")._replace(scripted=True)
+    assert agree(ran, b"*2\r\n$1\r\na\r\n$1\r\n_\r\n")
+    assert not agree(ran, b"*2\r\n$1\r\na\r\n$-1\r\n")

@@ -11,7 +11,7 @@ from tools.torturing.ways import MALFORMED, Ran
 CLOCKS_APART_S = 300  # the witness gets a relative expiry time later than the node; much later on a busy machine
 UNORDERED = frozenset((b"TS.QUERYINDEX", b"TS.MGET", b"TS.MRANGE"))
 _LARGE_INTEGER = re.compile(rb"(?m)^:-?\d{16,}\r$")  # Lua's numbers are doubles
-_NIL = re.compile(rb"(?m)^(\*-1|_)\r$")
+_NIL = re.compile(rb"(?m)^(\*-1|(?<!\$1\r\n)_)\r$")  # but not the string "_"
 _STORAGE = re.compile(rb"(memoryUsage|chunkCount)\r\n:\d+")  # depends on how a series came about
 
 
