@@ -14,6 +14,7 @@ PEER = b"key<"  # of keys that the second node witnesses; Redis has all others
 UNTAGGED, TAGGED = b"key<w>", b"key{w}"  # the second node has these keys in one slot, where nothing has to be borrowed
 LONG_BYTES = 600  # more than a key of LMDB may have
 RIVAL = b":rival"  # ends the names of the second client's keys
+MARKER = b":marker"  # ends the name of a hash whose deletion shows that earlier expiries are done
 GUARD = b"guard"  # a watched key that no witness has
 
 
@@ -43,7 +44,7 @@ def keys_of(command: Command) -> list[bytes]:
     return [word for word in command if word.startswith((b"key~", b"key{", PEER)) or word.endswith(RIVAL)]
 
 
-def beside(key: bytes) -> bytes:
-    """A key of the rival in the slot of this key."""
+def beside(key: bytes, ending: bytes = RIVAL) -> bytes:
+    """Another key in the slot of this key."""
     tag = key.partition(b"{")[2].partition(b"}")[0]
-    return b"{%s}%s%s" % (tag, key, RIVAL) if tag else b"{%s}%s" % (key, RIVAL)
+    return b"{%s}%s%s" % (tag, key, ending) if tag else b"{%s}%s" % (key, ending)

@@ -113,22 +113,26 @@ class Session:
 
     def _expire(self, expiry: Expiry) -> None:
         """The node's key expires by its clock; the witness deletes its own at once."""
-        key, field, client = expiry.key, expiry.field, self._clients[0]
-        soon: Command
-        past: Command
-        probe: Command
-        if field is None:
-            soon, past, probe = (b"PEXPIRE", key, b"2"), (b"PEXPIREAT", key, b"1"), (b"EXISTS", key)
+        key, client = expiry.key, self._clients[0]
+        if expiry.field is None:
+            client.call(b"PEXPIRE", key, b"2")
+            self._witnesses.ask([(b"PEXPIREAT", key, b"1")], 0)
         else:
-            fields = (b"FIELDS", b"1", field)
-            soon, past = (b"HPEXPIRE", key, b"2", *fields), (b"HPEXPIREAT", key, b"1", *fields)
-            probe, self._field_expired = (b"HEXISTS", key, field), True
-        client.call(*soon)
-        self._witnesses.ask([past], 0)
+            # An expired field keeps its hash in existence until the node has deleted it, and no command shows when
+            # that is. So a hash in the same slot, whose only field expires later, tells it by disappearing.
+            fields, marker = (b"FIELDS", b"1", expiry.field), keys.beside(key, keys.MARKER)
+            client.call(b"HPEXPIRE", key, b"2", *fields)
+            client.call(b"HSETEX", marker, b"PX", b"4", *fields, b"1")
+            self._witnesses.ask([(b"HPEXPIREAT", key, b"1", *fields)], 0)
+            self._await_reply((b"EXISTS", marker), b":0\r\n")
+            self._field_expired = True
+        self._await_reply((b"EXISTS", key), self._witnesses.ask([(b"EXISTS", key)], 0)[0])
+
+    def _await_reply(self, probe: Command, wanted: bytes) -> None:
         deadline = time.monotonic() + self.patience_s
-        while client.call(*probe) == b":1\r\n":
+        while (reply := self._clients[0].call(*probe)) != wanted:
             if time.monotonic() > deadline:
-                raise Finding("no expiry", repr(expiry), probe)
+                raise Finding("no expiry", f"{spell(probe)} got {reply!r}", probe)
             time.sleep(0.002)
 
     def _disrupt(self, disruption: Disruption) -> None:
