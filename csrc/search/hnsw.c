@@ -18,7 +18,7 @@ typedef struct node {
     uint8_t level;
     bool follows;    /* it is not the first */
     bool leaving;    /* others get links around it */
-    bool lost;       /* most of its neighbours leave: it is linked anew when they have gone */
+    bool lost;       /* half of its neighbours or more leave: it is linked anew when they have gone */
     uint32_t *upper; /* links of levels 1, 2 …: {how many, nodes} each */
 } node;
 
@@ -443,7 +443,7 @@ static void lead_around(hnsw *g, uint32_t of, uint32_t level)
         leaving += g->nodes[links[i]].leaving;
     if (!leaving)
         return;
-    g->nodes[of].lost |= level == 0 && 4 * leaving > 3 * links[0];
+    g->nodes[of].lost |= level == 0 && 2 * leaving >= links[0];
     begin_walk(g);
     g->seen[of] = g->walk;
     g->found.n = 0;
@@ -487,20 +487,21 @@ static void end_leaving(hnsw *g)
     }
 }
 
-/* Gives nodes new links beside their old ones, as if they were new: the few that are left of many may lead to each other alone. */
+/* Links a node as if it were new, because the few that are left of many may lead only to each other. It keeps its old links while there is
+ * room: one of them may be the only way to another node. */
 static void link_anew(hnsw *g, uint32_t of, uint32_t level)
 {
+    uint32_t old[2 * HNSW_LINKS_MAX + 1], n = 0;
     const uint32_t *links = links_of(g, of, level);
     const uint8_t *target = copy(g, of);
-    uint32_t n = 0;
+    memcpy(old, links, (links[0] + 1ull) * sizeof *old);
     walk(g, target, enter(g, target, level), level, g->tries, NULL, 0, UINT64_MAX);
-    for (uint32_t i = 1; i <= links[0]; i++)
-        if (g->seen[links[i]] != g->walk)
-            push(&g->found, (hnsw_near){apart(g, of, links[i]), links[i]});
     for (uint32_t i = 0; i < g->found.n; i++)
         if (g->found.p[i].node != of)
             g->found.p[n++] = g->found.p[i];
     link_up(g, of, level, g->found.p, n);
+    for (uint32_t i = 1; i <= old[0]; i++)
+        link_back(g, of, old[i], level);
 }
 
 bool hnsw_tend(hnsw *g)
