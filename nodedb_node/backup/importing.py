@@ -7,12 +7,12 @@ of the same vShard, which becomes the key's in the end.
 from __future__ import annotations
 
 import itertools
-import socket
 import time
 from collections.abc import Callable
 from typing import NamedTuple
 
 from nodedb_node.backup.dumpfile import Entry, ModuleData, Unsupported, entries
+from nodedb_node.client import AGAIN, PATIENCE_S, Connection, Refused, command
 from nodedb_node.native.kernels import slot_of_key
 from nodedb_node.native.rdb import KIND_STREAM, KIND_STRING, VERSION, Bytes, checksum, kind_of
 from nodedb_node.routing.table import vshard_of_slot
@@ -22,11 +22,8 @@ BATCH_KEYS = 512
 LARGE_BYTES = 1 << 16  # of a collection, as it stands in the dump: more may be too much for one command
 LARGE_STREAM_BYTES = 1 << 20  # the same of a stream, which takes a command for each entry otherwise
 PIECE_BYTES = 1 << 19
-PATIENCE_S = 30.0
 PAUSE_S = 0.05
 PAUSE_S_MAX = 4.0
-SEND_BYTES = 1 << 18
-AGAIN = (b"-TRYAGAIN", b"-OVERLOAD", b"-CLUSTERDOWN", b"-DEADLINE", b"-UNKNOWN")
 
 
 class Progress(NamedTuple):
@@ -34,45 +31,6 @@ class Progress(NamedTuple):
 
     keys: int
     expired: int
-
-
-class Refused(Exception):
-    """The node did not take something; one line."""
-
-
-def command(*arguments: bytes) -> bytes:
-    return b"*%d\r\n" % len(arguments) + b"".join(b"$%d\r\n%s\r\n" % (len(part), part) for part in arguments)
-
-
-class Connection:
-    """Commands out, the first lines of their replies in."""
-
-    def __init__(self, host: str, port: int) -> None:
-        self._socket = socket.create_connection((host, port), timeout=PATIENCE_S)
-        self._file = self._socket.makefile("rb")
-
-    def run(self, commands: bytes, count: int) -> list[bytes]:
-        """PATIENCE_S is the most that the node may take for any part, not for all."""
-        view, at = memoryview(commands), 0
-        while at < len(view):
-            at += self._socket.send(view[at : at + SEND_BYTES])
-        return [self._reply() for _ in range(count)]
-
-    def _reply(self) -> bytes:
-        line = self._file.readline()
-        if not line.endswith(b"\n"):
-            raise ConnectionResetError("the node closed the connection")
-        if line[:1] == b"$":
-            self._file.read(int(line[1:]) + 2)
-        for _ in range(int(line[1:]) if line[:1] == b"*" else 0):
-            self._reply()
-        return line.rstrip()
-
-    def must(self, *arguments: bytes) -> bytes:
-        (reply,) = self.run(command(*arguments), 1)
-        if reply.startswith(b"-"):
-            raise Refused(reply[1:].decode(errors="replace"))
-        return reply
 
 
 class Import:

@@ -11,9 +11,9 @@ from collections.abc import Callable
 import click
 
 from nodedb_node.backup.dumpfile import Contents, DumpError, Unsupported, check
-from nodedb_node.backup.importing import Connection, Import, Progress, Refused
-from nodedb_node.cli.load import load_config
-from nodedb_node.cli.status import parse
+from nodedb_node.backup.importing import Import, Progress
+from nodedb_node.cli.connect import connect
+from nodedb_node.client import Refused
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.native.rdb import Bytes
 
@@ -60,7 +60,7 @@ def command(
                 "--skip-unsupported lists them all and imports the rest"
             )
         began = time.monotonic()
-        connection = _connect(address, config_file, user, password_file)
+        connection = connect(address, config_file, user, password_file)
         tell = _teller(contents)
         done = Import(data, connection, replace, not without_streams, tell, skip if skip_unsupported else None).run()
     except DumpError as error:
@@ -93,20 +93,6 @@ def opened(path: str) -> Bytes:
             return Bytes(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
     except OSError as error:
         raise StartError(Exit.NO_INPUT, f"{path}: cannot be read: {error.strerror}") from error
-
-
-def _connect(address: str | None, config_file: str | None, user: str, password_file: str | None) -> Connection:
-    clients = load_config(config_file, {}).clients
-    host, port = parse(address, "--to") if address else (clients.bind or "127.0.0.1", clients.port)
-    try:
-        connection = Connection(host, port)
-    except OSError as error:
-        line = f"no node answers on {host}:{port} ({error.strerror or error}); name one with --to HOST:PORT"
-        raise StartError(Exit.UNAVAILABLE, line) from error
-    if password_file:
-        with open(password_file, "rb") as file:
-            connection.must(b"AUTH", user.encode(), file.readline().rstrip(b"\r\n"))
-    return connection
 
 
 def _teller(contents: Contents) -> Callable[[Progress], None]:
