@@ -1,4 +1,4 @@
-"""nodedb-node import DUMP: the keys of a Redis server into a running node. World file: the file, the terminal."""
+"""nodedb-node import FILE: a Redis dump or a file of rows into a running node. World file: the file, the terminal."""
 
 from __future__ import annotations
 
@@ -7,21 +7,25 @@ import os
 import sys
 import time
 from collections.abc import Callable
+from functools import partial
+from typing import Any
 
 import click
 
 from nodedb_node.backup.dumpfile import Contents, DumpError, Unsupported, check
 from nodedb_node.backup.importing import Import, Progress
 from nodedb_node.cli.connect import connect
-from nodedb_node.client import Refused
+from nodedb_node.cli.import_rows import import_rows, request_of
+from nodedb_node.client import Connection, Refused
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.native.rdb import Bytes
+from nodedb_node.tabular.rows import ENDINGS
 
 LOOK_S = 0.5
 
 
 @click.command("import")
-@click.argument("dump", metavar="dump.rdb")
+@click.argument("path", metavar="FILE")
 @click.option("--to", "address", metavar="HOST:PORT", help="The node's Redis address (default: as configured).")
 @click.option(
     "--config", "config_file", metavar="FILE", help="The node's TOML configuration file (or set $NODEDB_CONFIG)."
@@ -29,10 +33,23 @@ LOOK_S = 0.5
 @click.option("--user", default="default", show_default=True, help="A user who may write all keys.")
 @click.option("--password-file", metavar="FILE", help="File whose first line is that user's password.")
 @click.option("--replace", is_flag=True, help="Overwrite keys that already exist.")
-@click.option("--without-streams", is_flag=True, help="Skip streams.")
-@click.option("--skip-unsupported", is_flag=True, help="List the keys that cannot be imported, and import the rest.")
+@click.option("--without-streams", is_flag=True, help="Dump: skip streams.")
+@click.option("--skip-unsupported", is_flag=True, help="Dump: list the keys that cannot be imported, import the rest.")
+@click.option("--prefix", metavar="TEXT", help="Rows: the beginning of each key, such as user:.")
+@click.option("--key", metavar="COLUMN", help="Rows: the column that completes the key (default: the row's number).")
+@click.option("--as", "kind", type=click.Choice(["hash", "json"]), help="Rows: the type of the keys (default: hash).")
+@click.option("--table", metavar="NAME", help="Rows: also declare an SQL table with the inferred types.")
+@click.option("--skip-bad-rows", is_flag=True, help="Rows: list those that cannot be imported, import the rest.")
+@click.option("--encoding", metavar="NAME", help="CSV, JSON Lines: such as windows-1251 (default: detected).")
+@click.option("--separator", metavar="CHAR", help="CSV: the character between cells (default: detected).")
+@click.option("--header", metavar="LINE", type=click.IntRange(1, 10_000), help="CSV: the header's line.")
+@click.option("--columns", metavar="A,B,C", help="CSV: the names of the columns, if the file has no header.")
+@click.option("--decimal", type=click.Choice(["point", "comma"]), help="CSV: how to read numbers such as 1,234.")
+@click.option("--dates", type=click.Choice(["dmy", "mdy"]), help="CSV: how to read dates such as 01/02/2026.")
+@click.option("--text", metavar="COLUMN", multiple=True, help="CSV: keep this column as it is written.")
+@click.option("--null", metavar="TEXT", multiple=True, help="CSV: a value that means none, such as n/a.")
 def command(
-    dump: str,
+    path: str,
     address: str | None,
     config_file: str | None,
     user: str,
@@ -40,10 +57,29 @@ def command(
     replace: bool,
     without_streams: bool,
     skip_unsupported: bool,
+    **for_rows: Any,
 ) -> int:
-    """Import an RDB file from Redis (up to 8.8) or Valkey (up to 9): all databases, expiry times and functions.
+    """Import a Redis dump, or the rows of a CSV, TSV, JSON Lines or Parquet file.
+
+    A dump is an RDB file from Redis (up to 8.8) or Valkey (up to 9), with all databases, expiry times and functions.
+    Rows need --prefix; each becomes a hash or a JSON document, and the file may be gzipped.
 
     The whole file is checked first. The node keeps serving meanwhile, and each key appears atomically."""
+    to_node = partial(connect, address, config_file, user, password_file)
+    if for_rows["prefix"] is not None:
+        if without_streams or skip_unsupported:
+            raise click.UsageError("--without-streams and --skip-unsupported apply to dumps, and --prefix to rows")
+        import_rows(request_of(path, replace, for_rows), to_node)
+    elif any(for_rows.values()) or path.lower().removesuffix(".gz").endswith(ENDINGS):
+        raise click.UsageError("rows need --prefix, the beginning of their keys, such as --prefix user:")
+    else:
+        _import_dump(path, to_node, replace, without_streams, skip_unsupported)
+    return Exit.OK.value
+
+
+def _import_dump(
+    dump: str, to_node: Callable[[], Connection], replace: bool, without_streams: bool, skip_unsupported: bool
+) -> None:
     data = opened(dump)
     skipped = 0
 
@@ -60,7 +96,7 @@ def command(
                 "--skip-unsupported lists them all and imports the rest"
             )
         began = time.monotonic()
-        connection = connect(address, config_file, user, password_file)
+        connection = to_node()
         tell = _teller(contents)
         done = Import(data, connection, replace, not without_streams, tell, skip if skip_unsupported else None).run()
     except DumpError as error:
@@ -81,7 +117,6 @@ def command(
         left_out.append(f"data outside of keys was left out ({modules}): create any search indexes again")
     libraries = f" and {contents.libraries} function libraries" if contents.libraries else ""
     click.echo("; ".join([f"{done.keys} keys{libraries} in {time.monotonic() - began:.1f} s", *left_out]), err=True)
-    return Exit.OK.value
 
 
 def opened(path: str) -> Bytes:

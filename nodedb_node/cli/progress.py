@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Protocol
 
 import click
 
@@ -25,16 +26,28 @@ STEPS = 1000
 GOES_ON = "the cluster goes on with it: see nodedb-node placement status"
 
 
+class Show(Protocol):
+    """Shows the share that is done, and a text."""
+
+    def __call__(self, share: float, text: str = "", /) -> None: ...
+
+
 @contextmanager
-def _bar(label: str) -> Iterator[Callable[[float, str], None]]:
-    """Yields a function that shows the share that is done, and a text."""
+def bar(label: str) -> Iterator[Show]:
+    """A progress bar, which only a terminal gets."""
     hidden = not sys.stderr.isatty()
     options = {"show_eta": False, "width": 20, "update_min_steps": 0, "item_show_func": lambda text: text}
-    with click.progressbar(length=STEPS, label=label, file=sys.stderr, hidden=hidden, **options) as bar:  # type: ignore[call-overload]
-        try:
-            yield lambda share, text: bar.update(max(0, int(share * STEPS) - bar.pos), printable(text))
-        except KeyboardInterrupt:
-            raise StartError(Exit.TEMPORARY, f"the wait was interrupted; {GOES_ON}") from None
+    with click.progressbar(length=STEPS, label=label, file=sys.stderr, hidden=hidden, **options) as shown:  # type: ignore[call-overload]
+        yield lambda share, text="": shown.update(max(0, int(share * STEPS) - shown.pos), printable(text))
+
+
+@contextmanager
+def _bar(label: str) -> Iterator[Show]:
+    try:
+        with bar(label) as show:
+            yield show
+    except KeyboardInterrupt:
+        raise StartError(Exit.TEMPORARY, f"the wait was interrupted; {GOES_ON}") from None
 
 
 def _overviews(of: Asked) -> Iterator[Overview]:

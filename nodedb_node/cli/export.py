@@ -1,0 +1,85 @@
+"""nodedb-node export QUERY --out FILE: the result of a query as a file. World file: the file, the node, the terminal.
+
+Invariant: the file appears complete or not at all.
+"""
+
+from __future__ import annotations
+
+import gzip
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from importlib.util import find_spec
+from pathlib import Path
+from typing import IO, cast
+
+import click
+
+from nodedb_node.cli.connect import connect
+from nodedb_node.cli.status import printable
+from nodedb_node.client import Refused
+from nodedb_node.errors import Exit, StartError
+from nodedb_node.host import extras
+from nodedb_node.tabular.exporting import Result, write_csv, write_json_lines
+from nodedb_node.tabular.rows import ENDINGS, FileError
+
+SEPARATORS = {".csv": ",", ".tsv": "\t"}
+
+
+@click.command("export")
+@click.argument("query", metavar='"SELECT ..."')
+@click.option("--out", required=True, metavar="FILE", help=f"Ends with {', '.join(ENDINGS)}, and perhaps .gz.")
+@click.option("--from", "address", metavar="HOST:PORT", help="The node's Redis address (default: as configured).")
+@click.option(
+    "--config", "config_file", metavar="FILE", help="The node's TOML configuration file (or set $NODEDB_CONFIG)."
+)
+@click.option("--user", default="default", show_default=True, help="A user who may read the tables.")
+@click.option("--password-file", metavar="FILE", help="File whose first line is that user's password.")
+@click.option("--raw", is_flag=True, help="In CSV and TSV, put no apostrophe before text that looks like a formula.")
+def command(
+    query: str, out: str, address: str | None, config_file: str | None, user: str, password_file: str | None, raw: bool
+) -> int:
+    """Write the result of an SQL query as CSV, TSV, JSON Lines or Parquet."""
+    ending, guarded = Path(out.lower().removesuffix(".gz")).suffix, 0
+    if ending not in ENDINGS:
+        raise click.UsageError(f"--out must end with {', '.join(ENDINGS)}, and perhaps .gz")
+    if raw and ending not in SEPARATORS:
+        raise click.UsageError("--raw applies only to CSV and TSV")
+    if ending == ".parquet" and not find_spec("pyarrow"):
+        raise StartError(Exit.UNAVAILABLE, f"Parquet needs the package pyarrow: {extras.SQL.advice}")
+    connection = connect(address, config_file, user, password_file, "--from")
+    try:
+        with _created(Path(out)) as file:
+            result = Result(connection, query)
+            if ending in SEPARATORS:
+                guarded = write_csv(file, result.columns, result.rows(), SEPARATORS[ending], raw)
+            elif ending == ".parquet":
+                from nodedb_node.tabular import parquet
+
+                parquet.write(file, result.columns, result.rows())
+            else:
+                write_json_lines(file, result.columns, result.rows())
+    except (FileError, Refused) as error:
+        raise StartError(Exit.DATA, printable(f"nothing was exported: {error}")) from error
+    except (ConnectionError, TimeoutError) as error:
+        raise StartError(Exit.UNAVAILABLE, f"nothing was exported: {error.strerror or error}") from error
+    except OSError as error:
+        raise StartError(Exit.CANT_CREATE, f"{out}: cannot be written: {error.strerror or error}") from error
+    note = f"; {guarded} cells that look like formulas begin with an apostrophe (see --raw)" if guarded else ""
+    click.echo(f"{result.count} rows in {out}{note}", err=True)
+    return Exit.OK.value
+
+
+@contextmanager
+def _created(path: Path) -> Iterator[IO[bytes]]:
+    partial = path.with_name(f".{path.name}.{os.getpid()}")
+    try:
+        with open(partial, "wb") as file:
+            if path.suffix.lower() == ".gz":
+                with gzip.GzipFile(path.name, "wb", 6, file) as zipped:
+                    yield cast(IO[bytes], zipped)
+            else:
+                yield file
+        partial.replace(path)
+    finally:
+        partial.unlink(missing_ok=True)

@@ -1,0 +1,1 @@
+"""Files of rows (CSV, JSON Lines, Parquet) that `nodedb-node import` reads and `nodedb-node export` writes."""

@@ -1,0 +1,122 @@
+"""The ways in which people write numbers, dates and booleans, and their conversion to a standard spelling. Pure.
+
+Invariant: a conversion keeps the value. Digits with a leading zero or a plus sign, and numbers that a column could not
+hold exactly, are identifiers: they fit no spelling, and stay text.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from datetime import date
+from functools import partial
+from typing import NamedTuple
+
+from nodedb_node.tabular.rows import BOOLEAN, DATE, FLOAT, INTEGER, TIMESTAMP, ZONED
+
+DOUBLE_DIGITS = 17
+MONTHS = "january february march april may june july august september october november december"
+_MONTH = {spelled: number for number, name in enumerate(MONTHS.split(), 1) for spelled in (name, name[:3])}
+_SPACES = " \u00a0\u202f'"  # between thousands
+_INTEGER = re.compile(r"0|-?[1-9][0-9]{0,17}")
+_CLOCK = re.compile(r"(.+?)[ T]([01]?\d|2[0-3]):([0-5]\d)(:[0-5]\d(?:\.\d{1,6}0*)?)?(?: ?([AP]M))?", re.ASCII)
+_ZONE = re.compile(r"(.+:\d\d(?:\.\d+)?) ?(Z|UTC|[+-](?:0\d|1[0-4])(?::?[0-5]\d)?)", re.ASCII)
+_DATES = {
+    "ymd": r"(?P<y>\d{4})[-/.](?P<m>\d\d?)[-/.](?P<d>\d\d?)",
+    "dmy": r"(?P<d>\d\d?)[-/.](?P<m>\d\d?)[-/.](?P<y>\d{4})",
+    "mdy": r"(?P<m>\d\d?)[-/](?P<d>\d\d?)[-/](?P<y>\d{4})",
+    "d month y": r"(?P<d>\d\d?)[- ](?P<m>[A-Za-z]+)[- ](?P<y>\d{4})",
+    "month d y": r"(?P<m>[A-Za-z]+) (?P<d>\d\d?),? (?P<y>\d{4})",
+}
+
+Convert = Callable[[str], str | None]  # None: the text is not of this spelling
+
+
+class Spelling(NamedTuple):
+    """One way to write the values of a type."""
+
+    type: str
+    convert: Convert
+    option: str = ""  # the one that chooses this spelling where another fits too
+    note: str = ""  # for the user, if values were converted
+
+
+def _number(point: str, thousands: str) -> Convert:
+    whole = rf"0|[1-9]\d*|[1-9]\d{{0,2}}(?:[{thousands}]\d{{3}})+"
+    pattern = re.compile(rf"(-?)({whole})(?:[{point}](\d+))?((?:[eE][+-]\d\d?)?)", re.ASCII)
+    ungrouped = str.maketrans("", "", thousands)
+
+    def convert(text: str) -> str | None:
+        found = pattern.fullmatch(_leading_minus(text))
+        if found is None:
+            return None
+        sign, grouped, fraction, exponent = found.groups("")
+        digits = grouped.translate(ungrouped)
+        if digits != grouped and not fraction and " " in grouped:  # more likely a telephone number
+            return None
+        if len((digits + fraction.rstrip("0")).lstrip("0")) > (DOUBLE_DIGITS if fraction else DOUBLE_DIGITS - 2):
+            return None
+        return f"{sign}{digits}{'.' if fraction else ''}{fraction}{exponent}"
+
+    return convert
+
+
+def _leading_minus(text: str) -> str:
+    """Accountants write -1.50 as (1.50) or 1.50-."""
+    if text[-1] in ")-" and not text.strip("()-").isdigit():
+        if text[0] == "(" and text[-1] == ")":
+            return "-" + text[1:-1]
+        return "-" + text[:-1] if text[-1] == "-" else text
+    return "-" + text[1:] if text[0] == "\u2212" else text
+
+
+def _date(pattern: re.Pattern[str], text: str) -> str | None:
+    found = pattern.fullmatch(text)
+    if found is None:
+        return None
+    month = int(found["m"]) if found["m"].isdigit() else _MONTH.get(found["m"].lower(), 0)
+    try:
+        return date(int(found["y"]), month, int(found["d"])).isoformat()
+    except ValueError:
+        return None
+
+
+def _timestamp(day: Convert, text: str) -> str | None:
+    found = _CLOCK.fullmatch(text)
+    if found is None:
+        return day(text)
+    first, hours, minutes, seconds, half_of_day = found.groups("")
+    converted, hour = day(first), int(hours)
+    if converted is None or (half_of_day and not 1 <= hour <= 12):
+        return None
+    if half_of_day:
+        hour = hour % 12 + 12 * (half_of_day == "PM")
+    return f"{converted}{text[len(first)]}{hour:02}:{minutes}{seconds}"
+
+
+def _zoned(local: Convert, text: str) -> str | None:
+    found = _ZONE.fullmatch(text)
+    converted = found and local(found[1])
+    return converted + text[found.end(1) :] if found and converted else None
+
+
+def _times(order: str, option: str = "", note: str = "") -> list[Spelling]:
+    day = partial(_date, re.compile(_DATES[order], re.ASCII))
+    local = partial(_timestamp, day)
+    kinds = ((DATE, day), (TIMESTAMP, local), (ZONED, partial(_zoned, local)))
+    return [Spelling(kind, convert, option, note) for kind, convert in kinds]
+
+
+POINT, COMMA = "--decimal point", "--decimal comma"
+# Of those that give the same values, the first is chosen.
+SPELLINGS = [
+    Spelling(BOOLEAN, lambda text: text.lower() if text.lower() in ("true", "false") else None),
+    Spelling(INTEGER, lambda text: text if _INTEGER.fullmatch(text) else None),
+    Spelling(FLOAT, _number(".", "," + _SPACES), POINT),
+    Spelling(FLOAT, _number(",", "." + _SPACES), COMMA, "a decimal comma"),
+    *_times("ymd"),
+    *_times("dmy", "--dates dmy", "the day first"),
+    *_times("mdy", "--dates mdy", "the month first"),
+    *_times("d month y"),
+    *_times("month d y"),
+]
