@@ -697,6 +697,7 @@ class Worker:
     def _copy_figures(self) -> None:
         """Into shared memory, for control to read."""
         stats, m = self.store.read_stats(), self.metrics
+        m.store_hidden_rows = stats.hidden_rows
         m.store_rows, m.store_answers, m.store_resident_rows = stats.rows, stats.answers, stats.resident_rows
         m.store_dirty_rows, m.store_dirty_bytes = stats.dirty_rows, stats.dirty_bytes
         m.store_memory_bytes, m.store_checkpoints = stats.memory_bytes, stats.checkpoints

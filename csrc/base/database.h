@@ -6,6 +6,11 @@
  *
  * Clients were never allowed keys that begin so: they are the node's own. Those of ONCE (once.h) have 22 bytes always, and these
  * never have. Clients see keys without the prefix, and name them without it.
+ *
+ *   key of the hidden database   "\0once\0", 32, key
+ *
+ * The hidden database holds the rows of graphs. No client can select it. Only sidecar processes name its keys, with the prefix,
+ * and they choose names of more than 15 bytes. Eviction, notifications, tracking and Redis dumps pass over it.
  */
 #ifndef ND_DATABASE_H
 #define ND_DATABASE_H
@@ -14,6 +19,8 @@
 #include "base/nd.h"
 
 #define ND_DATABASES 16
+#define ND_DB_HIDDEN ND_DATABASES
+#define ND_DB_HIDDEN_MARK 32
 #define ND_OWN_PREFIX "\0once\0"
 #define ND_OWN_PREFIX_BYTES 6
 #define ND_DB_PREFIX_BYTES 8 /* at most */
@@ -31,12 +38,21 @@ static inline uint32_t nd_db_prefix(const uint8_t *key, uint32_t len)
     if (__builtin_expect(len <= ND_OWN_PREFIX_BYTES || key[0] != 0, 1) || len == ND_ONCE_KEY_BYTES ||
         !nd_key_is_own(key, len))
         return 0;
-    return key[ND_OWN_PREFIX_BYTES] < ND_DATABASES ? 7 : 8;
+    return key[ND_OWN_PREFIX_BYTES] & ND_DATABASES ? 8 : 7;
 }
 
 static inline uint32_t nd_db_of(const nd_arg *key)
 {
-    return nd_db_prefix(key->ptr, key->len) ? key->ptr[ND_OWN_PREFIX_BYTES] % ND_DATABASES : 0;
+    if (!nd_db_prefix(key->ptr, key->len))
+        return 0;
+    const uint8_t mark = key->ptr[ND_OWN_PREFIX_BYTES];
+    return mark == ND_DB_HIDDEN_MARK ? ND_DB_HIDDEN : mark % ND_DATABASES;
+}
+
+/* Whether clients are never told of this key: it is an answer of ONCE, or in the hidden database. */
+static inline bool nd_key_is_hidden(const nd_arg *key)
+{
+    return nd_key_is_own(key->ptr, key->len) && (!nd_db_prefix(key->ptr, key->len) || nd_db_of(key) == ND_DB_HIDDEN);
 }
 
 static inline nd_arg nd_db_name(const nd_arg *key)

@@ -51,6 +51,14 @@ typedef struct nd_index_row {
     char why[160]; /* it does not answer */
 } nd_index_row;
 
+/* A graph whose home this worker leads. */
+#define ND_GRAPH_ROWS 50
+typedef struct nd_graph_row {
+    uint64_t version; /* 0 = this row and all later ones are unused */
+    uint64_t nodes, edges;
+    char name[64];
+} nd_graph_row;
+
 /* A command as clients of this process sent it; `timed` of its runs took timed_ns together. */
 #define ND_COMMAND_ROWS 640
 typedef struct nd_command_row {
@@ -80,6 +88,7 @@ typedef struct nd_metrics {
     uint64_t index_starts;
     uint64_t tables_behind; /* the same of the SQL process */
     uint64_t tables_starts;
+    uint64_t store_hidden_rows;
     uint64_t ring_tx_full;
     uint64_t core_moves;                      /* of a pinned worker that stepped aside, or went home */
     uint64_t nospace;                         /* 1 while writes are refused for lack of disk space */
@@ -100,6 +109,7 @@ typedef struct nd_metrics {
     nd_group_row groups[ND_GROUPS_MAX];
     nd_index_row indexes[ND_INDEX_ROWS];
     nd_index_row tables[ND_INDEX_ROWS];
+    nd_graph_row largest_graphs[ND_GRAPH_ROWS];
     nd_command_row by_command[ND_COMMAND_ROWS]; /* last: those who look often leave it out */
 } nd_metrics;
 /* cffi:end */

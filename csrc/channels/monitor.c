@@ -87,7 +87,7 @@ void monitor_show(nd_engine *e, conn *c, const nd_arg *argv, uint32_t argc)
 {
     char who[INET6_ADDRSTRLEN + 10];
     const nd_cmdrow *row = c->last;
-    if (!row || c->solo == SOLO_WAITS || c->asked)
+    if (!row || c->solo == SOLO_WAITS || c->asked || c->sidecar)
         return;
     if (strcmp(row->name, "discard") == 0)
         c->told.len = 0;

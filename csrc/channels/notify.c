@@ -37,7 +37,7 @@ static void say(nd_engine *e, const char *kind, uint32_t db, const nd_arg *about
 
 static void tell(nd_engine *e, uint32_t class, const char *event, const nd_arg *key)
 {
-    if (!(e->notify->classes & class) || (nd_key_is_own(key->ptr, key->len) && !nd_db_prefix(key->ptr, key->len)))
+    if (!(e->notify->classes & class) || nd_key_is_hidden(key))
         return;
     nd_arg name = nd_db_name(key), word = {(const uint8_t *)event, (uint32_t)strlen(event)};
     if (e->notify->classes & ND_NOTIFY_KEYSPACE)

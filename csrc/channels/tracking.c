@@ -393,7 +393,7 @@ void tracking_executes(nd_engine *e, conn *c, const bytes *commands)
 void tracking_changed(nd_engine *e, const nd_arg *key)
 {
     tracking *t = e->tracking;
-    if (nd_key_is_own(key->ptr, key->len) && !nd_db_prefix(key->ptr, key->len))
+    if (nd_key_is_hidden(key))
         return;
     const nd_arg name = nd_db_name(key);
     const dest *by = e->clients->served;

@@ -396,7 +396,8 @@ int nd_engine_conn(nd_engine *e, uint32_t idx, uint32_t gen, nd_conn_info *out)
                           .readonly = c->readonly,
                           .opened_us = c->opened_us,
                           .last_us = c->last_us,
-                          .db = c->db};
+                          .db = c->db,
+                          .sidecar = c->sidecar};
     return 1;
 }
 

@@ -18,6 +18,7 @@
 #define ND_CMD_FAST 8       /* answered by C at once, no key: PING, ECHO */
 #define ND_CMD_GROUP_ALL 16 /* internal: of every vShard of one group (FLUSHALL, DBSIZE); reads also of a halted one */
 #define ND_CMD_INTERNAL 32  /* never accepted from a client */
+#define ND_CMD_SIDECAR 64   /* internal: sidecar processes may send it, also in a transaction */
 #define ND_CMD_DENYOOM 128  /* refused with -NOSPACE / -OVERLOAD when the disk floor or memory limit is reached */
 #define ND_CMD_NO_AUTH 512  /* allowed to everyone, also before authentication: AUTH, HELLO, QUIT, RESET */
 #define ND_CMD_VARIABLE_ACCESS 1024 /* whether its keys are read, written or both follows from the arguments (acl.c) */
@@ -227,5 +228,5 @@ extern const nd_cmd_reg nd_cmds_string[], nd_cmds_bitmap[], nd_cmds_generic[], n
     nd_cmds_stream_group[], nd_cmds_stream_info[], nd_cmds_claim[], nd_cmds_series[], nd_cmds_series_read[],
     nd_cmds_search[], nd_cmds_series_find[], nd_cmds_series_several[], nd_cmds_series_owed[], nd_cmds_suggest[],
     nd_cmds_string_if[], nd_cmds_stream_refs[], nd_cmds_vset[], nd_cmds_vset_near[], nd_cmds_series_cold[],
-    nd_cmds_check[], nd_cmds_records[]; /* end: {NULL, NULL} */
+    nd_cmds_check[], nd_cmds_records[], nd_cmds_graph[]; /* end: {NULL, NULL} */
 #endif

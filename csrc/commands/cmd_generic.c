@@ -199,6 +199,10 @@ static int rename_key(nd_cmd *c, const nd_arg *from, const nd_arg *to, bool repl
         nd_reply_error(c->reply, "ERR no such key");
         return -1;
     }
+    if (row.type == ND_TYPE_GRAPH) {
+        nd_reply_error(c->reply, ERR_GRAPH_STAYS);
+        return -1;
+    }
     if (nd_same(from, to))
         return replace;
     int go = destination_free(c, to, replace);
@@ -281,6 +285,10 @@ static void cmd_copy(nd_cmd *c)
     int found = cmd_lookup(c, from, &row);
     if (found < 0)
         return;
+    if (found == 1 && row.type == ND_TYPE_GRAPH) {
+        nd_reply_error(c->reply, ERR_GRAPH_STAYS);
+        return;
+    }
     bool copied = found == 1 && go == 1;
     if (!copied || duplicate(c, &row, to))
         nd_reply_int(c->reply, copied);

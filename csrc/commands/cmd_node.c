@@ -56,7 +56,7 @@ static void cmd_nd_flush(nd_cmd *c)
 static uint32_t database(const nd_cmd *c, uint32_t i)
 {
     uint64_t db = 0;
-    bool good = nd_parse_u64(c->argv[i].ptr, c->argv[i].len, &db) && db < ND_DATABASES;
+    bool good = nd_parse_u64(c->argv[i].ptr, c->argv[i].len, &db) && db <= ND_DB_HIDDEN;
     return good ? (uint32_t)db : 0;
 }
 

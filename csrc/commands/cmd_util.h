@@ -15,6 +15,7 @@
 #define ERR_SYNTAX "ERR syntax error"
 #define ERR_NOT_INTEGER "ERR value is not an integer or out of range"
 #define ERR_WRONG_TYPE "WRONGTYPE Operation against a key holding the wrong kind of value"
+#define ERR_GRAPH_STAYS "ERR a graph cannot be renamed, copied, moved or dumped"
 #define ERR_TOO_LONG "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
 
 /* The store failed: the worker stops, so no reply is due. Returns rc. */
@@ -81,7 +82,10 @@ static inline int cmd_del(nd_cmd *c, const nd_arg *key)
 }
 
 /* Whether a row is a collection, whose elements coll.h knows; else it is a value that stands whole in its row. */
-static inline bool cmd_is_collection(uint8_t type) { return type >= ND_TYPE_HASH && type != ND_TYPE_JSON; }
+static inline bool cmd_is_collection(uint8_t type)
+{
+    return type >= ND_TYPE_HASH && type != ND_TYPE_JSON && type != ND_TYPE_GRAPH;
+}
 
 /* Case-insensitive equality with a word given in lower case. */
 static inline bool cmd_word(const nd_arg *arg, const char *lower)
@@ -104,7 +108,7 @@ static inline const char *cmd_type_name(uint8_t type)
         [ND_TYPE_STRING] = "string",  [ND_TYPE_HASH] = "hash",         [ND_TYPE_SET] = "set",
         [ND_TYPE_ZSET] = "zset",      [ND_TYPE_LIST] = "list",         [ND_TYPE_STREAM] = "stream",
         [ND_TYPE_JSON] = "ReJSON-RL", [ND_TYPE_TIMED] = "hash",        [ND_TYPE_SERIES] = "TSDB-TYPE",
-        [ND_TYPE_COLD] = "TSDB-TYPE", [ND_TYPE_VECTORS] = "vectorset",
+        [ND_TYPE_COLD] = "TSDB-TYPE", [ND_TYPE_VECTORS] = "vectorset", [ND_TYPE_GRAPH] = "graphdata",
     };
     return type < sizeof names / sizeof *names && names[type] ? names[type] : "none";
 }

@@ -51,7 +51,8 @@ void damage_resume(nd_engine *e, uint32_t vshard)
 
 bool damage_admits(const nd_engine *e, const nd_cmdrow *row)
 {
-    return (row->flags & ND_CMD_INTERNAL) || (e->coordinator->delete_row && row->fn == e->coordinator->delete_row->fn);
+    return (row->flags & (ND_CMD_INTERNAL | ND_CMD_SIDECAR)) == ND_CMD_INTERNAL ||
+           (e->coordinator->delete_row && row->fn == e->coordinator->delete_row->fn);
 }
 
 uint32_t nd_engine_damaged(nd_engine *e, uint32_t *groups)

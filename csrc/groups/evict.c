@@ -3,6 +3,7 @@
 
 #include <string.h>
 
+#include "base/database.h"
 #include "commands/cmd_util.h"
 #include "groups/batch.h"
 #include "groups/txn/coordinator.h"
@@ -123,7 +124,7 @@ static bool has_pages(const nd_row *row) { return cmd_is_collection(row->type) &
 static void take_row(void *ctx, const nd_arg *key, const nd_row *row)
 {
     sample *s = ctx;
-    if (s->n == SAMPLE || s->taken == SAMPLE_ROWS ||
+    if (s->n == SAMPLE || s->taken == SAMPLE_ROWS || row->type == ND_TYPE_GRAPH || nd_key_is_hidden(key) ||
         ((s->e->evictor->policy & ND_EVICT_VOLATILE) && row->expire_ms == 0))
         return;
     evict_candidate *c = &s->found[s->n++];

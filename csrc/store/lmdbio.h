@@ -44,7 +44,7 @@ typedef struct nd_disk_row {
 
 /* Rows of databases 1 to 15, by number, and how many of them expire. */
 typedef struct nd_numbered {
-    uint32_t rows[ND_DATABASES], expiring[ND_DATABASES];
+    uint32_t rows[ND_DB_HIDDEN + 1], expiring[ND_DB_HIDDEN + 1];
 } nd_numbered;
 
 typedef struct nd_vshard_head {

@@ -40,7 +40,7 @@ static int head_read(const uint8_t *p, size_t len, nd_vshard_head *out)
     out->orphans = len == VSHARD_BYTES ? 0 : get_le(&p, 8);
     for (size_t at = VSHARD_BYTES_PAGES; at < len; at += NUMBERED_BYTES) {
         uint32_t db = (uint32_t)get_le(&p, 4);
-        if (db == 0 || db >= ND_DATABASES)
+        if (db == 0 || db > ND_DB_HIDDEN)
             return -EUCLEAN;
         out->numbered.rows[db] = (uint32_t)get_le(&p, 4);
         out->numbered.expiring[db] = (uint32_t)get_le(&p, 4);
@@ -51,9 +51,18 @@ static int head_read(const uint8_t *p, size_t len, nd_vshard_head *out)
 static bool has_numbered(const nd_vshard_head *head)
 {
     uint32_t rows = 0;
-    for (uint32_t db = 1; db < ND_DATABASES; db++)
+    for (uint32_t db = 1; db <= ND_DB_HIDDEN; db++)
         rows |= head->numbered.rows[db];
     return rows != 0;
+}
+
+/* Raises the store's format to what this header needs. */
+static void need_format(nd_wtx *w, const nd_vshard_head *head)
+{
+    const uint32_t needs = head->numbered.rows[ND_DB_HIDDEN] ? FORMAT_VERSION
+                           : has_numbered(head)              ? FORMAT_NUMBERED
+                                                             : 0;
+    w->version = w->version > needs ? w->version : needs;
 }
 
 /* Returns the bytes written. */
@@ -72,7 +81,7 @@ static size_t head_write(uint8_t *p, const nd_vshard_head *head)
     put_le(&p, head->pages, 8);
     put_le(&p, head->orphans, 8);
     size_t bytes = VSHARD_BYTES_PAGES;
-    for (uint32_t db = 1; db < ND_DATABASES; db++) {
+    for (uint32_t db = 1; db <= ND_DB_HIDDEN; db++) {
         if (head->numbered.rows[db] == 0)
             continue;
         put_le(&p, db, 4);
@@ -102,7 +111,7 @@ int nd_lmdb_vshard_get(nd_lmdb *io, MDB_txn *txn, uint32_t vshard, nd_vshard_hea
 int nd_lmdb_vshard_put(nd_lmdb *io, nd_wtx *w, uint32_t vshard, const nd_vshard_head *head)
 {
     uint8_t b[VSHARD_BYTES_MAX];
-    w->version = has_numbered(head) && w->version < FORMAT_NUMBERED ? FORMAT_NUMBERED : w->version;
+    need_format(w, head);
     return meta_put(io, w, 'V', vshard, b, head_write(b, head));
 }
 
@@ -181,7 +190,7 @@ int nd_lmdb_drop_first(nd_lmdb *io, MDB_txn *txn, uint32_t *slice)
 int nd_lmdb_merge_put(nd_lmdb *io, nd_wtx *w, uint32_t vshard, uint32_t stage, const nd_vshard_head *head)
 {
     uint8_t b[4 + VSHARD_BYTES_MAX], *p = b;
-    w->version = has_numbered(head) && w->version < FORMAT_NUMBERED ? FORMAT_NUMBERED : w->version;
+    need_format(w, head);
     put_le(&p, stage, 4);
     return meta_put(io, w, 'M', vshard, b, 4 + head_write(p, head));
 }

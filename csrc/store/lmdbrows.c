@@ -8,6 +8,7 @@
 #define TYPE_PLAIN_MAX 2 /* strings and answers of ONCE */
 #define TYPE_PAGES_MAX 6 /* collections */
 #define TYPE_OWNED_MAX 10
+#define TYPE_VECTORS_MAX 12
 #define TYPE_OWN_MIN 64 /* pages and orphans */
 
 typedef struct row_key {
@@ -127,6 +128,7 @@ int nd_lmdb_row_put(nd_lmdb *io, nd_wtx *w, uint32_t slice, const nd_disk_row *r
     uint32_t needs = row->type <= TYPE_PLAIN_MAX                                ? FORMAT_PLAIN
                      : row->type <= TYPE_PAGES_MAX || row->type >= TYPE_OWN_MIN ? FORMAT_PAGES
                      : row->type <= TYPE_OWNED_MAX                              ? FORMAT_OWNED
+                     : row->type <= TYPE_VECTORS_MAX                            ? FORMAT_VECTORS
                                                                                 : FORMAT_VERSION;
     w->version = w->version > needs ? w->version : needs;
     bool is_long = row->key.len > ND_ROW_KEY_SHORT_MAX;

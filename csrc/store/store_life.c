@@ -218,7 +218,7 @@ uint64_t nd_store_db_count(nd_store *s, uint32_t vshard, uint32_t db, uint64_t *
     if (db == 0) { /* the rest, behind the others */
         rows = v->keys.count - v->answers;
         *expiring = v->expiring - v->answers;
-        for (uint32_t i = 1; i < ND_DATABASES; i++) {
+        for (uint32_t i = 1; i <= ND_DB_HIDDEN; i++) {
             rows -= n->rows[i];
             *expiring -= n->expiring[i];
         }
@@ -270,7 +270,8 @@ void nd_store_stats_get(nd_store *s, nd_store_stats *out)
     };
     for (uint32_t i = 0; i < ND_VSHARDS; i++) {
         const nd_vs *v = &s->vs[i];
-        out->rows += v->keys.count - v->answers;
+        out->rows += v->keys.count - v->answers - v->numbered.rows[ND_DB_HIDDEN];
+        out->hidden_rows += v->numbered.rows[ND_DB_HIDDEN];
         out->answers += v->answers;
         out->resident_rows += v->keys.resident;
         out->rows_with_expiry += v->expiring - v->answers;

@@ -23,8 +23,8 @@ void nd_engine_free(nd_engine *e);
 int nd_engine_listen(nd_engine *e, int fd, uint32_t port_kind); /* takes a listening, non-blocking socket; owned by e */
 void nd_engine_unlisten(nd_engine *e);
 /* A client of the node's own, by a connected, non-blocking socket; as on the shared port, all keys are found. Takes fd and returns 0, or
- * -EMFILE: there are too many clients. */
-int nd_engine_adopt(nd_engine *e, int fd, uint32_t *conn, uint32_t *gen);
+ * -EMFILE: there are too many clients. sidecar: no rules apply to it, and it may name hidden keys (base/database.h). */
+int nd_engine_adopt(nd_engine *e, int fd, bool sidecar, uint32_t *conn, uint32_t *gen);
 
 /* stamp: what reads see; its milliseconds judge expiry, and may go back. rung: the bell's descriptor is readable and is to be
  * cleared. */

@@ -117,6 +117,7 @@ class ConnectionInfo(NamedTuple):
     opened_us: int
     last_us: int
     db: int
+    sidecar: bool = False
 
 
 class Event(NamedTuple):
@@ -197,10 +198,11 @@ class Engine:
         """Takes over a listening, non-blocking socket's descriptor."""
         check(lib.nd_engine_listen(self.handle, fd, port_kind), "listen")
 
-    def adopt(self, fd: int) -> tuple[int, int]:
-        """Takes over a connected, non-blocking socket's descriptor, for a client of the node's own; its connection."""
+    def adopt(self, fd: int, sidecar: bool = False) -> tuple[int, int]:
+        """Takes over a connected, non-blocking socket's descriptor, for a client of the node's own; its connection.
+        workers/sidecar/client.py says what that of a sidecar may do."""
         conn, gen = ffi.new("uint32_t *"), ffi.new("uint32_t *")
-        check(lib.nd_engine_adopt(self.handle, fd, conn, gen), "client")
+        check(lib.nd_engine_adopt(self.handle, fd, sidecar, conn, gen), "client")
         return conn[0], gen[0]
 
     def unlisten(self) -> None:
@@ -421,7 +423,7 @@ class Engine:
         i = self._info
         if not lib.nd_engine_conn(self.handle, conn, gen, i):
             return None
-        return ConnectionInfo(i.port_kind, i.resp, i.fd, bool(i.readonly), i.opened_us, i.last_us, i.db)
+        return ConnectionInfo(i.port_kind, i.resp, i.fd, bool(i.readonly), i.opened_us, i.last_us, i.db, i.sidecar != 0)
 
     def set_connection(self, conn: int, gen: int, resp: int, readonly: bool) -> None:
         lib.nd_engine_conn_set(self.handle, conn, gen, resp, readonly)

@@ -62,6 +62,15 @@ class Service(Protocol[C_contra]):
         """Writes its metrics into the worker's nd_metrics."""
 
 
+class Feedless(Protocol):
+    """The part of an engine that runs in the worker, if it follows no rows (workers/sidecar/on_demand.py)."""
+
+    REQUESTS: ClassVar[tuple[type, ...]]
+
+    async def answer(self, request: Any) -> Any: ...
+    def copy_metrics(self, metrics: Any) -> None: ...
+
+
 class RouterHost(Host, Protocol):
     """The part of the worker that the router needs."""
 
@@ -87,7 +96,15 @@ class Router(Generic[C]):
         self.version = 0  # of the catalog
         self._services = [engine(host, FeedEngine(host.engine, engine.FEED), self) for engine in engines]
         self._sidecars = [service.sidecar for service in self._services]
-        self._by_request = {request: service for service in self._services for request in service.REQUESTS}
+        self._attached: list[Feedless] = []
+        self._by_request: dict[type, Feedless] = {}
+        for service in self._services:
+            self.attach(service)
+
+    def attach(self, service: Feedless) -> None:
+        """Routes the service's requests to it, and collects its metrics."""
+        self._attached.append(service)
+        self._by_request |= dict.fromkeys(service.REQUESTS, service)
 
     def service(self, engine: type[S]) -> S:
         """This worker's service of an engine."""
@@ -122,7 +139,7 @@ class Router(Generic[C]):
 
     def copy_metrics(self, metrics: Any) -> None:
         """Writes all services' metrics into the worker's nd_metrics."""
-        for service in self._services:
+        for service in self._attached:
             service.copy_metrics(metrics)
 
     async def answer(self, request: Routed) -> Any:

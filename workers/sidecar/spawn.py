@@ -44,18 +44,21 @@ def spawn(
     bytes_max: int,
     base_bytes: int = 0,
     on_kill: Callable[[str], None] = lambda why: None,
+    door: socket.socket | None = None,
 ) -> Spawned:
     """Starts the process, named `kind` and the worker's number, and counts it against the memory budget (see
-    SidecarMemory.add). Raises OSError."""
+    SidecarMemory.add). It inherits `door`. Raises OSError."""
     boot, closed = parent.boot, [(os.POSIX_SPAWN_CLOSE, fd) for fd in _inheritable()]
     own, other = socket.socketpair()
     pins = boot.pins[boot.process]
     cores = boot.background_cores(pins[0] if pins else None) or sorted(os.sched_getaffinity(0))
     place, deadline_ms = (boot.node_number, int(boot.worker)), boot.config.clients.deadline_ms
     logs = boot.config.log.level, boot.config.log.format
-    begin = Begin(f"{kind}-{boot.worker}", *place, deadline_ms, *logs, bytes_max, cores)
+    begin = Begin(f"{kind}-{boot.worker}", *place, deadline_ms, *logs, bytes_max, cores, door.fileno() if door else -1)
     with own, other:
         other.set_inheritable(True)
+        if door is not None:
+            door.set_inheritable(True)
         rest = msgspec.msgpack.encode(begin).hex()
         argv = [sys.executable, "-P", "-m", module, str(other.fileno()), str(os.getpid()), rest]
         pid = os.posix_spawn(sys.executable, argv, os.environ, file_actions=closed, setpgroup=0)

@@ -18,6 +18,7 @@ class Begin(Struct, frozen=True):
     log_format: str
     bytes_max: int  # the memory limit for everything that the process holds
     cores: list[int]
+    door: int = -1  # the descriptor through which it hands sockets to its worker: workers/sidecar/client.py
 
 
 class Share(Struct, frozen=True, array_like=True):

@@ -139,7 +139,9 @@ static void cmd_dump(nd_cmd *c)
     nd_reply value;
     int found = cmd_peek(c, &c->argv[1], &row);
     nd_reply_init(&value);
-    if (found == 1 && dump_value(c, &row, &value, ND_ENTRY_BYTES_MAX))
+    if (found == 1 && row.type == ND_TYPE_GRAPH)
+        cmd_error(c, ERR_GRAPH_STAYS);
+    else if (found == 1 && dump_value(c, &row, &value, ND_ENTRY_BYTES_MAX))
         reply_dump(c, &value);
     else if (found >= 0)
         cmd_reply_nil(c);

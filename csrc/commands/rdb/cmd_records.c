@@ -33,7 +33,7 @@ static void take_key(void *ctx, const nd_arg *key, const nd_row *row)
 
 typedef struct part {
     nd_reply records, value; /* value: scratch */
-    int64_t keys, left_out;  /* time series and vector sets: Redis has them in another form */
+    int64_t keys, left_out;  /* time series, vector sets and graphs: Redis has them in another form */
     uint32_t db;             /* that the last record is in; ND_DATABASES = none */
 } part;
 
@@ -44,9 +44,9 @@ static void put_record(nd_cmd *one, part *p)
     const nd_arg *key = &one->argv[1];
     const uint32_t db = nd_db_of(key);
     const nd_arg name = nd_db_name(key);
-    if (cmd_peek(one, key, &row) != 1)
+    if (db == ND_DB_HIDDEN || cmd_peek(one, key, &row) != 1)
         return;
-    if (cmd_is_series(row.type) || row.type == ND_TYPE_VECTORS) {
+    if (cmd_is_series(row.type) || row.type == ND_TYPE_VECTORS || row.type == ND_TYPE_GRAPH) {
         p->left_out++;
         return;
     }

@@ -91,8 +91,8 @@ static bool commands_are_whole(nd_engine *e, const nd_arg *commands, uint32_t n,
         at += 4;
         uint32_t argc = decode_args(e, commands->ptr, commands->len, &at);
         const bool script = row && row == e->script->call_row;
-        const bool own =
-            row && row->flags & (ND_CMD_INTERNAL | ND_CMD_PYTHON) && row != e->empty_row && row != e->locks->place_row;
+        const bool own = row && row->flags & (ND_CMD_INTERNAL | ND_CMD_PYTHON) && !(row->flags & ND_CMD_SIDECAR) &&
+                         row != e->empty_row && row != e->locks->place_row;
         if (!argc || !row || !nd_cmdrow_arity_fits(row, argc) || (script ? !call_is_whole(e->argv, argc) : own))
             return false;
         bool splits = row->flags & ND_CMD_SPLIT && nd_cmdrow_parts(row, argc);

@@ -1,0 +1,107 @@
+"""A sidecar process that follows no rows: it starts with the first request, and again with the first one after its
+death. It reaches the rows as a client of its worker (workers/sidecar/client.py). World file: it starts a process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Protocol
+
+from nodedb_node import log
+from nodedb_node.native.engine import Engine
+from workers.sidecar import manager
+from workers.sidecar.link import Link, Refused
+from workers.sidecar.spawn import spawn
+
+
+class Host(manager.Host, Protocol):
+    """The part of the worker that such a process needs."""
+
+    engine: Engine
+
+
+def _asks_nothing(_: bytes) -> None:
+    raise Refused("ERR this process has nothing to ask its worker")
+
+
+class OnDemand:
+    """The process of one kind beside one worker."""
+
+    def __init__(
+        self,
+        host: Host,
+        module: str,
+        kind: str,
+        base_bytes: int,
+        greeting: Any,
+        answer: Callable[[bytes], Any] = _asks_nothing,
+    ) -> None:
+        """base_bytes: its memory without data; greeting: the first request that each new process gets, with the
+        answer None; answer: replies to what the process asks, as in Link."""
+        self._host, self._module, self._kind, self._base_bytes = host, module, kind, base_bytes
+        self._greeting, self._answer = greeting, answer
+        self._opening: asyncio.Task[Link | Refused] | None = None
+        self.link: Link | None = None  # while the process runs and has answered the greeting
+        self.starts = 0
+
+    async def ready(self) -> Link:
+        """The process, which is started if need be. Raises Refused; then it has seen no request."""
+        if self.link is not None:
+            return self.link
+        if self._opening is None:
+            self._opening = asyncio.ensure_future(self._open())
+        outcome = await asyncio.shield(self._opening)
+        if isinstance(outcome, Refused):
+            raise Refused(str(outcome))
+        return outcome
+
+    async def _open(self) -> Link | Refused:
+        try:
+            self.link = await self._start()
+        except Refused as refused:
+            return refused
+        except OSError as error:
+            return Refused(f"TRYAGAIN the {self._kind} process cannot start: {error.strerror}")
+        finally:
+            self._opening = None
+        return self.link
+
+    async def _start(self) -> Link:
+        host = self._host
+        bytes_max = host.sidecar_memory.grant(self._kind, self._base_bytes)
+        link = Link(self._answer, lambda _: None, lambda: self._ended(pid, door))
+        own, other = socket.socketpair(type=socket.SOCK_DGRAM)
+        with own, other:
+            on_kill = partial(setattr, link, "why")
+            pid, stream = spawn(host, self._module, self._kind, bytes_max, self._base_bytes, on_kill, other)
+            door = own.dup()
+        self.starts += 1
+        door.setblocking(False)
+        host.loop.add_reader(door.fileno(), self._adopt, door)
+        await host.loop.create_unix_connection(lambda: link, sock=stream)
+        await link.call(self._greeting, None)
+        return link
+
+    def _adopt(self, door: socket.socket) -> None:
+        """Serves a socket that the process has sent. If there is no room for it, the process sees it close."""
+        with suppress(OSError):
+            for fd in socket.recv_fds(door, 1, 1)[1]:
+                with socket.socket(fileno=fd) as client:
+                    client.set_inheritable(False)
+                    client.setblocking(False)
+                    self._host.engine.adopt(fd, sidecar=True)
+                    client.detach()
+
+    def _ended(self, pid: int, door: socket.socket) -> None:
+        log.warning(f"the {self._kind} process has ended", pid=pid)
+        self.link = None
+        self._host.loop.remove_reader(door.fileno())
+        door.close()
+        os.kill(pid, signal.SIGKILL)
+        os.waitpid(pid, 0)
