@@ -6,6 +6,8 @@ from typing import Protocol
 
 from msgspec import Struct
 
+HIDDEN = b"\0once\0\x20"  # The keys of the hidden database begin with this: csrc/base/database.h.
+
 
 class Begin(Struct, frozen=True):
     """The configuration that a sidecar process receives when it starts."""

@@ -1,0 +1,179 @@
+"""Graphs without a node: a store in memory with the commands that the storage sends, and a way to run work on it."""
+
+import copy
+import random
+import threading
+from contextlib import closing
+
+import numpy as np
+
+from workers.graph.model import GraphError
+from workers.graph.storage.cache import Caches
+from workers.graph.storage.changes import Changes
+from workers.graph.storage.graph import StoredGraph
+from workers.graph.storage.store import Outcome, StoreError, read_anchor
+from workers.graph.storage.view import View
+from workers.graph.storage.writer import Writer
+
+
+class Rows:
+    """What the node would hold. Each connection to it is a Store."""
+
+    def __init__(self):
+        self.anchors, self.hashes, self.streams, self.searches = {}, {}, {}, {}
+
+    def copy(self):
+        return copy.deepcopy(self)
+
+    def run(self, name, *arguments):
+        words = [word if isinstance(word, bytes) else b"%d" % word for word in arguments]
+        return getattr(self, "do_" + name.decode().lower().replace(".", "_"))(*words)
+
+    def do_nd_graph_get(self, key):
+        return self.anchors.get(key)
+
+    def do_nd_graph_set(self, key, value):
+        self.anchors[key] = value
+
+    def do_hset(self, key, *words):
+        self.hashes.setdefault(key, {}).update(zip(words[::2], words[1::2], strict=True))
+
+    def do_hdel(self, key, *fields):
+        for field in fields:
+            self.hashes.get(key, {}).pop(field, None)
+        if not self.hashes.get(key):
+            self.hashes.pop(key, None)
+
+    def do_hget(self, key, field):
+        return self.hashes.get(key, {}).get(field)
+
+    def do_hmget(self, key, *fields):
+        return list(map(self.hashes.get(key, {}).get, fields))
+
+    def do_hscan(self, key, cursor, _match, pattern, *_):
+        pairs = [pair for pair in self.hashes.get(key, {}).items() if pair[0].startswith(pattern[:-1])]
+        return [b"0", [word for pair in pairs for word in pair]]
+
+    def do_del(self, *keys):
+        for key in keys:
+            for rows in (self.anchors, self.hashes, self.streams):
+                rows.pop(key, None)
+
+    def do_xadd(self, key, version, token, body):
+        stream = self.streams.setdefault(key, {})
+        assert int(version) not in stream
+        stream[int(version)] = [token, body]
+
+    def do_xtrim(self, key, _minid, first):
+        self.streams[key] = {version: entry for version, entry in self.streams[key].items() if version >= int(first)}
+
+    def do_xrange(self, key, first, last, _count, count):
+        stream = self.streams.get(key, {})
+        versions = [version for version in range(int(first), int(last) + 1) if version in stream]
+        return [[b"%d-0" % version, stream[version]] for version in versions[: int(count)]]
+
+    def do_ft__list(self):
+        return list(self.searches)
+
+    def do_ft_create(self, name, *words):
+        self.searches[name] = words
+
+    def do_ft_dropindex(self, name):
+        del self.searches[name]
+
+    def do_ft_search(self, name, query, *words):
+        """Texts match if they have all words of the query. Vectors are compared exactly."""
+        if name not in self.searches:
+            raise StoreError("no such index")
+        declared = self.searches[name]
+        documents = {key: fields for key, fields in self.hashes.items() if key.startswith(declared[2])}
+        if b"VECTOR" not in declared:
+            texts = {key: b" ".join(fields.values()).lower().split() for key, fields in documents.items()}
+            hits = [key for key, text in texts.items() if set(query.lower().split()) <= set(text)]
+            return [len(hits), *(word for key in hits for word in (key, b"1"))]
+        wanted, distances = np.frombuffer(words[3], "<f4"), []
+        for key, fields in documents.items():
+            vector = np.frombuffer(*fields.values(), "<f4")
+            cosine = 1 - vector @ wanted / (np.linalg.norm(vector) * np.linalg.norm(wanted) or 1)
+            distances.append((float(cosine if b"COSINE" in declared else ((vector - wanted) ** 2).sum()), key))
+        nearest = sorted(distances)[: int(query.split()[1])]
+        return [len(nearest), *(word for distance, key in nearest for word in (key, [b"", b"%r" % distance]))]
+
+
+class MemoryStore:
+    """One connection. `before_commit` may disturb a commit, and may return the outcome that the caller is told."""
+
+    def __init__(self, rows):
+        self.rows, self.watched, self.round_trips = rows, None, 0
+        self.before_commit = lambda commit: None
+
+    def ask(self, commands):
+        self.round_trips += 1
+        return [self._run(*command) for command in commands]
+
+    def _run(self, name, *arguments):
+        if name == b"WATCH":
+            self.watched = arguments[0], self.rows.anchors.get(arguments[0])
+        return None if name in (b"WATCH", b"UNWATCH") else self.rows.run(name, *arguments)
+
+    def transact(self, commands):
+        (key, seen), self.watched = self.watched, None
+
+        def commit():
+            if self.rows.anchors.get(key) != seen:
+                return Outcome.CONFLICT
+            self.ask(commands)
+            return Outcome.COMMITTED
+
+        return self.before_commit(commit) or commit()
+
+
+class Work:
+    """A job that calls a function of the graph, and keeps its result."""
+
+    def __init__(self, function):
+        self.function = function
+
+    def check_deadline(self):
+        pass
+
+    def run(self, graph):
+        self.result = self.function(graph)
+        graph.finish()
+        return b""
+
+
+class Process:
+    """What a graph process has: a connection, caches and a writer. Several may share the same rows."""
+
+    def __init__(self, rows=None, cache_bytes=64 << 20, name=b"g"):
+        self.rows, self.name, self.time_ms = rows or Rows(), name, 0
+        self.store, self.caches = MemoryStore(self.rows), Caches(cache_bytes, threading.Lock())
+        self.writer = Writer(self.store, self.caches, self)
+
+    def now_ms(self):
+        return self.time_ms
+
+    def token(self):
+        return b"%016x" % random.SystemRandom().getrandbits(64)
+
+    def write(self, function):
+        """Commits what function(graph) changes and returns its result, or raises its GraphError."""
+        work = Work(function)
+        (outcome,) = self.writer.run(self.name, [work])
+        if isinstance(outcome, GraphError):
+            raise outcome
+        return work.result
+
+    def view(self):
+        """The newest version, which the caller must close."""
+        return View.open(self.store, self.caches, self.name, read_anchor(self.store, self.name))
+
+    def read(self, function):
+        """Returns function(graph) for the newest version of a graph that has been written."""
+        with closing(self.view()) as view:
+            return function(graph_of(view))
+
+
+def graph_of(view):
+    return StoredGraph(Changes(view), lambda: None)

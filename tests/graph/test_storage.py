@@ -1,0 +1,322 @@
+"""The storage of graphs against a model, with several writers, old readers, lost replies and killed processes."""
+
+import copy
+import random
+from contextlib import closing
+
+import numpy as np
+import pytest
+
+from tests.graph.memory import Process, Rows, Work, graph_of
+from tests.seeds import run_seed
+from workers.graph.model import (
+    PART_NODES,
+    Constraint,
+    Direction,
+    Edge,
+    EntityKind,
+    GraphError,
+    Index,
+    IndexKind,
+    Node,
+    Vector,
+)
+from workers.graph.storage import commits, layout, lists
+from workers.graph.storage.store import Outcome, read_anchor
+from workers.graph.storage.sweep import sweep
+
+NODE, EDGE = EntityKind.NODE, EntityKind.EDGE
+VALUES = [1, 1.0, True, 2, "a", "word here", "word " * 80, [1, 2], [1.0, 2], [Vector(b"1234")], Vector(b"5678"), None]
+INDEXES = [
+    Index(IndexKind.RANGE, NODE, "A", "x"),
+    Index(IndexKind.RANGE, NODE, None, "y", automatic=True),
+    Index(IndexKind.RANGE, EDGE, "R", "x"),
+    Index(IndexKind.FULLTEXT, NODE, "A", "x"),
+    Index(IndexKind.FULLTEXT, NODE, "A", "y"),
+    Index(IndexKind.FULLTEXT, EDGE, "R", "y"),
+]
+
+
+class Model:
+    def __init__(self):
+        self.labels, self.types, self.properties, self.indexes = {}, {}, {}, []
+
+    def step(self, graph, rng):
+        """One random change of both."""
+        nodes, entities, draw = list(self.labels), list(self.properties), rng.random()
+        values = {key: rng.choice(VALUES) for key in rng.sample("xyz", rng.randrange(3))}
+        present = {key: value for key, value in values.items() if value is not None}
+        if draw < 0.2 or not nodes:
+            if rng.random() < 0.05:  # Reaches other parts, and the next level of the indexes.
+                graph._counters.next_node += -graph._counters.next_node % PART_NODES
+            labels = rng.sample("AB", rng.randrange(3))
+            node = graph.create_node(labels, values)
+            self.labels[node], self.properties[node] = set(labels), present
+        elif draw < 0.65:
+            name = rng.choice("RS")
+            edge = graph.create_edge(rng.choice(nodes[:2]), name, rng.choice(nodes), values)
+            self.types[edge], self.properties[edge] = name, present
+        elif draw < 0.78:
+            entity, replace = rng.choice(entities), rng.random() < 0.3
+            graph.set_properties(entity, values, replace)
+            kept = {} if replace else {k: v for k, v in self.properties[entity].items() if k not in values}
+            self.properties[entity] = kept | present
+        elif draw < 0.85:
+            node, label, on = rng.choice(nodes), rng.choice("AB"), rng.random() < 0.5
+            graph.set_label(node, label, on)
+            self.labels[node] = self.labels[node] | {label} if on else self.labels[node] - {label}
+        elif draw < 0.97:
+            doomed = rng.choices(entities, k=2)
+            edges = {edge for edge in self.types if edge in doomed or edge.source in doomed or edge.target in doomed}
+            assert sorted(graph.delete(doomed)) == sorted(edges)
+            for entity in {*doomed, *edges}:
+                del self.properties[entity], (self.types if type(entity) is Edge else self.labels)[entity]
+        elif (index := rng.choice(INDEXES)) in self.indexes:
+            graph.drop_index(index)
+            self.indexes.remove(index)
+        else:
+            graph.create_index(index)
+            self.indexes.append(index)
+
+    def covered(self, index):
+        if index.entity is EDGE:
+            return [edge for edge, name in self.types.items() if name == index.label]
+        return [node for node, labels in self.labels.items() if index.label is None or index.label in labels]
+
+    def compare(self, graph, newest=True):
+        nodes, entities = sorted(self.labels), list(self.properties)
+        parts = range(graph.node_id_limit() // PART_NODES + 1)
+        for label in (None, "A", "B"):
+            wanted = [node for node in nodes if label is None or label in self.labels[node]]
+            assert np.concatenate(graph.members(parts, label)).tolist() == wanted
+        assert [set(some) for some in graph.labels(nodes)] == [self.labels[node] for node in nodes]
+        assert list(map(shown, graph.properties(entities))) == [shown(self.properties[one]) for one in entities]
+        assert repr(graph.values(entities, "x")) == repr([self.properties[one].get("x") for one in entities])
+        for types in ((), ("R",)):
+            edges = sorted(edge for edge, name in self.types.items() if not types or name in types)
+            assert graph.edges(nodes, Direction.OUT, types) == [[e for e in edges if e.source == n] for n in nodes]
+            assert graph.neighbours(nodes, Direction.IN, types) == [[e[2] for e in edges if e[3] == n] for n in nodes]
+            pairs = [(source, target) for source in nodes[:2] for target in nodes]
+            assert graph.edges_between(pairs, types) == [[e for e in edges if e[2:] == pair] for pair in pairs]
+            found = zip(*graph.edge_arrays(np.array(nodes, np.int64), types), strict=True)
+            assert sorted(found) == sorted(edge[2:] for edge in edges)
+        assert list(graph.indexes()) == self.indexes
+        for index in self.indexes:
+            if index.kind is IndexKind.RANGE:
+                for value, found in zip(VALUES[:-1], graph.lookup(index, VALUES[:-1]), strict=True):
+                    held = {one: self.properties[one].get(index.key) for one in self.covered(index)}
+                    equal = [one for one, its in held.items() if its == value and (its is True) == (value is True)]
+                    assert sorted(found) == sorted(equal)
+            elif newest:
+                keys = [one.key for one in self.indexes if (one.kind, one.entity) == (index.kind, index.entity)]
+                wanted = [
+                    one for one in self.covered(index) if any("word" in str(self.properties[one].get(k)) for k in keys)
+                ]
+                assert sorted(hit for hit, _ in graph.search_text(index.entity, index.label, "word")) == sorted(wanted)
+
+
+def shown(properties):
+    return repr(sorted((key, type(value), value) for key, value in properties.items()))
+
+
+class Killed(BaseException):
+    pass
+
+
+@pytest.fixture
+def small_limits(monkeypatch):
+    monkeypatch.setattr(lists, "CHUNK_ENTRIES", 2)
+    monkeypatch.setattr(lists, "CHUNK_BYTES", 2 * lists.SIZE)
+    monkeypatch.setattr(commits, "COMMIT_BYTES", 3000)
+
+
+def disturbance(rng, late):
+    """Loses replies, delays commits, and kills the process before a commit."""
+
+    def before_commit(commit):
+        draw = rng.random()
+        if draw < 0.01 and not late:
+            raise Killed
+        if draw < 0.02:
+            commit()
+        elif draw < 0.03:
+            late.append(commit)
+        return Outcome.UNKNOWN if draw < 0.03 else None
+
+    return before_commit
+
+
+@pytest.mark.parametrize("round_", range(2))
+def test_random_histories_agree_with_a_model(small_limits, round_):
+    rng, rows, model, late, readers = random.Random(f"{run_seed()} {round_}"), Rows(), Model(), [], []
+    processes = [Process(rows, size) for size in (30_000, 200_000, 64 << 20)]
+    processes[0].write(lambda graph: None)
+    for process in processes:
+        process.store.before_commit = disturbance(rng, late)
+    for _ in range(120):
+        seed, steps, fails = rng.random(), rng.choice([1, 1, 3, 25]), rng.random() < 0.15
+
+        def change(graph, model=model, seed=seed, steps=steps, fails=fails):
+            changed, choices = copy.deepcopy(model), random.Random(seed)
+            for _ in range(steps):
+                changed.step(graph, choices)
+            if fails:
+                raise GraphError("failed")
+            changed.compare(graph, newest=False)
+            return changed
+
+        try:
+            model = rng.choice(processes).write(change)
+        except GraphError as error:
+            assert str(error) == "failed"
+        except Killed:
+            pass
+        while late:
+            assert late.pop()() is Outcome.CONFLICT
+        anchor = read_anchor(processes[0].store, b"g")
+        rng.choice(processes).read(lambda graph, m=model, a=anchor: m.compare(graph, a.version == a.visible))
+        assert (anchor.nodes, anchor.edges) == (len(model.labels), len(model.types))
+        if rng.random() < 0.2:
+            readers.append((rng.choice(processes).view(), model))
+        if readers and rng.random() < 0.3:
+            view, then = rng.choice(readers)
+            then.compare(graph_of(view), newest=False)
+        if len(readers) > 3:
+            readers.pop(0)[0].close()
+    del rows.anchors[b"g"]
+    sweep(processes[0].store, b"g", anchor.uid)
+    assert vars(rows) == vars(Rows())
+
+
+def create(**properties):
+    return lambda graph: graph.create_node(["P"], properties)
+
+
+def count(graph):
+    return sum(map(len, graph.members(range(graph.node_id_limit() // PART_NODES + 1), None)))
+
+
+def unique(process, *keys):
+    for key in keys:
+        process.write(lambda graph, key=key: graph.create_index(Index(IndexKind.RANGE, NODE, "P", key)))
+    process.write(lambda graph: graph.create_constraint(Constraint("UNIQUE", NODE, "P", keys)))
+
+
+def test_queries_share_a_commit_and_one_that_fails_is_taken_back_alone():
+    process = Process()
+    unique(process, "a", "b")
+    before = process.writer.commits
+    jobs = [Work(create(a=1, b=1)), Work(create(a=1.0, b=1)), Work(create(a=1, b=2)), Work(create(a=1))]
+    outcomes = process.writer.run(b"g", jobs)
+    assert [str(one) for one in outcomes if one] == ["ERR unique constraint violation on node of type P"]
+    assert isinstance(outcomes[1], GraphError) and process.writer.commits == before + 1
+    assert Process(process.rows).read(count) == 3
+
+
+def test_a_query_that_must_stage_its_changes_leaves_the_batch():
+    process = Process(cache_bytes=40_000)
+    jobs = [Work(create()), Work(lambda graph: [create(n=n)(graph) for n in range(100)]), Work(create())]
+    assert len(process.writer.run(b"g", jobs)) == 1 and process.read(count) == 1
+    assert len(process.writer.run(b"g", jobs[1:])) == 1 and process.read(count) == 101
+
+
+def test_a_writer_that_was_overtaken_runs_again():
+    first = Process()
+    second = Process(first.rows)
+    unique(first, "a")
+
+    def overtake(commit):
+        first.store.before_commit = lambda commit: None
+        second.write(create(a=1))
+
+    first.store.before_commit = overtake
+    with pytest.raises(GraphError, match="unique constraint violation"):
+        first.write(create(a=1))
+    assert first.writer.conflicts == 1 and first.read(count) == 1
+
+
+def test_constraints_are_checked_when_declared_and_protect_their_indexes():
+    process, mandatory = Process(), Constraint("MANDATORY", EDGE, "R", ("w",))
+    node = process.write(lambda graph: [create(a=1)(graph) for _ in range(2)])[0]
+    with pytest.raises(GraphError, match="unique constraint violation"):
+        unique(process, "a")
+    unique(process, "b")
+    with pytest.raises(GraphError, match="supports constraint"):
+        process.write(lambda graph: graph.drop_index(graph.indexes()[1]))
+    process.write(lambda graph: graph.create_constraint(mandatory))
+    with pytest.raises(GraphError, match="edge with relationship-type R missing property w"):
+        process.write(lambda graph: graph.create_edge(node, "R", node, {}))
+    process.write(lambda graph: graph.drop_constraint(mandatory))
+    process.write(lambda graph: graph.create_edge(node, "R", node, {}))
+
+
+def test_one_edge_of_a_supernode_costs_little():
+    process = Process()
+    process.write(lambda graph: [create()(graph) for _ in range(3)])
+    process.write(lambda graph: graph.load_edges("R", np.tile([0, 1], (100_000, 1)), None))
+    cold = Process(process.rows)
+    cold.write(lambda graph: graph.delete([Edge(777, 0, 0, 1)]))
+    cold.write(lambda graph: graph.create_edge(Node(0), "R", Node(2), {}))
+    assert len(cold.read(lambda graph: graph.edges_between([(0, 2)], ()))[0]) == 1
+    assert cold.caches.size < 100_000
+    ids = [edge.id for edge in cold.read(lambda graph: graph.edges([1], Direction.IN, ()))[0]]
+    assert ids == [*range(777), *range(778, 100_000)]
+
+
+def test_a_warm_read_fetches_only_the_anchor_and_columns_last_until_their_part_changes():
+    process, built = Process(), []
+    node = process.write(create(a=1))
+
+    def column(graph):
+        return graph.derived(0, "a", lambda: (built.append(1) or graph.values([node], "a"), 8))
+
+    process.read(column)
+    before = process.store.round_trips
+    assert process.read(column) == [1] and process.store.round_trips == before + 1 and len(built) == 1
+    with closing(process.view()) as old:
+        Process(process.rows).write(lambda graph: graph.set_properties(node, {"a": 2}, False))
+        assert process.read(column) == [2] and column(graph_of(old)) == [1] and process.read(column) == [2]
+
+
+def test_the_journal_is_trimmed_and_a_reader_behind_it_is_told():
+    process = Process()
+    node = process.write(create(a=0))
+    with closing(Process(process.rows).view()) as old:
+        for _ in range(4):
+            process.time_ms += commits.JOURNAL_MS + 1
+            process.write(create())
+        assert [len(stream) for stream in process.rows.streams.values()] == [2]
+        with pytest.raises(GraphError, match="TRYAGAIN the graph has changed"):
+            graph_of(old).values([node], "a")
+
+
+def test_missing_parts_are_not_taken_for_empty_ones():
+    process = Process()
+    process.write(create())
+    anchor = read_anchor(process.store, b"g")
+    with closing(Process(process.rows).view()) as view:
+        del process.rows.hashes[layout.Keys(b"g", anchor.uid).part(0)]
+        with pytest.raises(GraphError, match="rows were flushed"):
+            graph_of(view)
+        del process.rows.anchors[b"g"]
+        with pytest.raises(GraphError, match="was deleted"):
+            graph_of(view)
+
+
+@pytest.mark.parametrize(
+    ("work", "error"),
+    [
+        (create(a="x" * (5 << 20)), "may have 4 MiB"),
+        (create(a="\ud800"), "valid Unicode"),
+        (create(**{"k" * 600: 1}), "512 bytes"),
+        (lambda graph: graph.load_edges("R", np.array([[0, 7]]), None), "names node 7"),
+        (lambda graph: graph.create_index(Index(IndexKind.VECTOR, NODE, "P", "v")), "positive dimension"),
+        (lambda graph: graph.create_index(Index(IndexKind.FULLTEXT, NODE, "P", "t", {"x": 1})), "no option 'x'"),
+    ],
+)
+def test_what_cannot_be_stored_is_refused(work, error):
+    process = Process()
+    process.write(create())
+    with pytest.raises(GraphError, match=error):
+        process.write(work)
+    assert process.read(count) == 1

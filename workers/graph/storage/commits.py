@@ -1,0 +1,193 @@
+"""The commits of one graph, each of which is one transaction under a WATCH on the anchor.
+
+The watch proves that nothing has changed since the anchor was read, so any number of writers are serializable. A write
+that is too large for one commit takes several, of which only the last moves the visible version. A writer that finds
+the two versions apart puts the former values back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple, Protocol
+
+import msgspec
+from msgspec.structs import replace
+
+from workers.graph.model import PART_NODES, GraphError
+from workers.graph.storage import journal, layout
+from workers.graph.storage.layout import Anchor, Cell, Command, Keys, Registration
+from workers.graph.storage.store import Outcome, Store, read_anchor
+from workers.graph.storage.values import Counters
+
+COMMIT_BYTES = 1 << 20  # A commit ends after the cell that passes this, since it locks its vShards meanwhile.
+CELL_BYTES = 32  # What a cell costs in a commit besides its name and values.
+JOURNAL_MS = 60_000  # The journal keeps what is younger than this, within the next limit; and at most twice as much.
+JOURNAL_BYTES = 128 << 20
+ATTEMPTS = 20
+UNKNOWN = "UNKNOWN the outcome of this write is not known: read the graph to find out"
+
+_decode_document = msgspec.msgpack.Decoder(list[bytes]).decode
+
+
+class ConflictError(BaseException):
+    """The commit did not happen, because the anchor has changed or the cluster was busy. It passes through the
+    running query like a cancellation, so it is no Exception."""
+
+
+class UnknownError(GraphError):
+    def __init__(self) -> None:
+        super().__init__(UNKNOWN)
+
+
+class Environment(Protocol):
+    def now_ms(self) -> int:
+        """Unix time."""
+
+    def token(self) -> bytes:
+        """16 random hexadecimal digits."""
+
+
+class Change(NamedTuple):
+    cell: Cell
+    former: bytes | None
+    value: bytes | None
+
+
+def _slices(changes: Sequence[Change]) -> Iterator[Sequence[Change]]:
+    """At least one. Large writes go part by part, so that each commit locks few vShards."""
+    sizes = [CELL_BYTES + 2 * len(cell) + len(former or b"") + len(value or b"") for cell, former, value in changes]
+    if sum(sizes) <= COMMIT_BYTES:
+        yield changes
+        return
+    some, total = list[Change](), 0
+    for change, size in sorted(zip(changes, sizes, strict=True), key=lambda pair: pair[0].cell[1:9]):
+        if total > COMMIT_BYTES:
+            yield some
+            some, total = [], 0
+        some.append(change)
+        total += size
+    yield some
+
+
+class Commits:
+    """One attempt to write a graph. Every method may raise ConflictError; then the attempt is over."""
+
+    def __init__(self, store: Store, name: bytes, environment: Environment) -> None:
+        """Reads the anchor, creates the graph if there is none, and takes back an unfinished write."""
+        self._store, self._environment = store, environment
+        found = read_anchor(store, name, watch=True)
+        self._watching = True
+        self.anchor = found or Anchor(environment.token(), mark=(0, environment.now_ms(), 0))
+        self.keys = Keys(name, self.anchor.uid)
+        self.count = 0
+        if found is None:
+            self._commit([], Counters())
+        self.take_back()
+
+    def store(self, changes: Sequence[Change], counters: Counters | None) -> None:
+        """With counters, the changes and all staged ones become visible. Without, they are staged."""
+        slices = list(_slices(changes))
+        for some in slices[:-1]:
+            self._commit(some, None)
+        self._commit(slices[-1], counters)
+
+    def take_back(self) -> None:
+        """Undoes the staged commits, newest first. It may be repeated after a failure at any point.
+
+        These commits need no former values: all their cells are in the journal since the visible version."""
+        staged = range(self.anchor.version, self.anchor.visible, -1)
+        for version in staged:
+            (entry,) = journal.read(self._store, self.keys, version, version)
+            formers = (journal.decode_formers(cells).items() for cells in entry.parts.values())
+            if changes := [Change(cell, None, raw) for some in formers for cell, raw in some]:
+                self._commit(changes, None, journaled=False)
+        if staged:
+            self._finish(replace(self._next(), visible=self.anchor.version + 1), [], {})
+
+    def _watch(self) -> None:
+        if not self._watching and read_anchor(self._store, self.keys.name, watch=True) != self.anchor:
+            raise ConflictError
+        self._watching = False
+
+    def _next(self) -> Anchor:
+        return replace(self.anchor, version=self.anchor.version + 1)
+
+    def _commit(self, changes: Sequence[Change], counters: Counters | None, journaled: bool = True) -> None:
+        anchor = self._next()
+        by_part: dict[int, list[Change]] = {0: []} if anchor.version == 1 else {}
+        for change in changes:
+            by_part.setdefault(layout.part_of(change.cell), []).append(change)
+        commands = [command for part, some in by_part.items() for command in self._writes(part, some, anchor.version)]
+        parts = max(anchor.parts, max(by_part, default=0) + 1)
+        documents = anchor.documents or any(change.cell[:1] == layout.DOCUMENT for change in changes)
+        if (parts, documents) != (anchor.parts, anchor.documents):
+            anchor = replace(anchor, parts=parts, documents=documents)
+            registration = layout.encode(Registration(self.keys.name, parts, documents))
+            commands.append((b"HSET", self.keys.registry, anchor.uid, registration))
+        if counters is not None:
+            sizes = {
+                "nodes": counters.nodes,
+                "edges": counters.edges,
+                "node_parts": -(-counters.next_node // PART_NODES),
+            }
+            anchor = replace(anchor, visible=anchor.version, **sizes)
+        formers = {part: {cell: former for cell, former, _ in some} for part, some in by_part.items()}
+        self._finish(anchor, commands, formers if journaled else {})
+
+    def _writes(self, part: int, changes: Iterable[Change], version: int) -> Iterator[Command]:
+        fields, deleted = list[bytes](), list[bytes]()
+        for cell, _, value in changes:
+            if cell[:1] == layout.DOCUMENT:  # The part only records that the hash exists, so that a sweep finds it.
+                yield b"DEL", self.keys.document(cell)
+                if value is not None:
+                    yield b"HSET", self.keys.document(cell), *_decode_document(value)
+                    value = b""
+            if value is None:
+                deleted.append(cell)
+            else:
+                fields += cell, value
+        yield b"HSET", self.keys.part(part), layout.STAMP, version, *fields
+        if deleted:
+            yield b"HDEL", self.keys.part(part), *deleted
+
+    def _finish(self, anchor: Anchor, commands: list[Command], formers: dict[int, journal.Formers]) -> None:
+        """Adds the journal's entry and the anchor to the commands, and commits."""
+        self._watch()
+        token = self._environment.token()
+        outcome, anchor = self._send(anchor, commands, formers, token)
+        if outcome is Outcome.CONFLICT or (outcome is Outcome.UNKNOWN and not self._has_committed(token)):
+            raise ConflictError
+        self.anchor = anchor
+        self.count += 1
+
+    def _send(
+        self, anchor: Anchor, commands: list[Command], formers: dict[int, journal.Formers], token: bytes
+    ) -> tuple[Outcome, Anchor]:
+        entry, size = journal.append(self.keys, anchor.version, token, formers)
+        anchor = replace(anchor, journal_bytes=anchor.journal_bytes + size)
+        commands = [*commands, entry]
+        (marked, marked_ms, marked_bytes), now_ms = anchor.mark, self._environment.now_ms()
+        if abs(now_ms - marked_ms) > JOURNAL_MS or anchor.journal_bytes - marked_bytes > JOURNAL_BYTES:
+            commands.append(journal.trim(self.keys, marked))
+            anchor = replace(anchor, mark=(self.anchor.visible, now_ms, anchor.journal_bytes))
+        return self._store.transact([*commands, (b"nd.graph.set", self.keys.name, layout.encode(anchor))]), anchor
+
+    def _has_committed(self, token: bytes) -> bool:
+        """Settles a commit whose outcome is unknown. If the anchor is still the same, that commit may yet arrive, so
+        an empty one takes its version first. Raises UnknownError."""
+        version = self.anchor.version + 1
+        try:
+            for _ in range(ATTEMPTS):
+                found = read_anchor(self._store, self.keys.name, watch=True)
+                if version == 1:  # It only creates an empty graph, so the next attempt can go on either way.
+                    return False
+                if found is None or found.uid != self.anchor.uid:
+                    break
+                if found.version >= version:
+                    return next(journal.read(self._store, self.keys, version, version)).token == token
+                staged = found.visible < found.version
+                fence = replace(self._next(), visible=found.visible if staged else version)
+                self._send(fence, [], {}, self._environment.token())
+        except GraphError:
+            raise UnknownError from None
+        raise UnknownError

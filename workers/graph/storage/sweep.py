@@ -1,0 +1,54 @@
+"""Deletes the rows of a graph whose anchor has gone, by GRAPH.DELETE, DEL, expiry or FLUSHDB.
+
+No commit can succeed after that, and a reader that finds a part missing looks at the anchor. So a sweep may begin at
+once. Invariant: the registration goes last, so a sweep that is interrupted is repeated.
+"""
+
+from __future__ import annotations
+
+from workers.graph.storage import layout, search
+from workers.graph.storage.layout import Keys
+from workers.graph.storage.schema import Schema
+from workers.graph.storage.store import Store, StoreError, read_anchor
+
+FIELDS_AT_ONCE = 2000
+PARTS_AT_ONCE = 64
+
+
+def sweep(store: Store, name: bytes, uid: bytes) -> None:
+    """Does nothing if the graph exists."""
+    keys = Keys(name, uid)
+    if _exists(store, keys):
+        return
+    (raw,) = store.ask([(b"HGET", keys.registry, uid)])
+    if raw is None:
+        return
+    registration = layout.decode_registration(raw)
+    search.drop_unused(store, keys, Schema())
+    for part in range(registration.parts if registration.documents else 0):
+        _delete_documents(store, keys, part)
+    for first in range(0, registration.parts, PARTS_AT_ONCE):
+        store.ask([(b"DEL", keys.part(part)) for part in range(first, min(first + PARTS_AT_ONCE, registration.parts))])
+    store.ask([(b"DEL", keys.journal)])
+    store.ask([(b"HDEL", keys.registry, uid)])
+
+
+def _exists(store: Store, keys: Keys) -> bool:
+    try:
+        anchor = read_anchor(store, keys.name)
+    except StoreError as error:
+        if not str(error).startswith("WRONGTYPE"):
+            raise
+        return False
+    return anchor is not None and anchor.uid == keys.uid
+
+
+def _delete_documents(store: Store, keys: Keys, part: int) -> None:
+    cursor = b"0"
+    while True:
+        scan = b"HSCAN", keys.part(part), cursor, b"MATCH", layout.DOCUMENT + b"*", b"COUNT", FIELDS_AT_ONCE
+        cursor, fields = store.ask([scan])[0]
+        if fields:
+            store.ask([(b"DEL", *map(keys.document, fields[::2]))])
+        if cursor == b"0":
+            return

@@ -1,0 +1,149 @@
+"""The cells of a graph at one version.
+
+Each part has a stamp: the version that last changed it. A reader that finds a newer stamp than its own version takes
+the former values from the journal. So it never waits for a writer, and never starts again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from typing import Any, Self, TypeVar
+
+from workers.graph.model import GraphError
+from workers.graph.storage import journal, layout, values
+from workers.graph.storage.cache import ABSENT, Cache, Caches
+from workers.graph.storage.layout import Anchor, Cell
+from workers.graph.storage.store import Store, StoreError, read_anchor
+
+CELLS_AT_ONCE = 4096  # In one round trip. The request must fit into a socket's buffer.
+FORMER_PARTS_MAX = 64  # A reader keeps the decoded former values of so many parts.
+LOST = "ERR some of the graph's rows were flushed, but not its name: delete the graph, or restore a backup"
+
+T = TypeVar("T")
+
+
+class DeletedError(GraphError):
+    def __init__(self) -> None:
+        super().__init__("TRYAGAIN the graph was deleted while the query ran")
+
+
+class View:
+    """One reader. It must be closed, since its cache keeps a record of changes until then."""
+
+    def __init__(self, store: Store, caches: Caches, cache: Cache, version: int, node_parts: int) -> None:
+        self.store, self.cache, self.keys, self.version = store, cache, cache.keys, version
+        self._caches, self._node_parts = caches, node_parts
+        self._outdated: dict[Cell, Any] = {}  # Cells that hold for this version, but not for the cache's.
+        self._formers: dict[int, tuple[int, journal.Formers]] = {}  # By part, with the last version that they cover.
+
+    @classmethod
+    def open(cls, store: Store, caches: Caches, name: bytes, anchor: Anchor, exact: bool = False) -> Self:
+        """See Caches.enter."""
+        return cls(store, caches, *caches.enter(store, name, anchor, exact), anchor.node_parts)
+
+    def close(self) -> None:
+        self._caches.leave(self.cache, self.version)
+
+    def get(self, cell: Cell) -> Any:
+        value = self.cache.young.get(cell, ABSENT)
+        return self.get_many([cell])[0] if value is ABSENT or self.cache.version != self.version else value
+
+    def get_many(self, cells: Sequence[Cell], keep: bool = True) -> list[Any]:
+        """The values, None for a cell that does not exist. Without `keep`, what is fetched is not cached."""
+        found = self._cached(self.cache.young, cells)
+        missing = [cell for cell, value in zip(cells, found, strict=True) if value is ABSENT]
+        if not missing:
+            return found
+        loaded = dict(zip(missing, self._cached(self.cache.old, missing), strict=True))
+        loaded.update(self._fetch([cell for cell, value in loaded.items() if value is ABSENT]))
+        if keep:
+            self._outdated.update(self._caches.fill(self.cache, self.version, loaded))
+        return [loaded[cell] if value is ABSENT else value for cell, value in zip(cells, found, strict=True)]
+
+    def derived(self, part: int, name: Hashable, build: Callable[[], tuple[T, int]]) -> T:
+        cell = layout.derived_cell(part)
+        (held,) = self._cached(self.cache.young, [cell])
+        is_young = held is not ABSENT
+        if not is_young:
+            (held,) = self._cached(self.cache.old, [cell])
+        if held is ABSENT:
+            held = values.Derived({}, 0)
+        if name not in held.values:
+            value, size = build()
+            held, is_young = values.Derived({**held.values, name: value}, held.size + size), False
+        if not is_young:
+            self._outdated.update(self._caches.fill(self.cache, self.version, {cell: held}))
+        result: T = held.values[name]
+        return result
+
+    def _cached(self, generation: dict[Cell, Any], cells: Sequence[Cell]) -> list[Any]:
+        get = generation.get
+        found = [get(cell, ABSENT) for cell in cells]
+        if self.cache.version == self.version:
+            return found
+        changed_at, outdated, version = self.cache.changed_at.get, self._outdated.get, self.version
+        pairs = zip(cells, found, strict=True)
+        return [outdated(cell, ABSENT) if changed_at(cell, 0) > version else value for cell, value in pairs]
+
+    def _fetch(self, cells: list[Cell]) -> Iterable[tuple[Cell, Any]]:
+        decode = values.decode
+        for start in range(0, len(cells), CELLS_AT_ONCE):
+            for cell, raw in self._read(cells[start : start + CELLS_AT_ONCE]):
+                yield cell, decode(cell, raw)
+
+    def _read(self, cells: list[Cell]) -> list[tuple[Cell, bytes | None]]:
+        by_part: dict[int, list[Cell]] = {}
+        for cell in cells:
+            by_part.setdefault(layout.part_of(cell), []).append(cell)
+        commands = [(b"HMGET", self.keys.part(part), layout.STAMP, *some) for part, some in by_part.items()]
+        try:
+            replies = self.store.ask(commands)
+        except StoreError as error:
+            if len(cells) == 1 or not str(error).startswith("ERR"):
+                raise
+            return self._read(cells[: len(cells) // 2]) + self._read(cells[len(cells) // 2 :])  # Too long a reply.
+        if unstamped := [part for part, reply in zip(by_part, replies, strict=True) if reply[0] is None]:
+            self._confirm_empty(unstamped)
+        found: list[tuple[Cell, bytes | None]] = []
+        for (part, some), (stamp, *raws) in zip(by_part.items(), replies, strict=True):
+            if stamp is not None and int(stamp) > self.version:
+                raws = list(map(self._former(part, int(stamp)).get, some, raws))
+            found += zip(some, raws, strict=True)
+        return found
+
+    def _confirm_empty(self, parts: list[int]) -> None:
+        """A part without a stamp was never written, unless it was swept or flushed."""
+        self._confirm_alive()
+        if min(parts) < max(1, self._node_parts):
+            raise GraphError(LOST)
+
+    def _confirm_alive(self) -> None:
+        anchor = read_anchor(self.store, self.keys.name)
+        if anchor is None or anchor.uid != self.keys.uid:
+            raise DeletedError
+
+    def _former(self, part: int, stamp: int) -> journal.Formers:
+        """The part's cells that were changed after this version and up to the stamp, with their bytes before that."""
+        covered, formers = self._formers.pop(part, (self.version, {}))
+        for entry in self._entries(covered + 1, stamp):
+            if part in entry.parts:
+                for cell, raw in journal.decode_formers(entry.parts[part]).items():
+                    formers.setdefault(cell, raw)
+        if len(self._formers) >= FORMER_PARTS_MAX:
+            del self._formers[next(iter(self._formers))]
+        self._formers[part] = max(covered, stamp), formers
+        return formers
+
+    def _entries(self, first: int, last: int) -> list[journal.Entry]:
+        known, found = self.cache.entries, []
+        while first <= last and first in known:
+            found.append(known[first])
+            first += 1
+        try:
+            fresh = list(journal.read(self.store, self.keys, first, last))
+        except journal.TrimmedError:
+            self._confirm_alive()
+            raise
+        with self._caches.lock:
+            self.cache.entries.update((entry.version, entry) for entry in fresh)
+        return found + fresh
