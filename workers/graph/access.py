@@ -145,6 +145,7 @@ class Host(Protocol):
     def exchange(self, requests: Mapping[Hashable, bytes], meanwhile: Callable[[], None]) -> Mapping[Hashable, bytes]:
         """One superstep: sends each process its request, calls `meanwhile`, and waits for the replies.
 
-        A receiver answers with `workers.graph.algorithms.shares.Shares.answer(graph, request)`, on one Shares object
-        for the process and the graph at this query's version. A process that died or failed has no reply.
+        A receiver answers with `workers.graph.algorithms.shares.Shares.answer(graph, request, host)`, on one Shares
+        object for the process and the graph at this query's version.
+        A process that died or failed has no reply.
         """

@@ -1,0 +1,89 @@
+"""The entry point of the language: prepares the text of a query, runs it against a graph, and explains its plan.
+
+A Query holds nothing of any graph or execution, so one object serves all graphs and threads.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Iterator, Mapping, Sequence
+
+from workers.graph.access import Graph, Host
+from workers.graph.cypher.columns import Summary
+from workers.graph.cypher.evaluators import tuples, variable
+from workers.graph.cypher.parameters import split_parameters
+from workers.graph.cypher.parser import parse
+from workers.graph.cypher.planner import Plan, plan_query, writes
+from workers.graph.cypher.runtime import Context, Operator, gather, run_plan
+from workers.graph.model import GraphError, Index, IndexKind, Result, Value
+
+CACHED_QUERIES = 512
+CACHED_TEXT_MAX = 4096  # A longer text usually holds its data, and does not come again.
+PLANS_PER_QUERY = 8  # One for each set of indexes.
+
+_TOO_DEEP = "The query is nested too deeply, or has too many clauses that read"
+
+
+class Query:
+    """A query that has been parsed and checked."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+        try:
+            self._tree = parse(text)
+            self._unindexed = plan_query(text, self._tree, ())
+        except RecursionError:
+            raise GraphError(_TOO_DEEP) from None
+        self._plans: list[tuple[Sequence[Index], Plan]] = []
+        self.writes = writes(self._tree)
+
+    def _plan(self, graph: Graph) -> Plan:
+        indexes = graph.indexes()
+        if not indexes:
+            return self._unindexed
+        for known, plan in self._plans:
+            if known is indexes or known == indexes:
+                return plan
+        plan = plan_query(self._text, self._tree, [index for index in indexes if index.kind is IndexKind.RANGE])
+        self._plans = [(indexes, plan), *self._plans[: PLANS_PER_QUERY - 1]]
+        return plan
+
+    def run(self, graph: Graph, parameters: Mapping[str, Value], host: Host) -> Result:
+        if missing := self._unindexed.parameters.difference(parameters):
+            raise GraphError(f"Missing parameters: {', '.join(sorted(missing))}")
+        context = Context(graph, parameters, host)
+        try:
+            plan = self._plan(graph)
+            rows = gather(context, run_plan(plan.operators, context, [[{}]]))
+        except RecursionError:
+            raise GraphError(_TOO_DEEP) from None
+        if not plan.columns:
+            return Result([], [])
+        return Result(plan.columns, list(tuples([variable(name) for name in plan.columns], context, rows)))
+
+    def explain(self, graph: Graph) -> list[str]:
+        """One line for each operator. The operators that feed it follow, indented by four more spaces."""
+        plan = self._plan(graph)
+        return ["Results", *_lines(plan.operators, 1)] if plan.columns else list(_lines(plan.operators, 0))
+
+    def summarize(self, context: Context, parts: Sequence[int]) -> Summary:
+        """Does the share of another process's scan by columns."""
+        assert self._unindexed.summarizer is not None
+        return self._unindexed.summarizer.summarize(context, parts)
+
+
+def _lines(plan: Sequence[Operator], depth: int) -> Iterator[str]:
+    for level, operator in enumerate(reversed(plan), depth):
+        detail = " ".join(operator.detail.split())
+        yield "    " * level + operator.name + (f" | {detail}" if detail else "")
+        for branch in operator.branches:
+            yield from _lines(branch, level + 1)
+
+
+_cached_query = functools.lru_cache(maxsize=CACHED_QUERIES)(Query)
+
+
+def prepare(text: str) -> tuple[Query, dict[str, Value]]:
+    """Returns the query and the parameters in its `CYPHER` header. Raises GraphError if either is invalid."""
+    text, parameters = split_parameters(text)
+    return _cached_query(text) if len(text) <= CACHED_TEXT_MAX else Query(text), parameters
