@@ -8,21 +8,22 @@
     tools/drill transfer                    groups are led by one node after the other, as operators wish it
     tools/drill move --nodes 4              groups move to other nodes; some moves are cancelled, and in some the source
                                             or the target is killed
-    tools/drill split                       groups split; around some of the splits a process is killed
+    tools/drill split                       groups split and vShards move while a process or a node is killed
     tools/drill wipe                        a node is killed and loses its log and rows
     tools/drill partition                   packets between some nodes are dropped for 1 to 10 s; as root
     tools/drill restart                     a node is stopped in order and started again, as for an upgrade
     tools/drill restart-all                 SIGKILL to every node at once
     tools/drill replace                     a node leaves for good, a new one joins: of four nodes it is drained, of
                                             three it is killed and removed
-    tools/drill mixed --minutes 10          all of these, in random order
+    tools/drill mixed --minutes 10          all of these, in random order; half of them right after a split
     tools/drill kill-worker --queries 10000 any of them, until so many random SQL statements are answered
 
 Clients set and read registers, count, append to lists, move money between accounts of several groups, run other
-transactions and scripts on keys of all groups, and search for what they wrote. Checked are: every key's history is
-linearizable, that of transactions is strictly serializable, the accounts have the same sum at any moment, an answer of
-a search is whole, that of a statement is duckdb's on all rows, every key can be read at the end, and all replicas hold
-the same rows (`nodedb-node hash compare`).
+transactions and scripts on keys of all groups, and find what they wrote by search and SQL. Others block on lists and
+streams, scan, and read from followers (tools/readers.py). Checked are: every key's history is linearizable, that of
+transactions is strictly serializable, the accounts have the same sum at any moment, an answer of a search is whole,
+that of a statement is duckdb's on all rows, every key can be read at the end, and all replicas hold the same rows
+(`nodedb-node hash compare`).
 The nodes have tiny limits (tools/tiny.py); settings in the environment (NODEDB_...) override them.
 Told is the longest time in which a group acknowledged no write. Exit code 1 with the shortest history that shows what
 is wrong; the nodes' directory stays.
@@ -46,15 +47,27 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from nodedb_node.admin.orders import CancelMove, Done, MoveGroup, Moving, Pause, SplitGroup, Splitting, Transfer, Unpin
+from nodedb_node.admin.orders import (
+    CancelMove,
+    Done,
+    MoveGroup,
+    MoveVShard,
+    Moving,
+    Pause,
+    SplitGroup,
+    Splitting,
+    Transfer,
+    Unpin,
+)
 from nodedb_node.cli.ask import Asked
 from nodedb_node.errors import StartError
 from nodedb_node.membership.cluster import REPLICAS
-from nodedb_node.placement.overview import Overview
+from nodedb_node.placement.overview import GroupRow, Overview
 from tools.bench.servers import free_ports
 from tools.cluster import Failed, Local, down, run_verb, wait_for
 from tools.histories import Clients, Finding, judge, now_us
 from tools.queries import Queries
+from tools.readers import Readers
 from tools.searches import Searches
 from tools.tiny import tiny_limits
 from tools.transfers import Transfers
@@ -141,21 +154,38 @@ class Drill:
         return f"{MOVES} groups moved, and node {node} killed meanwhile"
 
     def split(self) -> str:
-        asked = Asked(data_dir=str(self.cluster.data_dir(1)))
-        asked.order(Pause(True), Done)  # a group that the planner is moving would be refused
-        groups = self.settled().groups
-        wide = [row for row in groups if row.vshards[0] < row.vshards[1]]
-        rows = self.rng.sample(wide, max(0, min(SPLITS, GROUPS_MAX - len(groups))))
+        """The splits are not awaited, so the kill meets them at any point."""
         nodes = self.cluster.places(self.cluster.document(1))
-        for row in rows:
-            asked.order(SplitGroup(row.group, self.rng.randint(row.vshards[0] + 1, row.vshards[1])), Splitting)
-            time.sleep(self.rng.uniform(0, SPLIT_S_MAX))
-        node = nodes[self.rng.choice([rows[-1].leader, *rows[-1].voters])] if rows else 1
-        self.cluster.signal(node, signal.SIGKILL)
-        self.cluster.spawn(node)
+        rows = [row for _ in range(SPLITS) if (row := self.order_split())]
+        node = nodes.get(self.rng.choice([rows[-1].leader, *rows[-1].voters]), 1) if rows else 1
+        if self.rng.random() < 0.5:
+            killed = self.kill(node, "")
+        else:
+            self.cluster.signal(node, signal.SIGKILL)
+            self.cluster.spawn(node)
+            killed = f"node {node} killed"
         self.settled()
-        asked.order(Pause(False), Done)
-        return f"{len(rows)} groups split, and node {node} killed meanwhile"
+        return f"{len(rows)} groups split, and {killed} meanwhile"
+
+    def order_split(self) -> GroupRow | None:
+        """Splits some group, or moves one of its vShards. Returns the group as it was; None if it is moving."""
+        asked, groups = Asked(data_dir=str(self.cluster.data_dir(1))), self.cluster.overview(1).groups
+        if len(groups) >= GROUPS_MAX:
+            return None
+        row = self.rng.choice([row for row in groups if row.vshards[0] < row.vshards[1]])
+        at = self.rng.randint(row.vshards[0] + 1, row.vshards[1])
+        try:
+            if self.rng.random() < 0.8:
+                asked.order(SplitGroup(row.group, at), Splitting)
+            else:
+                target = self.rng.choice(self.cluster.document(1).nodes).number
+                group = asked.order(MoveVShard(at, target), Splitting).group
+                asked.order(Unpin(group), Done)
+                asked.order(Transfer(group, 0), Done)
+        except StartError:
+            return None
+        time.sleep(self.rng.uniform(0, SPLIT_S_MAX))
+        return row
 
     def kill(self, node: int, name: str) -> str:
         """One process of the node whose name begins so."""
@@ -239,7 +269,8 @@ class Drill:
             if self.cluster.nodes <= REPLICAS:
                 self.next.remove("move")
             self.rng.shuffle(self.next)
-        return FAULTS[self.next.pop()](self)
+        row = self.order_split() if self.rng.random() < 0.5 else None
+        return (f"group {row.group} split, then " if row else "") + FAULTS[self.next.pop()](self)
 
     # ---- what they need ----
 
@@ -346,7 +377,8 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
     direct = [cluster.port(node, 10 + worker) for node in cluster.numbers for worker in range(cluster.workers)]
     clients = Clients(shared, direct, cluster.document(1).groups, options.clients, options.keys, seed)
     transfers = Transfers(shared, cluster.document(1).groups, TRANSFERRING, seed)
-    searches = Searches(shared, SEARCHING, seed)
+    searches = Searches(shared, SEARCHING, seed, not options.no_sql)
+    readers = Readers(shared, seed)
     queries = Queries(shared, QUERYING if options.queries else 0, seed)
     run = Drill(cluster, seed)
     queries.start()
@@ -361,6 +393,7 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
 
     transfers.start()
     searches.start()
+    readers.start()
     clients.start()
     try:
         silences = run.run(FAULTS[options.fault], clients, options.times, over)
@@ -368,6 +401,7 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
         clients.stop()
         transfers.stop()
         searches.stop()
+        readers.stop()
         queries.stop()
     clients.read_all()
     findings, undecided = judge(clients.histories)
@@ -376,12 +410,12 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
     tangled = transfers.judge()
     became = ", ".join(f"{count} {what}" for what, count in sorted(transfers.done.items()))
     print(f"transactions over several groups: {became}; {tangled} sets of keys too tangled to judge")
-    print(f"{searches.done} searches were answered")
+    print("answered: " + ", ".join(f"{count} {what}" for what, count in sorted((searches.done + readers.done).items())))
     if options.queries:
         print(f"{queries.done} SQL statements were answered; asked again after {dict(queries.refused)}")
     print(f"longest time without an acknowledged write in a group: {max(silences):.2f} s")
-    wrong = [told(finding) for finding in findings[:FINDINGS_SHOWN]] + clients.strange[:FINDINGS_SHOWN]
-    wrong += transfers.strange[:FINDINGS_SHOWN] + searches.strange[:FINDINGS_SHOWN] + queries.strange[:FINDINGS_SHOWN]
+    wrong = [told(finding) for finding in findings[:FINDINGS_SHOWN]]
+    wrong += [line for one in (clients, transfers, searches, readers, queries) for line in one.strange[:FINDINGS_SHOWN]]
     try:
         print(run_verb("hash", "compare", "--data-dir", str(cluster.data_dir(1)), "--peers", cluster.peers), end="")
     except Failed as error:
@@ -396,6 +430,7 @@ def main() -> int:
     parser.add_argument("--times", type=int, default=20, help="faults")
     parser.add_argument("--minutes", type=float, default=0, help="end after so long, if that is sooner")
     parser.add_argument("--queries", type=int, default=0, help="clients also ask SQL; end after so many answers")
+    parser.add_argument("--no-sql", action="store_true", help="declare no table, so that nodes start faster")
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--workers", type=int, default=1, help="of each node")
     parser.add_argument("--clients", type=int, default=32)

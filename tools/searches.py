@@ -1,4 +1,4 @@
-"""Clients that search a cluster for what they have just written.
+"""Clients that search a cluster for what they have just written, and ask SQL for it.
 
 Invariant: whatever happens to the nodes, an answer has exactly the documents that its client wrote, each as it is now,
 or it is an error. Each client writes documents of its own, one after the other, so it knows them all. One whose write
@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import random
 import time
+from collections import Counter
 from collections.abc import Sequence
 from functools import partial
 
@@ -20,47 +21,40 @@ INDEX = "drill"
 DOCUMENTS = 20  # that a client goes on writing
 FIRST_S_MAX = 60.0
 THINK_S_MAX = 0.05
+SQL_SHARE = 0.2
 GONE = b""  # the value of a document that was deleted
 
 
 class Searches(ClientThreads):
     """The clients that search."""
 
-    def __init__(self, ports: Sequence[int], count: int, seed: int) -> None:
-        self.done = 0  # answers that were checked
-        self._ports, self._seed = ports, seed
+    def __init__(self, ports: Sequence[int], count: int, seed: int, sql: bool) -> None:
+        """sql: they also ask a table of the same documents."""
+        self.done = Counter[str]()  # answers that were checked, by command
+        self._ports, self._seed, self._sql = ports, seed, sql
         super().__init__(partial(self._client, number) for number in range(count))
 
     def start(self) -> None:
-        words = (
-            "FT.CREATE",
-            INDEX,
-            "PREFIX",
-            1,
-            f"{INDEX}:",
-            "SCHEMA",
-            "owner",
-            "TAG",
-            "word",
-            "TEXT",
-            "value",
-            "NUMERIC",
-        )
+        fields = ("owner", "TAG", "word", "TEXT", "value", "NUMERIC")
+        table = f"CREATE TABLE IF NOT EXISTS {INDEX} (owner text, value text) WITH (prefix = '{INDEX}:')"
+        has_index = self._declare("FT.CREATE", INDEX, "PREFIX", 1, f"{INDEX}:", "SCHEMA", *fields)
+        if has_index and (not self._sql or self._declare("SQL", table)):
+            self._begin()
+
+    def _declare(self, *words: str | int) -> bool:
         deadline = time.monotonic() + FIRST_S_MAX
         while True:
             try:
-                link = Connection(self._ports[0], REPLY_S_MAX)
-                made = link.call(*words)
-                link.close()
+                with Connection(self._ports[0], REPLY_S_MAX) as link:
+                    made = link.call(*words)
             except OSError as error:
                 made = ErrorReply(str(error))
             if not isinstance(made, ErrorReply) or "already exists" in str(made):
-                break
+                return True
             if time.monotonic() > deadline:
-                self.strange.append(f"no index could be made: {made}")
-                return
+                self.strange.append(f"{words[0]} fails: {made}")
+                return False
             time.sleep(RECONNECT_S)
-        self._begin()
 
     def _client(self, number: int) -> None:
         writer = Writer(number, random.Random(self._seed * 1000 + number))
@@ -73,15 +67,23 @@ class Searches(ClientThreads):
             try:
                 while not self._stopping.is_set():
                     writer.write(link)
-                    answer = link.call(*writer.question())
+                    asks_sql = self._sql and writer.rng.random() < SQL_SHARE
+                    answer = link.call(*(writer.statement() if asks_sql else writer.question()))
                     if not isinstance(answer, ErrorReply):
-                        self.done += 1
-                        self.strange += writer.wrong(answer)
+                        self.done["SQL statements" if asks_sql else "searches"] += 1
+                        self.strange += writer.wrong(as_search(answer) if asks_sql else answer)
                     self._stopping.wait(writer.rng.uniform(0, THINK_S_MAX))
             except OSError:
                 self._stopping.wait(RECONNECT_S)
             finally:
                 link.close()
+
+
+def as_search(table: Reply) -> Reply:
+    """The reply to a statement, in the shape of a search's."""
+    assert isinstance(table, list)
+    rows = [row for row in table[1:] if isinstance(row, list)]
+    return [len(rows), *(part for key, value in rows for part in (key, [b"value", value]))]
 
 
 class Writer:
@@ -113,6 +115,9 @@ class Writer:
         """In one of several ways that all lead to the same documents."""
         query = self.rng.choice(("@owner:{%s}", "text @owner:{%s}", "@owner:{%s} @value:[0 inf]")) % self._owner
         return ("FT.SEARCH", INDEX, query, "RETURN", 1, "value", "LIMIT", 0, 100_000)
+
+    def statement(self) -> tuple[str, ...]:
+        return ("SQL", f"SELECT key, value FROM {INDEX} WHERE owner = '{self._owner}'")
 
     def wrong(self, answer: Reply) -> list[str]:
         """What is not as the client wrote it."""

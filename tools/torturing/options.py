@@ -29,7 +29,7 @@ def parse() -> argparse.Namespace:
     length.add_argument("--seconds", type=float, default=120, help="how long to run (default: 120)")
     length.add_argument("--minutes", type=float)
     parser.add_argument("--workers", type=int, default=2, choices=range(1, 9), metavar="1..8", help="default: 2")
-    parser.add_argument("--nodes", type=int, default=1, choices=(1, 3))
+    parser.add_argument("--nodes", type=int, default=1, choices=(1, 3, 4))
     parser.add_argument("--shrink-seconds", type=float, default=120, help="how long to shrink (default: 120)")
     parser.add_argument("--replay", metavar="FILE", help="run the events in this file instead of random ones")
     parser.add_argument("--put-back", metavar="NAME", help="look for a fault of mutations.py, or for all, in a copy")

@@ -14,9 +14,10 @@ from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
-from nodedb_node.admin.orders import Done, Transfer
+from nodedb_node.admin.orders import Done, MoveVShard, SplitGroup, Splitting, Transfer
 from nodedb_node.cli.ask import Asked
 from nodedb_node.errors import Exit, StartError
+from nodedb_node.routing.partition import VSHARDS
 from tools.bench.servers import free_ports
 from tools.cluster import HOST, ROOT, Failed, Local, alive, run_verb, wait_for
 from tools.tiny import tiny_limits
@@ -25,6 +26,7 @@ from tools.torturing.events import Finding
 REPLY_S = 100.0  # three times deadline_ms
 START_S = 180.0
 FAILING_S = 1.0
+SPLITS, GROUPS_MAX = 4, 64
 # On a busy machine nothing may time out that would have succeeded.
 PATIENT = {
     "NODEDB_CLIENTS_DEADLINE_MS": "30000",
@@ -86,7 +88,7 @@ def end_all(cluster: Local) -> None:
 
 
 class Subject:
-    """One node or three, with tiny limits that change at each start."""
+    """One node, three or four, with tiny limits that change at each start."""
 
     def __init__(self, directory: Path, nodes: int, workers: int, checkout: Path = ROOT) -> None:
         self.cluster = Local(str(directory), nodes, workers, free_ports(100 * nodes) - 100, "mtls", {}, str(checkout))
@@ -172,6 +174,31 @@ class Subject:
         for group in range(document.groups):
             asked.order(Transfer(group, rng.choice(document.nodes).number), Done)
 
+    def split(self, rng: random.Random) -> None:
+        """Split some groups. A cluster does that during the next commands. A node alone has done it when the order
+        returns, so it splits under the steps in flight, and is killed before a checkpoint has all the splits."""
+        self._just_before()
+        self._just_before = lambda: None
+        asked = Asked(data_dir=str(self.cluster.data_dir(1)))
+        groups = [row for row in self.cluster.overview(1).groups if row.vshards[0] < row.vshards[1]]
+        for row in rng.sample(groups, SPLITS) if len(groups) < GROUPS_MAX else ():
+            self._order_unless_moving(asked, SplitGroup(row.group, rng.randint(row.vshards[0] + 1, row.vshards[1])))
+        if self.cluster.nodes == 1:
+            self._end(signal.SIGKILL, 1)
+
+    def move(self, rng: random.Random) -> None:
+        """Give some vShards to other nodes; they split off and move during the next commands."""
+        document, asked = self.cluster.document(1), Asked(data_dir=str(self.cluster.data_dir(1)))
+        for vshard in rng.sample(range(VSHARDS), SPLITS) if document.groups < GROUPS_MAX else ():
+            self._order_unless_moving(asked, MoveVShard(vshard, rng.choice(document.nodes).number))
+
+    def _order_unless_moving(self, asked: Asked, order: SplitGroup | MoveVShard) -> None:
+        try:
+            asked.order(order, Splitting)
+        except StartError as error:
+            if "is moving" not in str(error):
+                raise
+
     def count(self) -> None:
         """Add what the nodes have counted since the last call."""
         for node in self.cluster.numbers:
@@ -223,6 +250,7 @@ DISRUPTIONS: dict[int, dict[str, Callable[[Subject, random.Random], None]]] = {
         "restore": Subject.restore,
         "stop": Subject.stop,
         "kill-worker": Subject.kill_worker,
+        "split": Subject.split,
     },
     3: {
         "wipe": Subject.wipe,
@@ -231,7 +259,10 @@ DISRUPTIONS: dict[int, dict[str, Callable[[Subject, random.Random], None]]] = {
         "kill-worker": Subject.kill_worker,
         "stop": Subject.stop,
         "kill-all": Subject.kill_all,
+        "split": Subject.split,
+        "move": Subject.move,
     },
 }
+DISRUPTIONS[4] = DISRUPTIONS[3]  # only among four nodes does a move copy rows
 # After these no process is left that could still run a step that was in flight.
-TOTAL = {1: ("kill", "resize", "stop"), 3: ("kill-all",)}
+TOTAL = {1: ("kill", "resize", "stop", "split"), 3: ("kill-all",), 4: ("kill-all",)}
