@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Iterator
-from itertools import accumulate
 from typing import NamedTuple
 
 import click
@@ -18,6 +17,7 @@ from nodedb_node.cli.progress import wait_for_group, wait_for_move
 from nodedb_node.cli.status import printable, table
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.membership import levels
+from nodedb_node.placement.load import halving
 from nodedb_node.placement.overview import GroupRow
 from nodedb_node.routing.partition import worker_of_vshard
 from nodedb_node.routing.table import SLOTS_PER_VSHARD
@@ -141,10 +141,10 @@ def _halving(of: Asked, group: int, by: str) -> int | None:
     if not 0 <= group < len(found.groups) or len(set(found.groups[group].vshards)) == 1:
         return None
     rows = [row for row in found.vshards if row.group == group]
-    sums = list(accumulate(row.bytes if by == "bytes" else row.commands_per_second for row in rows))
-    if len(sums) < 2 or not sums[-1]:
+    weights = [row.bytes if by == "bytes" else row.commands_per_second for row in rows]
+    if len(weights) < 2 or not any(weights):
         raise StartError(Exit.UNAVAILABLE, f"no {by} measured for group {group}: give --at, or neither option")
-    return rows[min(range(1, len(rows)), key=lambda at: abs(2 * sums[at - 1] - sums[-1]))].vshard
+    return rows[halving(weights)[0]].vshard
 
 
 def _document(of: Asked) -> Document:

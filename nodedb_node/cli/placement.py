@@ -12,7 +12,7 @@ from nodedb_node.cli.ask import Asked, asks_a_node
 from nodedb_node.cli.progress import describe
 from nodedb_node.cli.status import printable, table
 from nodedb_node.errors import Exit
-from nodedb_node.placement.overview import Overview
+from nodedb_node.placement.overview import Overview, PlannedStep
 
 MOVE_COLUMNS = ("group", "from", "to", "progress", "reason", "blocked")
 STEP_COLUMNS = ("step", "group", "from", "to", "reason")
@@ -78,10 +78,15 @@ def status_lines(found: Overview) -> Iterator[str]:
         yield f"an earlier move of group {undone.group} to node {undone.target} was undone because {undone.why}"
 
 
+def _step_row(step: PlannedStep) -> tuple[str, ...]:
+    if step.at:
+        return f"split at {step.at}", str(step.group), "-", "-", step.reason
+    return step.kind, str(step.group), str(step.source), str(step.target), step.reason
+
+
 def plan_lines(found: Overview) -> Iterator[str]:
     if found.steps:
-        rows = ((step.kind, str(step.group), str(step.source), str(step.target), step.reason) for step in found.steps)
-        yield from table(STEP_COLUMNS, rows)
+        yield from table(STEP_COLUMNS, map(_step_row, found.steps))
     else:
         yield "nothing to begin" + (" until the moves under way have finished" if found.status.moves else "")
     if any(step.paused for step in found.steps):

@@ -37,6 +37,14 @@ WAITING_S = 5.0  # between two plans while the planner has waited for longer tha
 BUSIEST = 10  # vShards in the status document
 
 
+def _log_step(step: table.Step) -> None:
+    if step.at:
+        log.info("a group begins to split", group=step.group, first=step.at, reason=step.reason)
+    else:
+        message = "a group begins to move" if step.copies else "a group gets another leader"
+        log.info(message, group=step.group, source=step.source, target=step.target, reason=step.reason)
+
+
 class Balancer:
     """The balancer of one control process in a cluster."""
 
@@ -109,8 +117,7 @@ class Balancer:
         if plan.steps:
             await self._change(found, partial(table.begin, steps=plan.steps, now_s=wall_s()))
             for step in plan.steps:
-                message = "a group begins to move" if step.copies else "a group gets another leader"
-                log.info(message, group=step.group, source=step.source, target=step.target, reason=step.reason)
+                _log_step(step)
         else:
             unplaced = any(not group.in_place and not found.cluster.move_of(group.number) for group in found.groups)
             self._plan_at_s = time.monotonic() + (
@@ -150,6 +157,7 @@ class Balancer:
         told = {number: report.holdings for number, report in self._by_number().items() if report.holdings}
         found = survey(self._cluster, told | {self._membership.me.number: self._holdings()})
         self._tracker.observe(found, time.monotonic())
+        self._meter.follow(found.cluster)
         return found
 
     # ---- for operators ----

@@ -2,24 +2,51 @@
 
 A node's share therefore follows from its number of workers. Empty groups count like full ones, so a new node does not
 stay empty. A step is planned only if it evens the counts (Tally.evens), and never if it makes a worker busy: that would
-undo a step for load.
+undo a step for load. Groups that are too large for even counts are split first.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import islice
 
 from nodedb_node.membership.cluster import Cause
 from nodedb_node.placement.shares import Shares, Worker
 from nodedb_node.placement.survey import Group
 from nodedb_node.placement.table import Step
+from nodedb_node.routing.partition import VSHARDS
 
 CHOICES = 8  # moves that are compared for one worker
 CALM = 0.75  # a step may raise a worker's load to this share of busy
 NEGLIGIBLE = 0.02  # a group that costs less than this share of busy can go anywhere
 CHAIN_MAX = 32  # workers that one search for a chain of hand-overs visits
 PAIR = 2
+OFF_SHARE = 0.25  # by so much a node may lead more or less than its share
+
+
+def largest_size(workers: Sequence[int]) -> int:
+    """The size of the largest groups with which every worker can lead one, and every node about its share. workers: of
+    each node. The result depends on nothing else, so neither load nor an operator's wish causes such a split."""
+    total, size = sum(workers), VSHARDS
+
+    def fits(count: int) -> bool:
+        share = count * VSHARDS  # like `step`, multiplied by `total`, which keeps them whole
+        step = size * total
+        return max(share % step, -share % step) <= OFF_SHARE * share
+
+    while size > 1 and not (size * total <= VSHARDS and all(map(fits, set(workers)))):
+        size //= 2
+    return size
+
+
+def split_large(shares: Shares) -> None:
+    """Plans to halve the groups that are too large to be shared out evenly. Of two nodes only one leads."""
+    workers = [len(host.bounds) for host in shares.hosts.values() if host.staying]
+    size = largest_size(workers) if len(workers) > PAIR else VSHARDS
+    detail = f"{sum(workers)} workers on {len(workers)} nodes need groups of at most {size} vShards"
+    for group in shares.survey.groups:
+        if group.size > size and shares.is_free(group):
+            shares.split(group, group.first + group.size // 2, Cause.COUNT, detail)
 
 
 def candidates(shares: Shares, group: Group, barred: set[str], reserve: bool = True) -> list[Worker]:

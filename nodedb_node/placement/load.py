@@ -2,21 +2,23 @@
 
 Loads are in cores. They are smoothed over many windows, a worker must be busy in several windows in a row, and a step
 must leave the receiver clearly below the giver. Together with the rest after each step, this keeps leaders from
-swinging back and forth.
+swinging back and forth. A group that no other worker could take whole is split, but only if a half could then move.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
+from itertools import accumulate
 from typing import NamedTuple
 
 from nodedb_node.config import PlacementSection
-from nodedb_node.membership.cluster import Cause
+from nodedb_node.membership.cluster import Cause, Cluster
 from nodedb_node.placement.count import CHOICES, PAIR
 from nodedb_node.placement.shares import Cost, Shares, Worker
 from nodedb_node.placement.survey import Group, Survey
 from nodedb_node.placement.table import Step
+from nodedb_node.routing.partition import VSHARDS
 
 SMOOTH = 0.1  # the weight of the newest window
 WINDOWS = 6  # in a row, in which a worker must be busy
@@ -52,15 +54,35 @@ class Meter:
     def __init__(self) -> None:
         self.costs: dict[int, Cost] = {}
         self._busy_windows = Counter[Worker]()
+        self._rates = [0.0] * VSHARDS  # smoothed commands a second
+        self._ranges: list[tuple[int, int]] = []  # of the groups that `costs` is for
 
     @property
     def hot(self) -> list[Worker]:
         return [worker for worker, windows in self._busy_windows.items() if windows >= WINDOWS]
 
+    def follow(self, cluster: Cluster) -> None:
+        """Divides the cost of each group that has split among its parts, by their commands."""
+        if cluster.count == len(self._ranges):
+            return
+        before, self._ranges = self._ranges, cluster.ranges()
+        for parent, (first, last) in enumerate(before):
+            cost, whole = self.costs.get(parent, Cost()), sum(self._rates[first : last + 1])
+            for number, (start, end) in enumerate(self._ranges):
+                if whole and first <= start <= last:
+                    share = sum(self._rates[start : end + 1]) / whole
+                    self.costs[number] = Cost(share * cost.lead, share * cost.follow)
+
     def window(self, survey: Survey, limits: PlacementSection, now_s: int) -> None:
         """Takes in the reports at the end of a window. A group without a leader keeps its cost."""
+        self.follow(survey.cluster)
         for number, price in prices(survey).items():
-            rate, old = survey.groups[number].commands_per_second, self.costs.get(number, Cost())
+            group, old = survey.groups[number], self.costs.get(number, Cost())
+            if len(group.rates) != group.size:
+                continue  # it was measured before a split
+            for vshard, rate in enumerate(group.rates, group.first):
+                self._rates[vshard] += SMOOTH * (rate - self._rates[vshard])
+            rate = group.commands_per_second
             self.costs[number] = Cost(*(was + SMOOTH * (rate * now - was) for was, now in zip(old, price, strict=True)))
         self.count_busy(survey, limits, now_s)
 
@@ -89,7 +111,8 @@ def relieve(shares: Shares, hot: Collection[Worker]) -> Iterator[str]:
         detail = f"{shares.name(source)} uses {load:.2f} cores"
         way = max(_ways(shares, source), default=None)
         if way is None:
-            yield f"{detail}, and no single group can be moved to relieve it"
+            if not _split(shares, source, detail):
+                yield f"{detail}, and no single group can be moved to relieve it"
             continue
         group, target = shares.survey.groups[way.group], way.target[0]
         detail += f", {shares.name(way.target)} {shares.load[way.target]:.2f}"
@@ -105,9 +128,34 @@ def _ways(shares: Shares, source: Worker) -> Iterator[_Way]:
     load = shares.load[source]
     for group in filter(shares.is_free, shares.groups_of[source]):
         for hands_over, target, cost in _options(shares, source, group):
-            after = shares.load[target] + cost
-            if after < (1 - GAIN) * load and cost > LEAST * load:
-                yield _Way(hands_over, load - max(load - cost, after), group.number, target)
+            if _helps(shares, source, target, cost):
+                yield _Way(hands_over, load - max(load - cost, shares.load[target] + cost), group.number, target)
+
+
+def _helps(shares: Shares, source: Worker, target: Worker, cost: float) -> bool:
+    load = shares.load[source]
+    return shares.load[target] + cost < (1 - GAIN) * load and cost > LEAST * load
+
+
+def _split(shares: Shares, source: Worker, detail: str) -> bool:
+    """Plans to split the costliest group whose lighter half could relieve the worker. Returns whether there is one."""
+    free = [group for group in shares.groups_of[source] if shares.is_free(group)]
+    for group in sorted(free, key=lambda group: -shares.cost(group, source[0])):
+        if len(group.rates) == group.size > 1 and group.commands_per_second:
+            at, share = halving(group.rates)
+            if any(_helps(shares, source, target, share * cost) for _, target, cost in _options(shares, source, group)):
+                shares.split(group, group.first + at, Cause.LOAD, f"{detail}, too much of it for this group")
+                return True
+    return False
+
+
+def halving(weights: Sequence[int]) -> tuple[int, float]:
+    """The cut that divides these weights most evenly, and the lighter part's share. Of equal cuts, the one nearest to
+    the heaviest weight wins, which keeps idle vShards away from a busy one."""
+    whole, heaviest = sum(weights), weights.index(max(weights))
+    cuts = enumerate(accumulate(weights[:-1]), 1)
+    at, below = min(cuts, key=lambda cut: (abs(2 * cut[1] - whole), abs(2 * cut[0] - 1 - 2 * heaviest)))
+    return at, min(below, whole - below) / whole
 
 
 def _options(shares: Shares, source: Worker, group: Group) -> Iterator[tuple[bool, Worker, float]]:

@@ -39,7 +39,8 @@ class Status(Struct, frozen=True):
 
 
 class PlannedStep(Struct, frozen=True, rename={"source": "from", "target": "to"}):
-    """`kind` is "move" for a copy and "lead" for a leadership. A paused step begins after `placement resume`."""
+    """`kind` is "move" for a copy, "lead" for a leadership, or "split", whose child begins at the vShard `at`. A paused
+    step begins after `placement resume`."""
 
     kind: str
     group: int
@@ -47,6 +48,7 @@ class PlannedStep(Struct, frozen=True, rename={"source": "from", "target": "to"}
     target: int
     reason: str
     paused: bool
+    at: int = 0
 
 
 class VShardRow(Struct, frozen=True):
@@ -120,7 +122,8 @@ def overview(survey: Survey, groups: tuple[GroupRow, ...], moves: list[Progress]
 
 
 def _planned(step: Step, paused: bool) -> PlannedStep:
-    return PlannedStep("move" if step.copies else "lead", step.group, step.source, step.target, step.reason, paused)
+    kind = "split" if step.at else "move" if step.copies else "lead"
+    return PlannedStep(kind, step.group, step.source, step.target, step.reason, paused, step.at)
 
 
 def vshard_rows(survey: Survey, idle: bool = True) -> list[VShardRow]:

@@ -45,7 +45,9 @@ def plan(
         return Plan(tuple(shares.steps), (), tuple(waiting), tuple(notes))
     if gate := list(_gate(survey)):
         return Plan((), (), tuple(waiting if cluster.paused else waiting + gate), tuple(notes))
-    count.even_copies(shares)
+    count.split_large(shares)
+    if not shares.steps:
+        count.even_copies(shares)
     if not shares.moving:
         count.even_leaders(shares)
     if not shares.steps:

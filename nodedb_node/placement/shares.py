@@ -170,6 +170,12 @@ class Shares:
         self.moving.add(number)
         self.steps.append(Step(number, source, target, self.leaders[number], True, cause, detail))
 
+    def split(self, group: Group, at: int, cause: Cause, detail: str) -> None:
+        """Plans a split. Its halves get steps of their own in a later plan."""
+        leader = self.leaders[group.number]
+        self.moving.add(group.number)
+        self.steps.append(Step(group.number, leader, leader, leader, False, cause, detail, at))
+
     def lead(self, group: Group, target: int) -> None:
         """Counts the group as led by the target; the caller adds the step."""
         self._count(group, -1)

@@ -41,18 +41,7 @@ def split(cluster: Cluster, group: int, at: int) -> Cluster:
         raise Refused(f"group {group} has vShards {first} to {last}: give --at as {first + 1} to {last}")
     if cluster.move_of(group):
         raise Refused(f"group {group} is moving: wait for that (nodedb-node placement status), then split it")
-    return _with_child(cluster, group, at)
-
-
-def _with_child(cluster: Cluster, parent: int, at: int) -> Cluster:
-    child = cluster.count
-    return replace(
-        cluster,
-        splits=(*cluster.splits, at),
-        places=(*cluster.places, cluster.places[parent]) if cluster.places else (),
-        pinned=(*cluster.pinned, child) if parent in cluster.pinned else cluster.pinned,
-        leaders=cluster.leaders | ({child: cluster.leaders[parent]} if parent in cluster.leaders else {}),
-    )
+    return table.with_child(cluster, group, at)
 
 
 def move_vshard(cluster: Cluster, vshard: int, target: int, now_s: int) -> Cluster:
@@ -88,5 +77,5 @@ def including(cluster: Cluster, applied: Mapping[int, int]) -> Cluster:
         if at is None:
             largest = max(ranges(cluster.groups, cluster.children | dict(applied)).values(), key=len)
             at = largest[len(largest) // 2]
-        cluster = _with_child(cluster, group_of(cluster, at), at)
+        cluster = table.with_child(cluster, group_of(cluster, at), at)
     return cluster

@@ -50,8 +50,13 @@ class Group(NamedTuple):
         return sum(self.state.bytes) if self.state else 0
 
     @property
+    def rates(self) -> tuple[int, ...]:
+        """Commands a second, by vShard. Shortly after a split they are missing, or still cover the child."""
+        return self.state.commands_per_second if self.state else ()
+
+    @property
     def commands_per_second(self) -> int:
-        return sum(self.state.commands_per_second) if self.state else 0
+        return sum(self.rates)
 
 
 class Survey(NamedTuple):

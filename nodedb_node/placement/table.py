@@ -8,7 +8,7 @@ next list, or raises Refused with one line that says what to do. Times are secon
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -25,7 +25,7 @@ NOT_UPGRADED = "placement needs this version on all nodes: upgrade them, then ru
 
 class Step(NamedTuple):
     """One step of a plan. If `copies`, the target replaces the source as a holder; otherwise only the leader changes.
-    `leader` is the node that should lead afterwards."""
+    `leader` is the node that should lead afterwards. A step with `at` moves nothing: it splits the group there."""
 
     group: int
     source: int
@@ -34,6 +34,7 @@ class Step(NamedTuple):
     copies: bool
     cause: Cause
     detail: str
+    at: int = 0
 
     @property
     def reason(self) -> str:
@@ -96,10 +97,12 @@ def check_epoch(cluster: Cluster, epoch: int) -> None:
         raise Stale(f"the plan was made at epoch {epoch}, and the cluster is at epoch {cluster.epoch}")
 
 
-def begin(cluster: Cluster, steps: Iterable[Step], now_s: int) -> Cluster:
+def begin(cluster: Cluster, steps: Sequence[Step], now_s: int) -> Cluster:
     """Records the steps, which were planned from this list."""
-    places, moves = list(cluster.places), list(cluster.moves)
     for step in steps:
+        cluster = with_child(cluster, step.group, step.at) if step.at else cluster
+    places, moves = list(cluster.places), list(cluster.moves)
+    for step in (step for step in steps if not step.at):
         before = places[step.group]
         assert step.source in before.holders and (step.target in before.holders) != step.copies
         assert all(move.group != step.group for move in moves)
@@ -109,6 +112,18 @@ def begin(cluster: Cluster, steps: Iterable[Step], now_s: int) -> Cluster:
             move = Move(step.group, step.source, step.target, step.cause, step.reason, before, cluster.epoch + 1)
             moves.append(replace(move, was_pinned=step.group in cluster.pinned))
     return replace(cluster, places=tuple(places), moves=tuple(moves))
+
+
+def with_child(cluster: Cluster, parent: int, at: int) -> Cluster:
+    """Records a split. The child inherits the parent's place, and what operators want of the parent."""
+    child = cluster.count
+    return replace(
+        cluster,
+        splits=(*cluster.splits, at),
+        places=(*cluster.places, cluster.places[parent]) if cluster.places else (),
+        pinned=(*cluster.pinned, child) if parent in cluster.pinned else cluster.pinned,
+        leaders=cluster.leaders | ({child: cluster.leaders[parent]} if parent in cluster.leaders else {}),
+    )
 
 
 def finish(cluster: Cluster, move: Move) -> Cluster:

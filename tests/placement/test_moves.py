@@ -82,7 +82,7 @@ def test_a_move_is_undone_when_it_is_cancelled_or_its_target_leaves(how):
 
 
 def test_cancelling_pins_what_the_planner_began_and_spares_repairs():
-    world = World(" " * 5)
+    world = World(" " * 4)
     world.change(table.begin(world.cluster, world.plan().steps, 0))
     group = world.cluster.moves[0].group
     cancelled = table.cancel(world.cluster, group, 0)

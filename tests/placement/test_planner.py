@@ -32,6 +32,18 @@ def test_nodes_that_join_get_their_share(nodes, groups, workers):
     assert sum(step.copies for step in steps) <= needed * 1.25, "few copies move twice"
 
 
+@pytest.mark.parametrize(
+    ("sizes", "groups"),
+    [([1] * 3, 8), ([2] * 4, 8), ([1] * 5, 16), ([1] * 16, 16), ([1] * 40, 128), ([4, 4, 4, 16], 32)],
+)
+def test_groups_split_until_every_worker_can_lead_its_share(sizes, groups):
+    world = World(" " * len(sizes), sizes=dict(enumerate(sizes, 1)))
+    world.settle()
+    assert world.cluster.count == groups
+    for number, size in enumerate(sizes, 1):
+        assert abs(world.led()[number] * sum(sizes) - groups * size) <= groups * size / 4
+
+
 def test_leaders_are_evened_through_nodes_in_between():
     for seed in range(20):
         world = World(" " * 8)
@@ -99,16 +111,16 @@ def test_a_node_that_operators_named_as_leader_keeps_its_copy():
         world.rule(rules.led_by, group, 1)
     world.join("  ")
     world.settle()
-    assert world.held()[1] == 8 and world.held()[5] == 4
+    assert world.held()[1] == 16 and world.held()[5] == 8
 
 
 def test_copies_leave_a_full_disk_and_none_comes_to_a_nearly_full_one():
-    world = World(" " * 5)
-    world.group_bytes = Counter(dict.fromkeys(range(8), 4 * GIB))
-    world.foreign_bytes = Counter({1: 65 * GIB, 5: 75 * GIB})
+    world = World(" " * 5, groups=16)
+    world.group_bytes = Counter(dict.fromkeys(range(16), 2 * GIB))
+    world.foreign_bytes = Counter({1: 65 * GIB, 5: 77 * GIB})
     steps = world.settle()
     assert steps[0].reason == "disk: the disk of node 1 is 97 % full"
-    assert world.held()[1] <= 6 and world.held()[5] == 0
+    assert world.held()[1] <= 12 and world.held()[5] == 0
 
 
 def test_a_repair_uses_the_reserve_of_a_disk_and_says_when_nothing_fits():
@@ -189,6 +201,36 @@ def test_a_single_group_that_fills_a_core_stays_where_it_is():
     assert "no single group can be moved to relieve it" in world.plan().notes[0]
 
 
+def measured_windows(world, count):
+    """Steps during `count` windows in which the meter reads the workers' reports."""
+    done = []
+    for _ in range(count):
+        world.now_s += 30
+        world.meter.window(world.survey(), LIMITS, world.now_s)
+        while steps := world.round():
+            done += steps
+    return done
+
+
+@pytest.mark.parametrize("busy", [0, 300, 703])
+def test_a_busy_vshard_is_split_from_its_neighbours_and_then_the_planner_rests(busy):
+    world = World(" " * 5, groups=16)
+    world.settle()
+    first = busy // 64 * 64
+    world.rates = Counter(dict.fromkeys(range(first, first + 64), 700)) + Counter({busy: 50_000})
+    steps = measured_windows(world, 120)
+    assert steps[0].at and steps[0].reason.startswith("load: node ") and sum(step.at > 0 for step in steps) <= 3
+    assert max(host.holdings.workers[0].cores for host in world.survey().hosts.values()) < 0.65
+    assert measured_windows(world, 120) == []
+
+
+def test_a_split_that_would_relieve_nobody_is_not_made():
+    world = World(" " * 5, groups=16)
+    world.settle()
+    world.rates = Counter({300: 90_000, 301: 3_000})
+    assert measured_windows(world, 120) == [] and "no single group can be moved" in world.plan().notes[0]
+
+
 def test_noisy_loads_come_to_rest():
     rng = random.Random(2)
     world = World("abcde" * 4, groups=64)
@@ -200,7 +242,7 @@ def test_noisy_loads_come_to_rest():
 
 def test_a_worker_s_cpu_time_is_divided_among_its_commands():
     def state(group, rate=None):
-        return GroupState(group=group, term=1, leads=rate is not None, commands_per_second=(rate or 0,))
+        return GroupState(group=group, term=1, leads=rate is not None, commands_per_second=(rate or 0, *[0] * 127))
 
     first = WorkerState((state(0, 3000), state(1, 1000), state(2)), cores=0.5, write_share=0.5)
     second = WorkerState((state(2, 2000),), cores=0.3, write_share=1.0, forwarded_per_second=2000)

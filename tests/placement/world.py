@@ -17,6 +17,7 @@ from nodedb_node.rpc.reports import GroupState, Holdings, WorkerState
 LIMITS = PlacementSection()
 GIB = 1 << 30
 DISK = 100 * GIB
+READS_PER_CORE = 100_000
 
 
 def node(number, zone=""):
@@ -31,6 +32,7 @@ class World:
         self.sizes = sizes or {}
         self.silent, self.lost = set(), set()
         self.foreign_bytes, self.group_bytes = Counter(), Counter()
+        self.rates = Counter()  # reads a second, by vShard
         first = tuple(node(number, zone.strip()) for number, zone in enumerate(zones[:3], 1))
         self.cluster = table.fitted(Cluster("c" * 32, groups, workers, first, level=levels.OWN), self.now_s)
         self.join(zones[3:])
@@ -58,12 +60,16 @@ class World:
         """states: by group, what its leader reports instead of the planned members."""
         held = {one.number: [] for one in self.cluster.nodes if one.number not in self.silent | self.lost}
         used, lost = Counter(self.foreign_bytes), tuple(self.lost)
+        ranges = self.cluster.ranges()
         for group, place in enumerate(self.cluster.places):
             up = [number for number in place.holders if number in held]
             used.update(dict.fromkeys(up, self.group_bytes[group]))
             if 2 * len(up) > len(place.holders):
                 size = (self.group_bytes[group],)
                 state = GroupState(group=group, term=1, leads=True, voters=place.holders, lost=lost, bytes=size)
+                if self.rates:
+                    first, last = ranges[group]
+                    state = replace(state, commands_per_second=tuple(self.rates[v] for v in range(first, last + 1)))
                 held[place.leader if place.leader in up else up[0]].append((states or {}).get(group, state))
         found = survey(self.cluster, {number: holdings(groups, used[number]) for number, groups in held.items()})
         for number, size in self.sizes.items():
@@ -71,6 +77,7 @@ class World:
         return found
 
     def plan(self):
+        self.meter.follow(self.cluster)
         return planner.plan(self.survey(), LIMITS, self.now_s, self.meter.costs, self.meter.hot)
 
     def round(self):
@@ -107,7 +114,8 @@ class World:
 
 def holdings(groups, used):
     disk = {"disk_bytes": DISK, "disk_used_bytes": used, "disk_spare_bytes": max(0, DISK - used)}
-    return Holdings(serves=True, workers=(WorkerState(tuple(groups)),), **disk)
+    cores = sum(sum(state.commands_per_second) for state in groups) / READS_PER_CORE
+    return Holdings(serves=True, workers=(WorkerState(tuple(groups), cores=cores),), **disk)
 
 
 def worker_of(found, number, group):

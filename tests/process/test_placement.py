@@ -96,47 +96,48 @@ def test_a_new_cluster_spreads_over_its_zones(cluster):
     groups = settled(cluster)
     assert [(node.number, node.zone) for node in cluster.document(5).nodes] == list(enumerate("abcab", 1))
     assert all(cluster.places(cluster.document(1))[node] == node for node in cluster.numbers)
-    assert Counter(node for row in groups for node in row.voters) == {1: 4, 2: 4, 3: 8, 4: 4, 5: 4}
-    assert sorted(Counter(row.leader for row in groups).values()) == [1, 1, 2, 2, 2]
+    assert Counter(node for row in groups for node in row.voters) == {1: 8, 2: 8, 3: 16, 4: 8, 5: 8}
+    assert sorted(Counter(row.leader for row in groups).values()) == [3, 3, 3, 3, 4]
     assert json.loads(verb(cluster, "placement status --json", 5)) == {"paused": False, "settled": True, "moves": []}
 
 
 def test_a_group_moved_by_hand_is_pinned_and_the_planner_evens_the_rest(cluster):
-    group = a_group(settled(cluster), 1)
+    groups = settled(cluster)
+    group = a_group(groups, 1)
     verb(cluster, "placement pause")
     with writing(cluster):
         verb(cluster, f"group move {group} --from 1 --to 4")
         row = json.loads(verb(cluster, "group list --json", 5))[group]
         assert list(row) == ["group", "vshards", "leader", "voters", "learners", "pinned"]
-        assert row["vshards"] == [128 * group, 128 * group + 127] and row["pinned"] and row["learners"] == []
+        assert row["vshards"] == list(groups[group].vshards) and row["pinned"] and row["learners"] == []
         assert 4 in row["voters"] and 1 not in row["voters"]
         with pytest.raises(Failed, match="two copies in zone b"):
             verb(cluster, f"group move {group} --from 4 --to {2 if 5 in row['voters'] else 5}")
-        assert "count: node 4 holds 640 vShards, node 1 holds 384" in verb(cluster, "placement plan")
+        assert "count: node 4 holds 576 vShards, node 1 holds 448" in verb(cluster, "placement plan")
         assert max(cluster.overview(3).vshards, key=lambda one: one.commands_per_second).commands_per_second
         verb(cluster, "placement resume")
         groups = settled(cluster)
-    assert 4 in groups[group].voters and sum(4 in one.voters for one in groups) == 4
+    assert 4 in groups[group].voters and sum(4 in one.voters for one in groups) == 8
     verb(cluster, f"group move {group} --auto")
     assert not cluster.overview(3).groups[group].pinned
 
 
-def tag_of(group):
-    return next(f"{{{n}}}" for n in range(100) if key_slot(b"%d" % n) // 2048 == group)
+def tag_of(row):
+    return next(f"{{{n}}}" for n in range(1000) if row.vshards[0] <= key_slot(b"%d" % n) // 16 <= row.vshards[1])
 
 
 def test_a_copy_that_arrives_disturbs_no_watch_no_eviction_and_no_search(cluster):
     groups = settled(cluster)
     verb(cluster, "placement pause")
     target = next(node for node in (4, 1) if any(row.leader == node for row in groups))
-    own = tag_of(next(row.group for row in groups if row.leader == target))
+    own = tag_of(next(row for row in groups if row.leader == target))
     group = a_group(groups, 5 - target)
     with redis.Redis(port=cluster.port(3), retry=None) as one, redis.Redis(port=cluster.port(target)) as there:
         one.execute_command("FT.CREATE", "moving", "PREFIX", 1, "doc", "SCHEMA", "word", "TAG")
         for n in range(100):
             one.hset(f"doc{n}", "word", "yes")
         for n in range(24):  # more than a segment of the log, so that the copy is a snapshot
-            one.set(f"{tag_of(group)}large{n}", os.urandom(1 << 20))
+            one.set(f"{tag_of(groups[group])}large{n}", os.urandom(1 << 20))
         with one.pipeline() as watching, writing(cluster, searches=100):
             watching.watch(f"{own}watched")
             verb(cluster, f"group move {group} --from {5 - target} --to {target}")
@@ -149,7 +150,7 @@ def test_a_copy_that_arrives_disturbs_no_watch_no_eviction_and_no_search(cluster
             wait_for(lambda: 0 < metric(cluster, 5 - target, "maxmemory_counted_bytes") < 1 << 20, "a count")
             wait_for(lambda: uncounted_bytes(cluster, target) < 1 << 19, "the new copy to count")
             there.config_set("maxmemory", 0)
-        one.delete(*(f"{tag_of(group)}large{n}" for n in range(24)))
+        one.delete(*(f"{tag_of(groups[group])}large{n}" for n in range(24)))
         one.execute_command("FT.DROPINDEX", "moving")
     verb(cluster, f"group move {group} --auto")
 
