@@ -305,10 +305,13 @@ class Drill:
         """Wait until every replica serves: the next fault may hit any node."""
 
         def lacking() -> list[str]:
-            found = self.cluster.missing()
-            for node in () if found else self.cluster.numbers:
-                rows = [row for row in self.cluster.document(node).replicas if row.reason]
-                found += [f"node {node}, group {row.group}: {row.reason}" for row in rows]
+            try:
+                found = self.cluster.missing()
+                for node in () if found else self.cluster.numbers:
+                    rows = [row for row in self.cluster.document(node).replicas if row.reason]
+                    found += [f"node {node}, group {row.group}: {row.reason}" for row in rows]
+            except StartError as error:  # on a busy machine, control may answer late
+                return [str(error)]
             return found
 
         time.sleep(FIGURES_S)
