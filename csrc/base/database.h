@@ -7,7 +7,7 @@
  * Clients were never allowed keys that begin so: they are the node's own. Those of ONCE (once.h) have 22 bytes always, and these
  * never have. Clients see keys without the prefix, and name them without it.
  *
- *   key of the hidden database   "\0once\0", 32, key
+ *   key of the hidden database   "\0once\0", 64, key
  *
  * The hidden database holds the rows of graphs. No client can select it. Only sidecar processes name its keys, with the prefix,
  * and they choose names of more than 15 bytes. Eviction, notifications, tracking and Redis dumps pass over it.
@@ -20,7 +20,7 @@
 
 #define ND_DATABASES 16
 #define ND_DB_HIDDEN ND_DATABASES
-#define ND_DB_HIDDEN_MARK 32
+#define ND_DB_HIDDEN_MARK 64 /* 32 and 48 mark the clocks of hashes: commands/hash.c */
 #define ND_OWN_PREFIX "\0once\0"
 #define ND_OWN_PREFIX_BYTES 6
 #define ND_DB_PREFIX_BYTES 8 /* at most */
@@ -38,7 +38,7 @@ static inline uint32_t nd_db_prefix(const uint8_t *key, uint32_t len)
     if (__builtin_expect(len <= ND_OWN_PREFIX_BYTES || key[0] != 0, 1) || len == ND_ONCE_KEY_BYTES ||
         !nd_key_is_own(key, len))
         return 0;
-    return key[ND_OWN_PREFIX_BYTES] & ND_DATABASES ? 8 : 7;
+    return key[ND_OWN_PREFIX_BYTES] < ND_DATABASES || key[ND_OWN_PREFIX_BYTES] == ND_DB_HIDDEN_MARK ? 7 : 8;
 }
 
 static inline uint32_t nd_db_of(const nd_arg *key)

@@ -129,6 +129,14 @@ def test_nobody_reaches_another_database_by_a_name(node: Node) -> None:
             call(b"\0once\0\x01secret")
 
 
+def test_a_hash_whose_field_expires_is_listed_and_counted(node: Node) -> None:
+    """The hidden row that tells when the field is due belongs to no database."""
+    client = node.client()
+    client.flushall()
+    client.execute_command("HSETEX", "timed", "EX", 1000, "FIELDS", 1, "a", "b")
+    assert (client.keys(), client.dbsize()) == ([b"timed"], 1)
+
+
 def test_a_user_with_some_keys_has_them_in_all_databases(node: Node) -> None:
     node.client().acl_setuser("few", enabled=True, nopass=True, keys=["few:*"], commands=["+@all"])
     few = node.client(db=3, username="few", password="")

@@ -6,7 +6,7 @@ from typing import Protocol
 
 from msgspec import Struct
 
-HIDDEN = b"\0once\0\x20"  # The keys of the hidden database begin with this: csrc/base/database.h.
+HIDDEN = b"\0once\0\x40"  # The keys of the hidden database begin with this: csrc/base/database.h.
 
 
 class Begin(Struct, frozen=True):
