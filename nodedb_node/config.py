@@ -313,6 +313,24 @@ class SqlSection(Struct, frozen=True):
     )
 
 
+class GraphSection(Struct, frozen=True):
+    """Limits of graph queries. Use the same values on all nodes."""
+
+    timeout_ms: Annotated[
+        int,
+        Meta(ge=1, le=86_400_000),
+        about("ms", "Time limit of a query without TIMEOUT. GRAPH.BULK and GRAPH.CONSTRAINT get ten times as much."),
+    ] = 30_000
+    rows_max: Annotated[
+        int, Meta(ge=1, le=1_000_000_000), about("rows", "Rows that a query may hold to sort, group, change or return.")
+    ] = 2_000_000
+    cache_bytes_max: Annotated[
+        int,
+        Meta(ge=1 * MIB, le=1024 * GIB),
+        about("bytes", "Cache of nodes and relationships per worker. The node's memory budget may allow less."),
+    ] = 256 * MIB
+
+
 class SeriesSection(Struct, frozen=True):
     """Object storage for old time series samples. Use the same values on all nodes."""
 
@@ -438,6 +456,7 @@ class Config(Struct, frozen=True):
     store: StoreSection = StoreSection()
     index: IndexSection = IndexSection()
     sql: SqlSection = SqlSection()
+    graph: GraphSection = GraphSection()
     series: SeriesSection = SeriesSection()
     reads: ReadsSection = ReadsSection()
     ring: RingSection = RingSection()

@@ -26,9 +26,6 @@ WORLD_MODULES |= {"uvloop"}
 # Started by name: from the command line's table, or by the supervisor.
 ENTRIES = {"nodedb_node.__main__", "nodedb_node.control.__main__", "workers.__main__", "workers.redistribute"}
 ENTRIES |= {"workers.check"}
-ENTRIES |= {"workers.graph.storage.writer", "workers.graph.storage.sweep"}
-ENTRIES |= {"workers.sidecar.client", "workers.sidecar.on_demand"}
-ENTRIES |= {"workers.graph.algorithms.shares"}
 ENTRIES |= {"nodedb_node.loadtest.__main__", "workers.search.__main__", "workers.sql.__main__"}
 
 # Functions above the limit: (file, name) -> lines. They may only shrink.

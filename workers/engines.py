@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from msgspec import structs
 
+from workers.graph.service import Graphs
 from workers.search.schema import IndexCatalog
 from workers.search.service import Search
 from workers.sidecar.router import Service
@@ -38,4 +39,4 @@ class EngineCatalog(IndexCatalog, frozen=True, omit_defaults=True):
 
 
 ENGINES: tuple[type[Service[EngineCatalog]], ...] = (Search, Sql)
-REQUESTS = tuple(request for engine in ENGINES for request in engine.REQUESTS)
+REQUESTS = (*(request for engine in ENGINES for request in engine.REQUESTS), *Graphs.REQUESTS)

@@ -54,7 +54,7 @@ typedef struct nd_index_row {
 /* A graph whose home this worker leads. */
 #define ND_GRAPH_ROWS 50
 typedef struct nd_graph_row {
-    uint64_t version; /* 0 = this row and all later ones are unused */
+    uint64_t held; /* 0 = this row and all later ones are unused */
     uint64_t nodes, edges;
     char name[64];
 } nd_graph_row;
@@ -89,6 +89,8 @@ typedef struct nd_metrics {
     uint64_t tables_behind; /* the same of the SQL process */
     uint64_t tables_starts;
     uint64_t store_hidden_rows;
+    uint64_t graphs, graph_nodes, graph_edges; /* of the graphs whose home this worker leads */
+    uint64_t graph_requests, graph_errors, graph_commits, graph_conflicts, graph_cache_bytes, graph_starts;
     uint64_t ring_tx_full;
     uint64_t core_moves;                      /* of a pinned worker that stepped aside, or went home */
     uint64_t nospace;                         /* 1 while writes are refused for lack of disk space */

@@ -301,6 +301,9 @@
     byId("sql").hidden = !now.tables.length;
     const others = now.tables.map((one) => followed(one, one.rows));
     table(byId("tables"), ["table", "state", "rows", "refused", "memory", "scanned"], others);
+    byId("cypher").hidden = !now.graphs.length;
+    const graphs = now.graphs.map((one) => [one.name, count(one.nodes), count(one.edges)]);
+    table(byId("graphs"), ["graph", "nodes", "relationships"], graphs);
   }
 
   function moves(now) {

@@ -21,7 +21,7 @@ from nodedb_node.ids import NodeId
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import node_of
 from nodedb_node.multiraft.messages import REASON_TEXT, Reason
-from nodedb_node.native.metrics import Histogram, IndexRow
+from nodedb_node.native.metrics import GraphRow, Histogram, IndexRow
 from nodedb_node.placement.overview import VShardRow
 from nodedb_node.placement.tracker import Progress
 from nodedb_node.raft.messages import Role
@@ -215,6 +215,7 @@ class Document(Struct, frozen=True, kw_only=True):
     lanes: tuple[Lane, ...] = ()
     indexes: tuple[Index, ...] = ()
     tables: tuple[Table, ...] = ()
+    graphs: tuple[GraphRow, ...] = ()  # the largest of those whose name is in a group that this node leads
     replicas: tuple[Group, ...]
     nodes: tuple[Node, ...] = ()  # of a node that is alone: none
     level: int = levels.UNTOLD  # of what versions understand, that which the cluster uses
@@ -275,6 +276,7 @@ def document(now: NodeFacts, earlier: NodeFacts | None, loops: Iterable[LoopMetr
         tables=tuple(
             Table(rows=held, **rest) for held, rest in _followed(worker.counters.tables for worker in now.workers)
         ),
+        graphs=tuple(graph for worker in now.workers for graph in worker.counters.graphs),
         replicas=replicas,
         nodes=nodes,
         level=used,

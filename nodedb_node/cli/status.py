@@ -224,6 +224,9 @@ def lines(document: Document) -> Iterator[str]:
     if document.tables:
         yield ""
         yield from table(TABLE_COLUMNS, map(index_row, document.tables))
+    if document.graphs:
+        yield ""
+        yield from table(GRAPH_COLUMNS, ((one.name, f"{one.nodes:,}", f"{one.edges:,}") for one in document.graphs))
     if document.lanes:
         yield ""
         yield from table(LANE_COLUMNS, (lane_row(lane) for lane in document.lanes))
@@ -394,6 +397,7 @@ def worker_row(worker: Worker) -> tuple[str, ...]:
 INDEX_COLUMNS = ("search index", "state", "documents", "refused", "memory", "scanned", "")
 
 
+GRAPH_COLUMNS = ("graph", "nodes", "relationships")
 TABLE_COLUMNS = ("sql table", "state", "rows", "refused", "memory", "scanned", "")
 
 

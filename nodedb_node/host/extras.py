@@ -23,7 +23,8 @@ class Extra(NamedTuple):
 SHAPES = Extra("shapes", "search", ("shapely",))
 SQL = Extra("sql", "SQL", ("duckdb", "numpy", "pyarrow", "sqlglot"))
 STORAGE = Extra("storage", "object storage", ("obstore",))
-EXTRAS = (SHAPES, SQL, STORAGE)
+GRAPH = Extra("graph", "Cypher", ("numpy", "re2", "scipy"))
+EXTRAS = (GRAPH, SHAPES, SQL, STORAGE)
 
 
 class Missing(NamedTuple):

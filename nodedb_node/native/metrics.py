@@ -44,6 +44,9 @@ _HALTS_MAX: int = lib.ND_HALTS_MAX
 _TABLES_AT: int = next(field.offset for name, field in _BLOCK.fields if name == "tables")
 _INDEX_WORDS = struct.Struct("=6Q64s160s")
 _INDEXES_MAX: int = lib.ND_INDEX_ROWS
+_GRAPHS_AT: int = next(field.offset for name, field in _BLOCK.fields if name == "largest_graphs")
+_GRAPH_WORDS = struct.Struct("=3Q64s")
+_GRAPHS_MAX: int = lib.ND_GRAPH_ROWS
 
 
 STEPS = 4  # buckets per power of two
@@ -143,6 +146,14 @@ class IndexRow(Struct, frozen=True):
         return self.state is IndexState.READY
 
 
+class GraphRow(Struct, frozen=True):
+    """A graph whose home the worker leads."""
+
+    name: str
+    nodes: int
+    edges: int
+
+
 class CommandRow(Struct, frozen=True):
     """A command as clients of the process sent it; `timed` of its runs took timed_ns together."""
 
@@ -166,6 +177,7 @@ class Block(Struct, frozen=True):
     members: tuple[MemberRow, ...] = ()
     indexes: tuple[IndexRow, ...] = ()
     tables: tuple[IndexRow, ...] = ()
+    graphs: tuple[GraphRow, ...] = ()  # the largest
 
 
 def decode(raw: bytes | memoryview) -> Block:
@@ -188,7 +200,7 @@ def decode(raw: bytes | memoryview) -> Block:
     starts = range(_MEMBERS_AT, _MEMBERS_AT + _MEMBERS_MAX * _MEMBER_WORDS, _MEMBER_WORDS)
     members = tuple(MemberRow(*words[at : at + _MEMBER_WORDS]) for at in starts if words[at])
     followed = tuple(_followed(raw, _INDEXES_AT)), tuple(_followed(raw, _TABLES_AT))
-    return Block(values, histograms, groups, members, *followed)
+    return Block(values, histograms, groups, members, *followed, tuple(_graphs(raw)))
 
 
 def read_commands(metrics: Any) -> dict[str, CommandRow]:
@@ -209,6 +221,21 @@ def _followed(raw: bytes | memoryview, first: int) -> Iterator[IndexRow]:
         if not state:
             return
         yield IndexRow(_text(name), IndexState(state), held, refused, size, left, parts, _text(why))
+
+
+def _graphs(raw: bytes | memoryview) -> Iterator[GraphRow]:
+    end = _GRAPHS_AT + _GRAPHS_MAX * _GRAPH_WORDS.size
+    for held, nodes, edges, name in _GRAPH_WORDS.iter_unpack(raw[_GRAPHS_AT:end]):
+        if not held:
+            return
+        yield GraphRow(_text(name), nodes, edges)
+
+
+def show_graphs(metrics: Any, graphs: Iterable[GraphRow]) -> None:
+    """Into an nd_metrics, instead of the graphs that were there. Only the first ones have room."""
+    rows = [_GRAPH_WORDS.pack(1, graph.nodes, graph.edges, graph.name.encode()) for graph in graphs]
+    data = b"".join([*rows, bytes(_GRAPH_WORDS.size)][:_GRAPHS_MAX])
+    ffi.buffer(metrics, BLOCK_BYTES)[_GRAPHS_AT : _GRAPHS_AT + len(data)] = data
 
 
 def _text(raw: bytes) -> str:

@@ -15,6 +15,7 @@ from workers.frontend.handlers import (
     clients,
     connection,
     functions,
+    graphs,
     keyspace,
     scripts,
     search,
@@ -57,7 +58,7 @@ def test_who_runs_a_command() -> None:
     handlers = {**connection.HANDLERS, **server.HANDLERS, **keyspace.HANDLERS}
     handlers |= {**acl.HANDLERS, **acl.ASYNC_HANDLERS, **auth.HANDLERS, **clients.HANDLERS, **admin.HANDLERS}
     handlers |= scripts.HANDLERS | functions.HANDLERS | search.HANDLERS | series.HANDLERS | tracking.HANDLERS
-    handlers |= sql.HANDLERS | search_config.HANDLERS | sync.HANDLERS
+    handlers |= graphs.HANDLERS | sql.HANDLERS | search_config.HANDLERS | sync.HANDLERS
     for row in table.ROWS:
         runs_in_python = row.name in handlers
         by_engine = bool(row.flags & (Flag.SESSION | Flag.TXN | Flag.PUBSUB | Flag.SCRIPT)) or row.name == "nd.ask"

@@ -22,8 +22,8 @@ from workers.graph.model import (
     Vector,
 )
 from workers.graph.storage import commits, layout, lists
+from workers.graph.storage.lifetime import sweep
 from workers.graph.storage.store import Outcome, read_anchor
-from workers.graph.storage.sweep import sweep
 
 NODE, EDGE = EntityKind.NODE, EntityKind.EDGE
 VALUES = [1, 1.0, True, 2, "a", "word here", "word " * 80, [1, 2], [1.0, 2], [Vector(b"1234")], Vector(b"5678"), None]

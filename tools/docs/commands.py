@@ -17,6 +17,7 @@ FAMILIES = {
     "search": "Search",
     "vectorset": "Vector sets",
     "sql": "SQL",
+    "graph": "Graphs",
     "generic": "Keys of any type",
     "transactions": "Transactions",
     "pubsub": "Publish/subscribe",

@@ -8,6 +8,17 @@ row = partial(make_row, family="graph", level=8)
 
 # fmt: off
 ROWS = (
+    row("graph.query", 942, -3, "write denyoom", "1.0.0", "Runs a Cypher query, and creates the graph if need be.",
+        keys="RW access update"),
+    row("graph.ro_query", 943, -3, "readonly", "1.0.0", "Runs a Cypher query that only reads.", keys="RO access"),
+    row("graph.explain", 944, -3, "readonly", "1.0.0", "Returns the plan of a Cypher query.", keys="RO access"),
+    row("graph.delete", 945, 2, "write", "1.0.0", "Deletes a graph.", keys="RM delete"),
+    row("graph.list", 946, 1, "readonly", "1.0.0", "Returns the names of all graphs."),
+    row("graph.constraint", 947, -9, "write denyoom", "1.0.0", "Creates or drops a unique or mandatory constraint.",
+        keys="RW access update", at=(2, 2, 1)),
+    row("graph.bulk", 948, -6, "write denyoom", "1.0.0", "Adds the nodes and relationships that the bulk loader sends.",
+        keys="RW insert"),
+    row("graph.config", 949, -3, "readonly", "1.0.0", "Returns the limits of graph queries."),
     row("nd.graph.get", 940, 2, "readonly fast", "1.0.0", "Internal: returns the anchor of a graph.",
         function="nd_graph_get", keys="RO access", more_flags=Flag.INTERNAL | Flag.SIDECAR | Flag.LEADER),
     row("nd.graph.set", 941, 3, "write fast", "1.0.0", "Internal: replaces the anchor of a graph.",

@@ -323,6 +323,14 @@ json.clear O(N): key:k [path]
 json.resp O(N): key:k [path]
 json.debug|memory O(N): key:k [path]
 json.debug|help O(1):
+graph.query O(N): graph:k query ["--compact"] [TIMEOUT=milliseconds:i]
+graph.ro_query O(N): graph:k query ["--compact"] [TIMEOUT=milliseconds:i]
+graph.explain O(N): graph:k query
+graph.delete O(1): graph:k
+graph.list O(N):
+graph.constraint O(N): (CREATE|DROP) graph:k (UNIQUE|MANDATORY) (NODE|RELATIONSHIP) label PROPERTIES=count:i property*
+graph.bulk O(N): graph:k [BEGIN] nodes:i relationships:i node-tables:i relationship-tables:i [table*]
+graph.config O(1): GET=name
 vadd O(N): key:k [REDUCE=dim:i] (FP32|VALUES) vector element [CAS] [(NOQUANT|BIN|Q8)]
     [EF=build-exploration-factor:i] [SETATTR=attributes] [M=numlinks:i]
 vsim O(N): key:k (ELE|FP32|VALUES) vector-or-element [WITHSCORES] [WITHATTRIBS] [COUNT=count:i]

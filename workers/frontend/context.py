@@ -18,6 +18,7 @@ from workers.frontend.function_libraries import Functions, Libraries
 from workers.frontend.requests import Request
 from workers.frontend.server_info import Figures
 from workers.frontend.shared_documents import SharedDocument
+from workers.graph.service import Graphs
 from workers.search.service import Search
 from workers.sidecar.wire import Routed
 from workers.sql.service import Sql
@@ -50,6 +51,7 @@ class Context(Protocol):
     scripts: Scripts  # that the worker keeps
     search: Search  # the way to the worker's index process
     sql: Sql  # the way to its SQL process
+    graphs: Graphs  # the way to its graph process
     indexes: SharedDocument[EngineCatalog]  # the declared ones
     functions: Functions  # that the worker knows
     libraries: SharedDocument[Libraries]
@@ -85,6 +87,10 @@ class Context(Protocol):
 
     @property
     def user(self) -> bytes: ...
+    @property
+    def of_sidecar(self) -> bool:
+        """The connection belongs to a sidecar process, and has no user."""
+
     @property
     def authenticated(self) -> bool: ...
     async def authenticate(self, name: bytes, password: bytes, where: str) -> None:

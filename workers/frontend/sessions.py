@@ -49,6 +49,7 @@ from workers.frontend.handlers import (
     clients,
     connection,
     functions,
+    graphs,
     keyspace,
     latest,
     multikey,
@@ -68,6 +69,7 @@ from workers.frontend.relay import Reach, Relay
 from workers.frontend.requests import Change, Changed, Request
 from workers.frontend.server_info import Calls
 from workers.frontend.shared_documents import SharedDocument
+from workers.graph.service import Graphs
 from workers.search.service import Search
 from workers.shard.series_outbox import Rules
 from workers.shard.turn import Turns
@@ -104,6 +106,7 @@ ASYNC_HANDLERS: dict[str, Callable[[Context, list[bytes]], Awaitable[bytes | Non
     **series.HANDLERS,
     **latest.HANDLERS,
     **sql.HANDLERS,
+    **graphs.HANDLERS,
 }
 
 
@@ -152,6 +155,7 @@ class CommandContext:
         self.access = sessions.host.access
         self.scripts = sessions.local_admin.scripts
         self.search, self.sql, self.indexes = sessions.search, sessions.sql, sessions.indexes
+        self.graphs = sessions.graphs
         self.functions, self.libraries = sessions.functions, sessions.libraries
         self._sessions, self._command = sessions, command
         info = sessions.host.engine.connection(command.conn, command.gen)
@@ -204,6 +208,10 @@ class CommandContext:
     @property
     def user(self) -> bytes:
         return self.access.user_of(self._command.conn, self._command.gen)[0]
+
+    @property
+    def of_sidecar(self) -> bool:
+        return self._info.sidecar
 
     @property
     def authenticated(self) -> bool:
@@ -343,6 +351,8 @@ class Sessions:
         self.router = Router(host, self, ENGINES, EngineCatalog)
         self.relay = Relay(host, self, self.router)
         self.search, self.sql = self.router.service(Search), self.router.service(Sql)
+        self.graphs = Graphs(host, self.router)
+        self.router.attach(self.graphs)
         self.functions = Functions(self.local_admin.scripts)
         workers = host.boot.workers
         self.indexes = SharedDocument(documents.SCHEMAS, EngineCatalog, self.router, host, self)

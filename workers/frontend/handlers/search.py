@@ -31,7 +31,7 @@ from workers.search.schema import (
 )
 from workers.search.wire import AskIndex, Judge, ReadCursor
 from workers.sidecar.dependencies import SHAPES, lacking
-from workers.sidecar.wire import Share
+from workers.sidecar.wire import HIDDEN, Share
 
 UNKNOWN = "Unknown index name"
 NOPERM = "NOPERM User does not have the required permissions to query the index"
@@ -42,6 +42,8 @@ DELETED = 1000  # keys in one go
 
 def _may(ctx: Context, schema: Schema, access: int, command: str) -> bool:
     """Whether the user has this access to all keys of the index. Even a count of hits tells of them."""
+    if any(raw(prefix).startswith(HIDDEN) for prefix in schema.prefixes):  # it belongs to a graph
+        return ctx.of_sidecar
     known = ctx.access.find(ctx.user)
     return known is not None and all(known.user.reaches_all(raw(prefix), access, command) for prefix in schema.prefixes)
 

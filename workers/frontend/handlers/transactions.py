@@ -57,6 +57,8 @@ async def execute(ctx: Context, argv: list[bytes]) -> bytes:
     assert count == len(asked)
     if any(one.name == "sql" for one in asked):  # it would see another moment than the transaction
         return resp.error("ERR SQL is not allowed between MULTI and EXEC: nothing was done")
+    if any(one.name.startswith("graph.") for one in asked):  # it would commit apart from the transaction
+        return resp.error("ERR graph commands are not allowed between MULTI and EXEC: nothing was done")
     replies = {one.place: await ctx.answer(one.name, one.argv, one.db) for one in asked if one.first}
     done = list[bytes]()
     if argv[4] or argv[5]:  # keys are watched, or the engine has commands

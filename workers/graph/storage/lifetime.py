@@ -1,18 +1,42 @@
-"""Deletes the rows of a graph whose anchor has gone, by GRAPH.DELETE, DEL, expiry or FLUSHDB.
+"""Lists graphs, deletes them, and sweeps their rows.
 
-No commit can succeed after that, and a reader that finds a part missing looks at the anchor. So a sweep may begin at
-once. Invariant: the registration goes last, so a sweep that is interrupted is repeated.
+GRAPH.DELETE, DEL, expiry and FLUSHDB remove only the anchor. No commit can succeed after that, and a reader that
+finds a part missing looks at the anchor. So a sweep may begin at once. Invariant: the registration goes last, so a
+sweep that is interrupted is repeated.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
+from nodedb_node.routing.partition import VSHARDS
 from workers.graph.storage import layout, search
 from workers.graph.storage.layout import Keys
 from workers.graph.storage.schema import Schema
-from workers.graph.storage.store import Store, StoreError, read_anchor
+from workers.graph.storage.store import Outcome, Store, StoreError, read_anchor
 
 FIELDS_AT_ONCE = 2000
 PARTS_AT_ONCE = 64
+
+
+def names(store: Store) -> list[bytes]:
+    registries = store.ask([(b"HGETALL", layout.registry_key(vshard)) for vshard in range(VSHARDS)])
+    pairs = (pair for registry in registries for pair in zip(registry[::2], registry[1::2], strict=True))
+    registered = (Keys(layout.decode_registration(raw).name, uid) for uid, raw in pairs)
+    return sorted(keys.name for keys in registered if _exists(store, keys))
+
+
+def delete(store: Store, name: bytes, check_deadline: Callable[[], None]) -> bytes | None:
+    """Deletes the anchor. Returns the graph's uid, or None if there is no such graph."""
+    first = anchor = read_anchor(store, name, watch=True)
+    if first is None:
+        return None
+    while anchor is not None and anchor.uid == first.uid:
+        if store.transact([(b"DEL", name)]) is Outcome.COMMITTED:
+            break
+        check_deadline()
+        anchor = read_anchor(store, name, watch=True)
+    return first.uid
 
 
 def sweep(store: Store, name: bytes, uid: bytes) -> None:

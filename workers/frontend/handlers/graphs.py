@@ -1,0 +1,133 @@
+"""The GRAPH.* commands: checks their arguments, and hands them to the graph service.
+
+A user's rights to a graph are those to its name, which C has checked. World file: it waits.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import partial
+
+from nodedb_node.errors import Kind
+from nodedb_node.host import extras
+from nodedb_node.native.access import OK
+from workers import resp
+from workers.frontend.context import Context
+from workers.frontend.handlers.auth import AsyncHandler
+from workers.graph import wire
+from workers.sidecar.dependencies import lacking
+from workers.sidecar.wire import HIDDEN
+
+NAME_BYTES_MAX = 1024
+OWN_PREFIX = HIDDEN[:-1]  # No client may name a key that begins so.
+SEARCHED_BYTES_MAX = 1 << 16  # A longer query is taken for a write without a look.
+PROPERTIES_MAX = 255
+# Every query that writes has one of these words. One that has them in a string or a name merely runs elsewhere.
+WRITES = re.compile(rb"(?<![a-z_])(?:create(?:\w*index)?|merge|set|delete|remove|drop)(?![a-z_])")
+SYNTAX = Kind.SYNTAX.value
+
+
+def _check(ctx: Context, name: bytes = b"") -> bytes:
+    """Returns the graph's name. Raises ReplyError if graphs cannot be used here, or not under this name."""
+    if ctx.db:
+        raise resp.ReplyError("ERR graphs are available only in database 0")
+    if len(name) > NAME_BYTES_MAX or name.startswith(OWN_PREFIX):
+        raise resp.ReplyError(f"ERR the name of a graph may have {NAME_BYTES_MAX} bytes, and no reserved prefix")
+    if not ctx.graphs.running and (why := lacking(always=extras.GRAPH.modules)):
+        raise resp.ReplyError(why)
+    return name
+
+
+def _count(word: bytes, what: str) -> int:
+    number = resp.integer(word)
+    if number is None or not 0 <= number < 1 << 40:
+        raise resp.ReplyError(f"ERR {what} must be a non-negative integer")
+    return number
+
+
+async def query(mode: wire.Mode, ctx: Context, argv: list[bytes]) -> bytes:
+    """GRAPH.QUERY, GRAPH.RO_QUERY and GRAPH.EXPLAIN: graph query [--compact] [TIMEOUT ms]."""
+    name, text, options = _check(ctx, argv[1]), argv[2], iter(argv[3:])
+    compact, timeout_ms = False, 0
+    for option in options:
+        if option.lower() == b"--compact":
+            compact = True
+        elif option.lower() == b"timeout":
+            timeout_ms = _count(next(options, b""), "the query's timeout")
+        else:
+            return resp.error(SYNTAX)
+    may_write = mode is wire.Mode.QUERY and (len(text) > SEARCHED_BYTES_MAX or bool(WRITES.search(text.lower())))
+    return await ctx.graphs.run(wire.RunQuery(name, text, mode, compact, ctx.resp, timeout_ms), may_write)
+
+
+async def delete(ctx: Context, argv: list[bytes]) -> bytes:
+    return await ctx.graphs.run(wire.Delete(_check(ctx, argv[1])), may_write=True)
+
+
+async def names(ctx: Context, argv: list[bytes]) -> bytes:
+    """GRAPH.LIST: the graphs that the user may read."""
+    _check(ctx)
+    found, user = await ctx.graphs.names(), ctx.access.find(ctx.user)
+    reads = ([command, name, b""] for name in found for command in (b"graph.ro_query", b"graph.query"))
+    allowed = {argv[1]: None for argv in reads if user is not None and ctx.access.judge(user, argv)[0] == OK}
+    return resp.encode(list(allowed), ctx.resp)
+
+
+async def constraint(ctx: Context, argv: list[bytes]) -> bytes:
+    """GRAPH.CONSTRAINT CREATE|DROP graph UNIQUE|MANDATORY NODE|RELATIONSHIP label PROPERTIES count key…"""
+    name = _check(ctx, argv[2])
+    verb, kind, entity, word = (argv[at].decode("latin-1").upper() for at in (1, 3, 4, 6))
+    if verb not in ("CREATE", "DROP") or kind not in ("UNIQUE", "MANDATORY"):
+        return resp.error(SYNTAX)
+    if entity not in ("NODE", "RELATIONSHIP") or word != "PROPERTIES":
+        return resp.error(SYNTAX)
+    try:
+        label, keys = argv[5].decode(), tuple(key.decode() for key in argv[8:])
+    except UnicodeDecodeError:
+        return resp.error("ERR labels and property keys must be valid UTF-8")
+    if resp.integer(argv[7]) != len(keys) or len(set(keys)) != len(keys) or len(keys) > PROPERTIES_MAX:
+        return resp.error(f"ERR a constraint needs 1 to {PROPERTIES_MAX} different properties, as many as it announces")
+    if not label or not all(keys):
+        return resp.error("ERR labels and property keys must not be empty")
+    request = wire.ChangeConstraint(name, verb == "CREATE", kind, entity, label, keys)
+    return await ctx.graphs.run(request, may_write=True)
+
+
+async def load(ctx: Context, argv: list[bytes]) -> bytes:
+    """GRAPH.BULK graph [BEGIN] nodes edges node-tables edge-tables table…"""
+    name, begins = _check(ctx, argv[1]), argv[2].upper() == b"BEGIN"
+    counts, tables = argv[2 + begins : 6 + begins], argv[6 + begins :]
+    if len(counts) < 4:
+        return resp.error(SYNTAX)
+    nodes, edges, node_tables, edge_tables = (_count(word, "each count of GRAPH.BULK") for word in counts)
+    if node_tables + edge_tables != len(tables):
+        return resp.error(f"ERR GRAPH.BULK announces {node_tables + edge_tables} tables, but has {len(tables)}")
+    request = wire.Load(name, begins, nodes, edges, tables[:node_tables], tables[node_tables:])
+    return await ctx.graphs.run(request, may_write=True)
+
+
+async def config(ctx: Context, argv: list[bytes]) -> bytes:
+    """GRAPH.CONFIG GET name, or * for all."""
+    if argv[1].lower() == b"set":
+        return resp.error("ERR GRAPH.CONFIG SET is not supported: change the [graph] settings and restart the node")
+    if argv[1].lower() != b"get" or len(argv) != 3:
+        return resp.error(SYNTAX)
+    timeout_ms = ctx.graphs.settings.timeout_ms
+    values = {b"TIMEOUT": timeout_ms, b"TIMEOUT_DEFAULT": timeout_ms, b"TIMEOUT_MAX": 0, b"RESULTSET_SIZE": -1}
+    if argv[2] == b"*":
+        return resp.encode([[name, value] for name, value in values.items()], ctx.resp)
+    if (name := argv[2].upper()) not in values:
+        return resp.error("ERR Unknown configuration field")
+    return resp.encode([name, values[name]], ctx.resp)
+
+
+HANDLERS: dict[str, AsyncHandler] = {
+    "graph.query": partial(query, wire.Mode.QUERY),
+    "graph.ro_query": partial(query, wire.Mode.READ_ONLY),
+    "graph.explain": partial(query, wire.Mode.EXPLAIN),
+    "graph.delete": delete,
+    "graph.list": names,
+    "graph.constraint": constraint,
+    "graph.bulk": load,
+    "graph.config": config,
+}

@@ -1,0 +1,135 @@
+"""The Store of a graph process: a blocking connection to its worker, for one thread. World file: a socket and a clock.
+
+Invariant: a transaction is sent only on the connection that holds its WATCH.
+"""
+
+from __future__ import annotations
+
+import socket
+import time
+from collections.abc import Callable, Sequence
+from typing import Any, BinaryIO
+
+from workers.graph.storage.layout import Command
+from workers.graph.storage.store import Outcome, StoreError
+
+PASSING = ("TRYAGAIN", "CLUSTERDOWN", "OVERLOAD", "DEADLINE", "MOVED")  # The command had no effect.
+BROKEN = "TRYAGAIN the graph process has lost its connection to the worker: try again in a moment"
+PAUSE_S = 0.05
+PATIENCE = 2  # A refusal that lasts this many deadlines goes to the client.
+SILENCE = 10  # The worker has answered nothing for this many deadlines: the connection is given up.
+BUFFER_BYTES = 1 << 16
+
+
+def pack(commands: Sequence[Command]) -> bytes:
+    pieces: list[bytes] = []
+    for command in commands:
+        words = [b"%d" % word if type(word) is int else word for word in command]
+        pieces.append(b"*%d\r\n" % len(words))
+        pieces += [b"$%d\r\n%b\r\n" % (len(word), word) for word in words]
+    return b"".join(pieces)
+
+
+def read_reply(stream: BinaryIO) -> Any:
+    """One RESP2 reply. An error is returned as a StoreError. Raises OSError."""
+    return _rest_of_reply(stream, stream.readline())
+
+
+def _rest_of_reply(stream: BinaryIO, line: bytes) -> Any:
+    if not line.endswith(b"\r\n"):
+        raise ConnectionError
+    kind, text = line[:1], line[1:-2]
+    if kind == b"+":
+        return text
+    if kind == b"-":
+        return StoreError(text.decode(errors="replace"))
+    number = int(text)
+    if kind == b":":
+        return number
+    if number < 0:
+        return None
+    if kind == b"$":
+        return _bulk(stream, number)
+    items: list[Any] = []
+    for _ in range(number):
+        line = stream.readline()
+        if line == b"$-1\r\n":
+            items.append(None)
+        elif line[:1] == b"$" and line[-1:] == b"\n":
+            items.append(_bulk(stream, int(line[1:])))
+        else:
+            items.append(_rest_of_reply(stream, line))
+    return items
+
+
+def _bulk(stream: BinaryIO, size: int) -> bytes:
+    data = stream.read(size)
+    if stream.read(2) != b"\r\n":
+        raise ConnectionError
+    return data
+
+
+def _first_error(replies: Sequence[Any]) -> StoreError | None:
+    return next((reply for reply in replies if type(reply) is StoreError), None)
+
+
+class Connection:
+    def __init__(self, connect: Callable[[], socket.socket], deadline_ms: int) -> None:
+        self._connect, self._deadline_s = connect, deadline_ms / 1000
+        self._open: tuple[socket.socket, BinaryIO] | None = None
+        self._watching = False
+
+    def _exchange(self, commands: Sequence[Command]) -> list[Any]:
+        """Raises OSError, after which the next call makes a new connection."""
+        if self._open is None:
+            opened = self._connect()
+            # The kernel keeps this time. Python's own timeout would cost a poll for each call.
+            seconds = max(1, int(SILENCE * self._deadline_s)).to_bytes(16, "little")
+            opened.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, seconds)
+            opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, seconds)
+            self._open = opened, open(opened.fileno(), "rb", BUFFER_BYTES, closefd=False)  # noqa: SIM115
+        connection, stream = self._open
+        try:
+            connection.sendall(pack(commands))
+            return [read_reply(stream) for _ in commands]
+        except BaseException:
+            self._open, self._watching = None, False
+            connection.close()
+            raise
+
+    def ask(self, commands: Sequence[Command]) -> list[Any]:
+        give_up_at = time.monotonic() + PATIENCE * self._deadline_s
+        while True:
+            try:
+                replies = self._exchange(commands)
+            except OSError:
+                replies = [StoreError(BROKEN)]
+            error = _first_error(replies)
+            if error is None:
+                self._watching |= len(commands) > 1 and commands[1][0] == b"WATCH"
+                return replies
+            if not str(error).startswith((*PASSING, "UNKNOWN")) or time.monotonic() > give_up_at:
+                raise error
+            time.sleep(PAUSE_S)
+
+    def transact(self, commands: Sequence[Command]) -> Outcome:
+        if not self._watching:
+            return Outcome.CONFLICT
+        self._watching = False
+        try:
+            replies = self._exchange([(b"MULTI",), *commands, (b"EXEC",)])
+        except OSError:
+            return Outcome.UNKNOWN
+        error = _first_error(replies)
+        if error is None and replies[-1] is None:
+            return Outcome.CONFLICT
+        if error is None and (error := _first_error(replies[-1])) is None:
+            return Outcome.COMMITTED
+        if str(error).startswith("UNKNOWN"):
+            return Outcome.UNKNOWN
+        if type(replies[-1]) is list:
+            raise StoreError(f"UNKNOWN a part of the graph's commit has failed: {error}")
+        if not str(error).startswith(PASSING):
+            raise error
+        time.sleep(PAUSE_S)
+        return Outcome.CONFLICT

@@ -1,0 +1,120 @@
+"""The periodic look at the graphs whose home this worker leads: it shows their sizes, and cleans up after them.
+
+It runs only while the worker holds rows of graphs, and needs the graph process only to sweep a deleted graph or to
+take back an abandoned write. World file: it waits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, NamedTuple
+
+from nodedb_node import log
+from nodedb_node.native.metrics import GraphRow, show_graphs
+from workers import resp
+from workers.graph import wire
+from workers.graph.storage import layout
+from workers.graph.storage.layout import Anchor, Keys
+from workers.sidecar.on_demand import Host, OnDemand
+from workers.sidecar.router import Peers
+
+PAUSE_S = 1.0  # Between two surveys, or more if there are many graphs.
+PAUSE_S_PER_CALL = 0.01
+IDLE_S = 60.0  # A graph that has not changed for so long needs no journal, and has no writer.
+HIDDEN_DATABASE = b"16"
+
+
+class Seen(NamedTuple):
+    version: int
+    since: float
+    tidy: bool = False
+
+
+class Survey:
+    def __init__(self, host: Host, peers: Peers, process: OnDemand) -> None:
+        self._host, self._peers, self._process = host, peers, process
+        self._task: asyncio.Task[None] | None = None
+        self._seen: dict[bytes, Seen] = {}  # By uid.
+        self._calls = 0
+
+    def look(self, metrics: Any) -> None:
+        """Starts the next survey if it is due."""
+        wanted = metrics.store_hidden_rows or metrics.graphs or metrics.graph_cache_bytes or self._process.link
+        if wanted and (self._task is None or self._task.done()):
+            self._task = asyncio.ensure_future(self._run(metrics))
+
+    async def _run(self, metrics: Any) -> None:
+        self._calls = 0
+        try:
+            await self._measure(metrics)
+            living, dead = await self._find() if metrics.store_hidden_rows else ({}, [])
+            rows = [GraphRow(name.decode(errors="replace"), one.nodes, one.edges) for name, one in living.items()]
+            metrics.graphs = len(rows)
+            metrics.graph_nodes, metrics.graph_edges = sum(row.nodes for row in rows), sum(row.edges for row in rows)
+            show_graphs(metrics, sorted(rows, key=lambda row: -row.nodes - row.edges))
+            await self._tidy(living)
+            for sweep in dead:
+                await (await self._process.ready()).call(sweep, None)
+        except resp.ReplyError as error:  # Leaders change, for example. The next survey goes on.
+            log.debug("a survey of the graphs has failed", why=str(error))
+            self._calls += int(10 * PAUSE_S / PAUSE_S_PER_CALL * (not str(error).startswith("TRYAGAIN")))
+        await asyncio.sleep(max(PAUSE_S, PAUSE_S_PER_CALL * self._calls))
+
+    async def _measure(self, metrics: Any) -> None:
+        link = self._process.link
+        figures = await link.call(wire.Measure(), wire.Figures) if link else wire.Figures(0, 0, 0)
+        metrics.graph_commits += figures.commits
+        metrics.graph_conflicts += figures.conflicts
+        metrics.graph_cache_bytes = figures.cache_bytes
+
+    async def _call(self, vshard: int, *argv: bytes) -> Any:
+        self._calls += 1
+        reply = resp.decode(await self._peers.call(int(self._host.boot.worker), vshard, list(argv)))
+        if isinstance(reply, resp.Error):
+            raise resp.ReplyError(reply.text)
+        return reply
+
+    async def _find(self) -> tuple[dict[bytes, Anchor], list[wire.Sweep]]:
+        """The anchors of the registered graphs by name, and the graphs that have lost theirs."""
+        own, page = (self._host.boot.node_number, self._host.boot.worker), self._host.page
+        routes, living, dead = page.routes(), dict[bytes, Anchor](), list[wire.Sweep]()
+        for group in page.ranges():
+            route = routes[group.start]
+            if not route.serving or (route.node, route.worker) != own:
+                continue
+            for vshard in (await self._call(group.start, b"nd.dbrows", HIDDEN_DATABASE))[::2]:
+                registry = await self._call(vshard, b"hgetall", layout.registry_key(vshard))
+                for uid, raw in zip(registry[::2], registry[1::2], strict=True):
+                    name = layout.decode_registration(raw).name
+                    anchor = await self._anchor(vshard, name)
+                    if anchor is not None and anchor.uid == uid:
+                        living[name] = anchor
+                    else:
+                        dead.append(wire.Sweep(name, uid))
+        return living, dead
+
+    async def _anchor(self, vshard: int, name: bytes) -> Anchor | None:
+        try:
+            raw = await self._call(vshard, b"nd.graph.get", name)
+        except resp.ReplyError as error:
+            if not str(error).startswith("WRONGTYPE"):
+                raise
+            return None
+        return None if raw is None else layout.decode_anchor(raw)
+
+    async def _tidy(self, living: dict[bytes, Anchor]) -> None:
+        """Writers trim the journal and take back unfinished writes. This does it for graphs that have no writer."""
+        now, before = self._host.loop.time(), self._seen
+        self._seen = {}
+        for anchor in living.values():
+            seen = before.get(anchor.uid)
+            self._seen[anchor.uid] = seen if seen and seen.version == anchor.version else Seen(anchor.version, now)
+        for name, anchor in living.items():
+            seen, keys = self._seen[anchor.uid], Keys(name, anchor.uid)
+            if seen.tidy or now - seen.since < IDLE_S:
+                continue
+            if anchor.visible < anchor.version:
+                await (await self._process.ready()).call(wire.TakeBack(name), bytes)
+            else:
+                await self._call(keys.home, b"xtrim", keys.journal, b"MINID", b"%d" % (anchor.visible + 1))
+                self._seen[anchor.uid] = seen._replace(tidy=True)
