@@ -38,6 +38,20 @@ groups:
         annotations:
           summary: 'losing one more node would stop writes to {{ $value }} groups'
           runbook: docs/runbook.md#nodedbnosparenode
+      - alert: NodedbNodeDead
+        expr: 'nodedb_nodes{state="dead"} > 0'
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $value }} nodes of the cluster are down'
+          runbook: docs/runbook.md#nodedbnodedead
+      - alert: NodedbLinkCut
+        expr: 'nodedb_nodes_indirect > 0'
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $value }} living nodes cannot be reached'
+          runbook: docs/runbook.md#nodedblinkcut
       - alert: NodedbMoveStuck
         expr: 'nodedb_moves_blocked > 0'
         for: 5m

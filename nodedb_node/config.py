@@ -403,6 +403,16 @@ class PlacementSection(Struct, frozen=True):
     ] = 600_000
 
 
+class SwimSection(Struct, frozen=True):
+    """How nodes find out which of them are alive. Give all nodes the same value."""
+
+    period_ms: Annotated[
+        int,
+        Meta(ge=100, le=60_000),
+        about("ms", "Interval between a node's probes. Keep it well above twice the round trip between nodes."),
+    ] = 1_000
+
+
 class SuperviseSection(Struct, frozen=True):
     """How the supervisor restarts and stops processes."""
 
@@ -461,6 +471,7 @@ class Config(Struct, frozen=True):
     reads: ReadsSection = ReadsSection()
     ring: RingSection = RingSection()
     placement: PlacementSection = PlacementSection()
+    swim: SwimSection = SwimSection()
     supervise: SuperviseSection = SuperviseSection()
     log: LogSection = LogSection()
 

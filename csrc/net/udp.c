@@ -26,7 +26,18 @@
 _Static_assert(sizeof(struct sockaddr_in6) <= sizeof(((nd_udp_addr *)0)->raw), "an address fits");
 _Static_assert(ND_UDP_RECV_MAX >= 2 * SLOTS, "at least one round of single datagrams");
 
+struct diversion {
+    uint8_t prefix[ND_UDP_PREFIX_MAX];
+    uint32_t prefix_len, first, count;
+    struct {
+        nd_udp_addr from;
+        uint32_t len;
+        uint8_t data[ND_UDP_DIVERTED_BYTES_MAX];
+    } queue[ND_UDP_DIVERTED_MAX];
+};
+
 struct nd_udp {
+    struct diversion *diversion; /* NULL: there is none */
     int fd;
     int family;
     uint32_t features;
@@ -91,8 +102,49 @@ int nd_udp_open(int fd, uint32_t features, uint32_t buffer_bytes, nd_udp **out)
 
 void nd_udp_close(nd_udp *u)
 {
+    free(u->diversion);
     free(u->buffer);
     free(u);
+}
+
+int nd_udp_divert(nd_udp *u, const uint8_t *prefix, uint32_t len)
+{
+    ND_ASSERT(!u->diversion && len > 0 && len <= ND_UDP_PREFIX_MAX);
+    u->diversion = calloc(1, sizeof *u->diversion);
+    if (!u->diversion)
+        return -ENOMEM;
+    memcpy(u->diversion->prefix, prefix, len);
+    u->diversion->prefix_len = len;
+    return 0;
+}
+
+/* Moves the datagrams with the prefix into the queue. Returns how many others are left in `in`. */
+static uint32_t divert(struct diversion *d, nd_udp_datagram *in, uint32_t count, const nd_udp_addr *from)
+{
+    uint32_t left = 0;
+    for (uint32_t i = 0; i < count; i++) {
+        if (in[i].len < d->prefix_len || memcmp(in[i].data, d->prefix, d->prefix_len) != 0) {
+            in[left++] = in[i];
+        } else if (d->count < ND_UDP_DIVERTED_MAX) {
+            uint32_t at = (d->first + d->count++) % ND_UDP_DIVERTED_MAX;
+            d->queue[at].from = from[in[i].sender];
+            d->queue[at].len = in[i].len < ND_UDP_DIVERTED_BYTES_MAX ? in[i].len : ND_UDP_DIVERTED_BYTES_MAX;
+            memcpy(d->queue[at].data, in[i].data, d->queue[at].len);
+        }
+    }
+    return left;
+}
+
+uint32_t nd_udp_diverted(nd_udp *u, uint8_t *data, nd_udp_addr *from)
+{
+    struct diversion *d = u->diversion;
+    if (!d || d->count == 0)
+        return 0;
+    uint32_t at = d->first;
+    d->first = --d->count ? (at + 1) % ND_UDP_DIVERTED_MAX : 0; /* a quiet socket touches only the first pages */
+    *from = d->queue[at].from;
+    memcpy(data, d->queue[at].data, d->queue[at].len);
+    return d->queue[at].len;
 }
 
 static uint32_t segment_of(struct msghdr *msg, uint32_t len)
@@ -159,7 +211,7 @@ int nd_udp_recv(nd_udp *u, nd_udp_datagram *out, nd_udp_addr *from)
             break;
     }
     u->stats.datagrams_in += count;
-    return (int)count;
+    return (int)(u->diversion ? divert(u->diversion, out, count, from) : count);
 }
 
 /* How a way out says that it cannot do GSO. */

@@ -14,6 +14,9 @@
 #define ND_UDP_GRO 2
 #define ND_UDP_ERRQUEUE 4
 #define ND_UDP_RECV_MAX 2048
+#define ND_UDP_PREFIX_MAX 16
+#define ND_UDP_DIVERTED_MAX 256        /* datagrams that wait for nd_udp_diverted */
+#define ND_UDP_DIVERTED_BYTES_MAX 1500 /* of one of them */
 typedef struct nd_udp nd_udp;
 
 /* An address as the kernel wants it. */
@@ -45,6 +48,11 @@ void nd_udp_close(nd_udp *u);
 /* Reads what is there, at most a few system calls. Datagrams into out[ND_UDP_RECV_MAX], their senders into from (as many as
  * there are messages, at most ND_UDP_RECV_MAX). Returns how many datagrams, 0 = nothing, or -errno of a broken socket. */
 int nd_udp_recv(nd_udp *u, nd_udp_datagram *out, nd_udp_addr *from);
+/* From now on nd_udp_recv keeps the datagrams that begin with `prefix` for nd_udp_diverted, so that another protocol can share the
+ * socket. They are dropped while the queue is full, and cut to its largest size. Call it once. 0 or -ENOMEM. */
+int nd_udp_divert(nd_udp *u, const uint8_t *prefix, uint32_t len);
+/* Copies the oldest diverted datagram to data[ND_UDP_DIVERTED_BYTES_MAX]. Returns its length, 0 = there is none. */
+uint32_t nd_udp_diverted(nd_udp *u, uint8_t *data, nd_udp_addr *from);
 /* data holds datagrams of `segment` bytes, the last one may be shorter. Returns how many were dropped because they are above the
  * MTU (none of the others is lost by that), or -errno of a broken socket. */
 int nd_udp_send(nd_udp *u, const nd_udp_addr *to, const uint8_t *data, uint32_t len, uint32_t segment);

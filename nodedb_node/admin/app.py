@@ -56,7 +56,10 @@ class Endpoints:
         enter: Enter,
         placement: Callable[[], Awaitable[Struct]],
         only_tls: bool = False,
+        fetch: Callable[[bool], Awaitable[None]] | None = None,
     ) -> None:
+        """fetch: gets the other nodes' reports; its argument says that only moves are of interest."""
+        self._fetch = fetch
         self.remote_write = RemoteWrite(enter, only_tls)
         self._order, self._placement = order, placement
         self._facts = facts
@@ -84,6 +87,8 @@ class Endpoints:
         return PlainTextResponse(text, status_code=200 if ok else 503)
 
     async def metrics(self, request: Request) -> Response:
+        if self._fetch is not None:
+            await self._fetch(True)
         encode, content_type = choose_encoder(request.headers.get("accept", ""))
         return Response(encode(self._metrics), media_type=None, headers={"content-type": content_type})
 
@@ -100,6 +105,8 @@ class Endpoints:
             return PlainTextResponse(f"{why}\n", status_code=409)
 
     async def status(self, _: Request) -> Response:
+        if self._fetch is not None:
+            await self._fetch(False)
         return Response(msgspec.json.encode(self._document()), media_type="application/json")
 
     async def placement(self, _: Request) -> Response:

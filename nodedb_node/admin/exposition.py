@@ -19,6 +19,8 @@ from nodedb_node.admin.facts import NodeFacts, PeerFacts, ProcessFacts, State
 from nodedb_node.admin.loops import LoopMetrics
 from nodedb_node.admin.readiness import readiness
 from nodedb_node.membership.cluster import REPLICAS, node_of
+from nodedb_node.membership.swim.datagrams import Refusal
+from nodedb_node.membership.swim.messages import State as Liveness
 from nodedb_node.multiraft.messages import Reason
 from nodedb_node.native.metrics import GroupRow, Histogram, IndexRow, bucket_of, bucket_start
 from nodedb_node.placement.tracker import PHASES
@@ -55,6 +57,7 @@ def families(facts: NodeFacts, loops: tuple[LoopMetrics, ...]) -> Iterator[Metri
     """Every family of the registry."""
     yield from _node(facts)
     yield from _placement(facts)
+    yield from _liveness(facts)
     yield from _peers(facts.peers)
     for metric in registry.PROCESS_METRICS:
         yield _simple(metric, _process_samples(metric, facts.processes))
@@ -111,6 +114,13 @@ def _placement(facts: NodeFacts) -> Iterator[Metric]:
         registry.PLACEMENT_PAUSED: int(facts.cluster is not None and facts.cluster.paused),
     }
     yield from (_simple(metric, [([], value)]) for metric, value in values.items())
+
+
+def _liveness(facts: NodeFacts) -> Iterator[Metric]:
+    states = [member.state for member in facts.members.values()]
+    yield _simple(registry.NODES, (([state.name.lower()], states.count(state)) for state in Liveness))
+    yield _simple(registry.NODES_INDIRECT, [([], sum(member.indirect for member in facts.members.values()))])
+    yield _simple(registry.SWIM_REFUSALS, (([why.value], facts.datagram_refusals.get(why, 0)) for why in Refusal))
 
 
 def _without_spare(facts: NodeFacts) -> int:

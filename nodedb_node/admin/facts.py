@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from nodedb_node.ids import Process
 from nodedb_node.membership.cluster import Cluster
+from nodedb_node.membership.swim.messages import State as Liveness
 from nodedb_node.native.metrics import Block, CommandRow
 from nodedb_node.placement.overview import VShardRow
 from nodedb_node.placement.tracker import Progress
@@ -88,6 +89,14 @@ class Health(Struct, frozen=True):
     detail: str = ""
 
 
+class Member(Struct, frozen=True):
+    """Another node as SWIM sees it here, and for how long it has. indirect: it replies only through other nodes."""
+
+    state: Liveness
+    seconds: float
+    indirect: bool = False
+
+
 class Limits(Struct, frozen=True, kw_only=True):
     """Settings that facts are judged by; units are in config.py."""
 
@@ -135,6 +144,8 @@ class NodeFacts(Struct, frozen=True, kw_only=True):
     lanes: tuple[tuple[str, LaneBoard], ...] = ()  # by process, of those that have one
     cluster: Cluster | None = None  # None: the node is alone
     reports: Mapping[str, Report] = {}  # of other nodes, by their ids
+    members: Mapping[str, Member] = {}  # likewise; without those of which nothing is known, and older versions
+    datagram_refusals: Mapping[str, int] = {}  # of SWIM, by reason
     moves: tuple[Progress, ...] = ()  # of the whole cluster; only with `usage`
     busiest: tuple[VShardRow, ...] = ()  # likewise
     subsystems: tuple[Health, ...] = ()

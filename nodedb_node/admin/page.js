@@ -226,6 +226,9 @@
     if (!node.number) return `${node.clients} · ${now.groups} groups`;
     const parts = [node.clients, `leads ${node.led} groups`];
     if (node.zone) parts.unshift(`zone ${node.zone}`);
+    if (node.liveness && node.liveness !== "alive")
+      parts.push(`${node.liveness.toUpperCase()} for ${span(node.liveness_seconds)}`);
+    if (node.indirect) parts.push("alive, but reached only through other nodes");
     if (node.reached < now.workers.length)
       parts.push(node.reached ? `${node.reached} of ${now.workers.length} workers reached` : "UNREACHABLE");
     if (node.behind) parts.push(`${count(node.behind)} entries behind`);

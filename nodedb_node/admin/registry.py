@@ -286,6 +286,16 @@ MOVES_BLOCKED = _node("moves_blocked", "moves", "Moves in the whole cluster that
 MOVES_LEFT = _node("moves_remaining_bytes", "bytes", "Bytes that the moves under way have yet to copy.")
 MOVES_UNDONE = _node("moves_undone_recently", "moves", "Moves in the whole cluster that were undone in the last hour.")
 PLACEMENT_PAUSED = _node("placement_paused", "1", "1 while balancing by count and load is paused.")
+NODES = _node("nodes", "nodes", "Other nodes that this one holds to be alive, suspect or dead.", ("state",))
+NODES_INDIRECT = _node("nodes_indirect", "nodes", "Living nodes that reply to this one's probes only through others.")
+SWIM_REFUSALS = Metric(
+    name="swim_refusals",
+    kind=Kind.COUNTER,
+    unit="datagrams",
+    help="Datagrams of the failure detector that were refused, by reason.",
+    source="swim_refusals",
+    labels=("reason",),
+)
 ADMIN_REFUSALS = Metric(
     name="admin_refusals",
     kind=Kind.COUNTER,
@@ -297,6 +307,7 @@ ADMIN_REFUSALS = Metric(
 NODE_METRICS: tuple[Metric, ...] = (
     *(INFO, READY, READY_CHECK, START_TIME, DISK_SIZE, DISK_FREE, DISK_FLOOR, GROUPS_THIN, ADMIN_REFUSALS),
     *(MOVES, MOVES_BLOCKED, MOVES_LEFT, MOVES_UNDONE, PLACEMENT_PAUSED),
+    *(NODES, NODES_INDIRECT, SWIM_REFUSALS),
 )
 
 PEERS_INSECURE = _node("peers_insecure", "1", "1 while peers are not authenticated.")

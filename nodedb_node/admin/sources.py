@@ -12,7 +12,18 @@ import time
 from collections.abc import Callable, Mapping
 
 from nodedb_node import __version__
-from nodedb_node.admin.facts import Disk, Health, Limits, Lives, NodeFacts, PeerFacts, ProcessFacts, State, Usage
+from nodedb_node.admin.facts import (
+    Disk,
+    Health,
+    Limits,
+    Lives,
+    Member,
+    NodeFacts,
+    PeerFacts,
+    ProcessFacts,
+    State,
+    Usage,
+)
 from nodedb_node.host.boot import Boot
 from nodedb_node.ids import CONTROL, Process, process_name
 from nodedb_node.placement.overview import VShardRow
@@ -42,6 +53,8 @@ class Sources:
         self.draining = False
         self.cluster = boot.cluster
         self.reports: Callable[[], Mapping[str, Report]] = dict  # of other nodes
+        self.members: Callable[[], Mapping[str, Member]] = dict
+        self.datagram_refusals: Mapping[str, int] = {}
         self.placement: Callable[[], tuple[tuple[Progress, ...], tuple[VShardRow, ...]]] = lambda: ((), ())
         self.subsystems: Callable[[], tuple[Health, ...]] = tuple
         self.peers = PeerFacts()
@@ -84,6 +97,8 @@ class Sources:
             lanes=self._lanes() if usage else (),
             cluster=self.cluster,
             reports=self.reports(),
+            members=self.members(),
+            datagram_refusals=dict(self.datagram_refusals),
             moves=moves,
             busiest=busiest,
             subsystems=self.subsystems(),

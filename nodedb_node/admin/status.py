@@ -14,12 +14,13 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from nodedb_node.admin.facts import Health, NodeFacts, PeerFacts, ProcessFacts, State, Usage
+from nodedb_node.admin.facts import Health, Member, NodeFacts, PeerFacts, ProcessFacts, State, Usage
 from nodedb_node.admin.loops import LoopMetrics
 from nodedb_node.admin.readiness import Check, readiness
 from nodedb_node.ids import NodeId
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import node_of
+from nodedb_node.membership.swim.messages import State as Liveness
 from nodedb_node.multiraft.messages import REASON_TEXT, Reason
 from nodedb_node.native.metrics import GraphRow, Histogram, IndexRow
 from nodedb_node.placement.overview import VShardRow
@@ -154,7 +155,9 @@ class Group(Struct, frozen=True, kw_only=True):
 class Node(Struct, frozen=True, kw_only=True):
     """A node of the cluster as this one sees it. `reached`: its workers that ours have a session with; `led`: groups
     that it leads; `behind`: entries that it has not acknowledged, of the group led here where these are most, None =
-    nothing that it has is led here; `report`: what it says of itself, None = it did not answer lately."""
+    nothing that it has is led here; `report`: what it says of itself, None = it did not answer lately. `liveness`:
+    alive, suspect or dead, for `liveness_seconds` as far as this node knows; empty if it knows nothing yet, or the
+    node has a version without SWIM. `indirect`: it replies to probes only through other nodes."""
 
     number: int
     node_id: str
@@ -165,6 +168,9 @@ class Node(Struct, frozen=True, kw_only=True):
     behind: int | None
     report: Report | None = None
     zone: str = ""
+    liveness: str = ""
+    liveness_seconds: float | None = None
+    indirect: bool = False
 
 
 class Job(Struct, frozen=True, kw_only=True):
@@ -335,6 +341,7 @@ def _nodes(now: NodeFacts, own: Report) -> Iterator[Node]:
     for node in now.cluster.nodes if now.cluster else ():
         here = node.node_id == now.node_id
         report = own if here else now.reports.get(node.node_id)
+        member = Member(Liveness.ALIVE, now.uptime_seconds) if here else now.members.get(node.node_id)
         yield Node(
             number=node.number,
             node_id=node.node_id,
@@ -343,8 +350,11 @@ def _nodes(now: NodeFacts, own: Report) -> Iterator[Node]:
             reached=len(now.workers) if here else sessions[NodeId(node.node_id)],
             led=leaders[node.number],
             behind=behind.get(node.number),
-            report=replace(report, holdings=None) if report else None,
+            report=replace(report, holdings=None, blocked={}) if report else None,
             zone=node.zone,
+            liveness=member.state.name.lower() if member else "",
+            liveness_seconds=round(member.seconds, 1) if member else None,
+            indirect=member is not None and member.indirect,
         )
 
 

@@ -281,7 +281,7 @@ WORKER_COLUMNS = (
 
 NODE_COLUMNS = (
     *("node", "state", "clients", "workers reached", "groups led", "entries behind"),
-    *("cmd/s", "disk free", "version", "id"),
+    *("cmd/s", "disk free", "version", "id", "liveness"),
 )
 
 
@@ -298,6 +298,7 @@ def node_row(node: Node, workers: int) -> tuple[str, ...]:
         bytes_text(told.disk_free_bytes if told else None),
         told.version if told else "-",
         node.node_id[:12],
+        f"{node.liveness} for {duration(node.liveness_seconds or 0)}" if node.liveness else "-",
     )
 
 
@@ -305,6 +306,11 @@ def cluster_lines(document: Document) -> Iterator[str]:
     """All nodes, how much more may go wrong, and why a node is not ready."""
     rows = ((*node_row(node, len(document.workers)), node.zone) for node in document.nodes)
     yield from table((*NODE_COLUMNS, "zone" if any(node.zone for node in document.nodes) else ""), rows)
+    for node in document.nodes:
+        if node.indirect:
+            yield f"node {node.number} is alive, but this node cannot reach it: check the network between the two"
+        elif node.liveness == "dead":
+            yield f"node {node.number} is down: neither this node nor those that it reaches get a reply from it"
     match document.nodes_to_lose:
         case None:
             yield "some groups have no leader that is reachable"

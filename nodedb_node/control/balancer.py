@@ -1,8 +1,8 @@
 """Runs the planner and the tracker of nodedb_node/placement/. World file: clocks, and requests for reports.
 
-Invariant: every node observes loads and moves, so any of them can answer for the cluster or take over. Only the node
-that leads group 0 changes the list of members, and only if the list still has the epoch that it planned from. Two nodes
-that both believe they lead therefore do no harm.
+Invariant: only the node that leads group 0 asks for reports regularly and changes the list of members, and only if the
+list still has the epoch that it planned from. Two nodes that both believe they lead therefore do no harm. It passes its
+measurements on, so any node can answer for the cluster or take over.
 """
 
 from __future__ import annotations
@@ -13,22 +13,26 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 
+from msgspec.structs import replace
+
 from nodedb_node import log
 from nodedb_node.admin.loops import LoopMetrics
 from nodedb_node.config import PlacementSection
+from nodedb_node.control.liveness import Liveness
 from nodedb_node.control.membership import Membership, wall_s
 from nodedb_node.control.reports import Reports
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.membership.placement import EVERYWHERE
 from nodedb_node.membership.rules import Refused
+from nodedb_node.membership.swim.messages import State
 from nodedb_node.placement import overview, planner, splits, table, tracker
 from nodedb_node.placement.load import Meter
 from nodedb_node.placement.overview import Overview, VShardRow
 from nodedb_node.placement.shares import lacks_room
 from nodedb_node.placement.survey import Survey, survey
 from nodedb_node.placement.tracker import Progress, Tracker
-from nodedb_node.rpc.reports import Holdings, Report
+from nodedb_node.rpc.reports import Holdings, Measured, Report, encode_measured
 
 CALM_S = 1.0
 EAGER_S = 0.2  # between two looks shortly after a change: small groups move in a fraction of a second
@@ -53,13 +57,18 @@ class Balancer:
         limits: PlacementSection,
         membership: Membership,
         reports: Reports,
+        liveness: Liveness,
         holdings: Callable[[], Holdings],
         own_report: Callable[[], Report],
     ) -> None:
         """holdings and own_report describe this node; the first is cheap."""
         self._limits, self._membership, self._reports = limits, membership, reports
         self._holdings, self._own_report = holdings, own_report
+        self._liveness = liveness
         self._tracker, self._meter = Tracker(limits), Meter()
+        self._plans = False  # this node is the planner's
+        self._down_s: dict[int, float] = {}  # since when nodes report that a worker does not serve
+        self.blocked: dict[int, str] = {}  # by group, what its move waits for; only on the planner's node
         self._changed = asyncio.Event()
         self._changed_s = self._window_s = time.monotonic()
         self._plan_at_s = 0.0  # when the next plan is due
@@ -90,16 +99,18 @@ class Balancer:
         cluster, now_s = self._cluster, time.monotonic()
         if not cluster.places or self._membership.left:
             return CALM_S
-        if now_s >= self._window_s + self._limits.window_ms / 1000:
-            self._window_s, self._plan_at_s = now_s, 0.0
-            self._meter.window(self._survey(), self._limits, wall_s())
         eager = now_s < self._changed_s + EAGER_FOR_S
-        if not any(state.group == EVERYWHERE and state.leads for state in self._holdings().groups):
-            self._plan_at_s = 0.0
-            if cluster.moves:
-                self._survey()
+        plans = any(state.group == EVERYWHERE and state.leads for state in self._holdings().groups)
+        if plans != self._plans:  # what this node saw of moves until now has gaps, which must not count as stalls
+            self._plans, self._tracker, self._plan_at_s, self.blocked = plans, Tracker(self._limits), 0.0, {}
+        if not plans:
             return EAGER_S if eager else CALM_S
-        if now_s >= self._plan_at_s:
+        if now_s >= self._window_s + self._limits.window_ms / 1000:
+            self._window_s = now_s
+            await self._reports.refresh(body=encode_measured(self._measured()))
+            self._meter.window(self._survey(), self._limits, wall_s())
+            await self._plan(EAGER_S if eager else WAITING_S)
+        elif now_s >= self._plan_at_s:
             await self._reports.refresh()
             await self._plan(EAGER_S if eager else WAITING_S)
         elif cluster.moves:
@@ -126,6 +137,7 @@ class Balancer:
 
     async def _end_moves(self, found: Survey) -> bool:
         """Returns whether any move has ended."""
+        self.blocked = {move.group: move.blocked for move in self._tracker.progress(found, time.monotonic())}
         verdicts = self._tracker.verdicts(found, time.monotonic())
         if verdicts:
             await self._change(found, partial(tracker.ended, verdicts=verdicts, now_s=wall_s()))
@@ -155,10 +167,44 @@ class Balancer:
     def _survey(self) -> Survey:
         """From the reports at hand. The tracker observes every survey."""
         told = {number: report.holdings for number, report in self._by_number().items() if report.holdings}
-        found = survey(self._cluster, told | {self._membership.me.number: self._holdings()})
+        told[self._membership.me.number] = self._holdings()
+        found = survey(self._cluster, told, *self._doubts(told))
         self._tracker.observe(found, time.monotonic())
         self._meter.follow(found.cluster)
         return found
+
+    def _doubts(self, told: Mapping[int, Holdings]) -> tuple[set[int], set[int]]:
+        """The suspect nodes and the lost ones. A node is lost if it has been dead for `replace_after_s` and gives no
+        report now, or if its control process lives but a worker has been down for as long."""
+        cluster, members, now_s = self._cluster, self._liveness.members(), time.monotonic()
+        known = {node.number: members[node.node_id] for node in cluster.nodes if node.node_id in members}
+        suspect = {number for number, member in known.items() if member.state is not State.ALIVE}
+        dead_s = {number: member.seconds for number, member in known.items() if member.state is State.DEAD}
+        for number, holdings in told.items():
+            if holdings.serves:
+                self._down_s.pop(number, None)
+            elif self._plans:
+                self._down_s.setdefault(number, now_s)
+        absent_s = {number: seconds for number, seconds in dead_s.items() if number not in told}
+        absent_s |= {number: now_s - since_s for number, since_s in self._down_s.items() if number in told}
+        return suspect, {number for number, seconds in absent_s.items() if seconds >= cluster.replace_after_s}
+
+    def _measured(self) -> Measured:
+        down_s = {number: time.monotonic() - since_s for number, since_s in self._down_s.items()}
+        return replace(self._meter.measured(), down_s=down_s)
+
+    def adopt(self, measured: Measured) -> None:
+        """Takes over the measurements of the planner's node."""
+        if not self._plans:
+            self._window_s = time.monotonic()
+            self._meter.adopt(measured)
+            self._down_s = {number: self._window_s - seconds for number, seconds in measured.down_s.items()}
+
+    def _progress(self, found: Survey) -> list[Progress]:
+        """Only the planner's node watches moves all the time, so only it may know that one stands still."""
+        told = {group: why for report in self._reports.fresh().values() for group, why in report.blocked.items()}
+        moves = self._tracker.progress(found, time.monotonic())
+        return [replace(move, blocked=move.blocked or told.get(move.group, "")) for move in moves]
 
     # ---- for operators ----
 
@@ -166,11 +212,11 @@ class Balancer:
         """The moves and the busiest vShards, from reports that may be five seconds old."""
         found = self._survey()
         active = overview.vshard_rows(found, idle=False)
-        return tuple(self._tracker.progress(found, time.monotonic())), tuple(overview.busiest(active, BUSIEST))
+        return tuple(self._progress(found)), tuple(overview.busiest(active, BUSIEST))
 
     async def overview(self) -> Overview:
         """From new reports of all nodes."""
-        await self._reports.refresh()
+        await self._reports.refresh(absent=self._liveness.dead())
         found = self._survey()
         reports: Mapping[int, Report] = self._by_number() | {self._membership.me.number: self._own_report()}
         groups = overview.group_rows(found, reports)
@@ -178,7 +224,7 @@ class Balancer:
             return Overview(epoch=found.cluster.epoch, groups=groups, refusal=table.NOT_UPGRADED)
         found = found._replace(cluster=table.fitted(found.cluster, wall_s()))
         plan = planner.plan(found, self._limits, wall_s(), self._meter.costs, self._meter.hot)
-        return overview.overview(found, groups, self._tracker.progress(found, time.monotonic()), plan)
+        return overview.overview(found, groups, self._progress(found), plan)
 
     async def move_vshard(self, vshard: int, target: int) -> Cluster:
         """Records the splits and the move that give the vShard to the target, if that is able to take it."""

@@ -12,7 +12,7 @@ the cost of nodes that are permanently down.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 import msgspec
@@ -38,8 +38,8 @@ ANYWHERE = ("0.0.0.0", "::")
 
 
 class Discovery:
-    """The search of one control process for the other nodes. `tick` is called every second, `ask` for each node that is
-    reached, now and then."""
+    """The search of one control process for the other nodes. `tick` is called every second, `ask` for each node whose
+    lane opens."""
 
     def __init__(self, boot: Boot, known: Addresses, lane: NodeLane, changed: Callable[[], None]) -> None:
         """changed: called when nodes are elsewhere than before."""
@@ -103,18 +103,20 @@ class Discovery:
 
     # ---- with nobody ----
 
-    def tick(self) -> None:
+    def tick(self, replying: Mapping[str, Address]) -> None:
+        """replying: by node id, where the nodes are that reply to SWIM's probes."""
         endpoint = self._lane.endpoint
         if endpoint is None or not self._others or endpoint.hub.draining:
             return
         if self._beacon is None and not self._deaf:
             self._listen()
-        if all(endpoint.hub.link_of(node, CONTROL) is not None for node in self._others):
+        if all(node in replying or endpoint.hub.link_of(node, CONTROL) is not None for node in self._others):
             self._search.found()
             return
         reached = [endpoint.connection(node, CONTROL) for node in self._others]
         ours = Address(self._boot.ports.peers_host, self._boot.ports.peers[0])
-        known = {Address(*endpoint.way(conn).address) for conn in reached if conn is not None} | {ours}
+        known = {Address(*endpoint.way(conn).address) for conn in reached if conn is not None}
+        known |= {ours, *replying.values()}
         place = self._search.next(time.monotonic(), [one for one in self._places() if one not in known])
         if place is not None:
             endpoint.hub.seek(CONTROL, place)

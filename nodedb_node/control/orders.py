@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
@@ -61,7 +61,7 @@ class Orders:
         boot: Boot,
         membership: Membership,
         joining: JoinServer,
-        levels: Callable[[], Mapping[int, int]],
+        levels: Callable[[], Awaitable[Mapping[int, int]]],
         balancer: Callable[[], Balancer | None],
         splitting: Splits,
     ) -> None:
@@ -87,7 +87,7 @@ class Orders:
             case Remove():
                 await self._remove(order.node)
             case FinishUpgrade():
-                await self._membership.finish_upgrade(self._levels())
+                await self._membership.finish_upgrade(await self._levels())
             case Gather():
                 await self._membership.gather(order.backup, not order.ends)
             case FindPlaces():

@@ -61,7 +61,9 @@ from nodedb_node.transport.nodelane import NodeLane
 if TYPE_CHECKING:
     from nodedb_node.control.balancer import Balancer
     from nodedb_node.control.discovery import Discovery
+    from nodedb_node.control.liveness import Liveness
     from nodedb_node.control.reports import Reports
+    from nodedb_node.transport.interface import Arrival
 
 TICK_SECONDS = 1.0
 LANE_DRAIN_SECONDS = 1.0
@@ -96,6 +98,7 @@ class Control:
         self._ticks = 0
         self._reports: Reports | None = None  # with other nodes
         self._finder: Discovery | None = None  # of them
+        self._liveness: Liveness | None = None
         self._balancer: Balancer | None = None
         self._stop = asyncio.Event()
         self._tasks = set[asyncio.Task[None]]()
@@ -177,10 +180,14 @@ class Control:
         if self._reports is None:
             self._look_at_leaders(asyncio.get_running_loop(), self._leaders)
             self._reports = self._exchange_reports()
-            self._balancer = self._balance(self._reports)
-        assert self._balancer is not None
+            self._reports.follow(cluster)
+            self._liveness = self._detect_failures(cluster, self._reports)
+            self._balancer = self._balance(self._reports, self._liveness)
+            self._lane.join(self._reports)
+        assert self._balancer is not None and self._liveness is not None
         self._balancer.follow()
         self._reports.follow(cluster)
+        self._liveness.follow(cluster)
         assert self._finder is not None
         self._finder.follow(cluster)
         before, self._sources.cluster = self._sources.cluster, cluster
@@ -205,7 +212,7 @@ class Control:
         task.add_done_callback(self._tasks.discard)
 
     def _exchange_reports(self) -> Reports:
-        """The nodes tell each other how they are, from now on."""
+        """The nodes can ask each other how they are, from now on."""
         from nodedb_node.control.discovery import Discovery
         from nodedb_node.control.reports import Reports  # with it comes what a node that is alone never needs
         from nodedb_node.rpc.messages import Type
@@ -214,14 +221,22 @@ class Control:
         found = Reports(self._boot.node_id, self._finder.ask)
         self._sources.reports = found.fresh
         self._lane.answers[Type.NODE_REPORT] = self._report
-        self._lane.join(found)
         return found
 
-    def _balance(self, found: Reports) -> Balancer:
+    def _detect_failures(self, cluster: Cluster, found: Reports) -> Liveness:
+        from nodedb_node.control.liveness import Liveness
+
+        liveness = Liveness(self._boot, cluster, self._catalog.security(), found.is_older)
+        self._lane.share, found.opening = liveness.open, liveness.check
+        self._sources.members, self._sources.datagram_refusals = liveness.members, liveness.refusals
+        return liveness
+
+    def _balance(self, found: Reports, liveness: Liveness) -> Balancer:
         """This node takes part in placement from now on."""
         from nodedb_node.control.balancer import Balancer
 
-        balancer = Balancer(self._boot.config.placement, self._membership, found, self._holdings, self._own_report)
+        limits = self._boot.config.placement
+        balancer = Balancer(limits, self._membership, found, liveness, self._holdings, self._own_report)
         self._sources.placement = balancer.summary
         self._has_peers.set()
         return balancer
@@ -243,12 +258,23 @@ class Control:
         own = next((node.report for node in self._document(usage=False).nodes if node.here), None)
         return replace(own or Report(), holdings=self._holdings())
 
-    def _report(self, _: object) -> bytes:
+    def _report(self, request: Arrival) -> bytes:
         """How this node is, for another one."""
-        return reports.encode(self._own_report())
+        assert self._reports is not None and self._balancer is not None
+        self._reports.asked_by(request.peer)
+        if request.body:
+            self._balancer.adopt(reports.decode_measured(request.body))
+        return reports.encode(replace(self._own_report(), blocked=self._balancer.blocked))
 
-    def _levels(self) -> dict[int, int]:
+    async def _fetch_reports(self, only_moves: bool) -> None:
+        cluster = self._membership.cluster
+        if self._reports and self._liveness and cluster and (cluster.moves or not only_moves):
+            await self._reports.glance(self._liveness.dead())
+
+    async def _levels(self) -> dict[int, int]:
         """The highest level that each node's version understands, by number; nodes that do not answer are left out."""
+        if self._reports is not None:
+            await self._reports.refresh()
         return {node.number: node.report.level for node in self._document(usage=False).nodes if node.report}
 
     async def _certify(self, node: Node, request: bytes, sealing_key: bytes) -> tuple[bytes, dict[bytes, bytes]]:
@@ -336,6 +362,7 @@ class Control:
             enter=Door(self._boot.door_fds[0]).enter,
             only_tls=self._boot.config.clients.tls == "only",
             placement=self._overview,
+            fetch=self._fetch_reports,
         )
 
     def _document(self, *, usage: bool = True) -> Document:
@@ -352,14 +379,14 @@ class Control:
             self._memory.beat(boottime_us())
             self._sources.peers = self._peers.tick(wall_s())
             self._lane.tick()
-            if self._finder is not None:
-                self._finder.tick()
+            if self._reports and self._liveness and self._finder:
+                self._reports.tick()
+                self._liveness.tick()
+                self._finder.tick(self._liveness.replying())
             self._server.look()
             self._splitting.look()
             if self._ticks % SAMPLE_TICKS == 0:
                 self._sample()
-                if self._reports is not None:
-                    self._reports.ask()
             self._ticks += 1
             await asyncio.sleep(TICK_SECONDS)
 
@@ -377,6 +404,8 @@ class Control:
         end = time.monotonic() + LANE_DRAIN_SECONDS
         while not self._lane.drained and time.monotonic() < end:
             await asyncio.sleep(LANE_LOOK_SECONDS)
+        if self._liveness is not None:
+            self._liveness.close()
         self._lane.close()
 
     async def _workers_gone(self) -> None:

@@ -1,7 +1,10 @@
-"""The other nodes' reports about themselves: their control processes are asked every few seconds.
+"""The other nodes' reports about themselves, and the lanes between control processes that carry them.
 
-Invariant: whoever does not answer, or whose answer is old, is not spoken of; nothing waits for it. World file: the lane
-of this process, the clock.
+A node asks for reports when the planner or an operator needs them. The lane opens for that, and closes when neither
+side has used it for a few seconds. Nodes of a version without SWIM keep their lanes, and are asked regularly.
+
+Invariant: a node that does not answer, or whose answer is old, has no report, and delays a caller only for a moment.
+World file: the lane of this process, the clock.
 """
 
 from __future__ import annotations
@@ -9,103 +12,212 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field
 
 import msgspec
 
 from nodedb_node.ids import CONTROL, NodeId
+from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.rpc import reports
 from nodedb_node.rpc.frame import Kind
 from nodedb_node.rpc.messages import Type
 from nodedb_node.rpc.reports import Report
 from nodedb_node.rpc.status import AnyStatus
+from nodedb_node.transport.hub import Hub
 from nodedb_node.transport.interface import Address, Answer, Arrival, Full, Message, PeerDown, PeerUp, Transport
 
 CALL_MS = 2_000
 REFRESH_S = 1.0  # a node that hangs delays nobody for longer
-FRESH_S = 15.0  # three questions
+OPENING_S = 2.0  # likewise, for a lane to open and the first answer
+LINGER_S = 6.0  # an unused lane stays open
+INTRODUCE_S = 60.0  # how long a node tries to reach another after one of them has a new address
+POLL_S = 5.0  # for older versions; a status also shows reports of this age without waiting
+AGAIN_S = 1.0  # between two requests that a status causes
+FRESH_S = 15.0
+NEVER = float("-inf")
+
+
+@dataclass
+class _Peer:
+    node: NodeId
+    address: Address
+    level: int = levels.UNTOLD  # as it told last
+    up: bool = False
+    dialled: bool = False  # the transport keeps the lane open
+    opened_s: float = NEVER  # when a caller began to need the lane
+    wanted_s: float = NEVER  # when a caller needed it last
+    used_s: float = NEVER  # when the lane came up, or the peer asked
+    introduce_until_s: float = NEVER
+    asked_s: float = NEVER
+    heard_s: float = NEVER
+    report: Report | None = None
+    body: bytes = b""  # of the next request
+    waiting: list[asyncio.Future[None]] = field(default_factory=list)  # for the lane, and then an answer
 
 
 class Reports:
-    """transport.nodelane.Members of a control process; `ask` is called every few seconds."""
+    """transport.nodelane.Members of a control process; `tick` is called every second."""
 
     def __init__(self, node_id: str, reached: Callable[[NodeId], None]) -> None:
-        """reached: called with each node that is asked."""
+        """reached: called with each node whose lane opens, and regularly with those of older versions."""
         self._own, self._reached = node_id, reached
-        self._places: dict[NodeId, Address] = {}
-        self._up = set[NodeId]()
-        self._heard: dict[NodeId, tuple[float, Report]] = {}
-        self._transport: Transport | None = None
+        self.opening: Callable[[NodeId], None] = lambda _: None  # called when a report has to wait for a lane
+        self._peers: dict[NodeId, _Peer] = {}
+        self._level = levels.UNTOLD
+        self._hub: Hub | None = None
 
     def follow(self, cluster: Cluster) -> None:
         """These are the nodes from now on."""
-        before = self._places
-        self._places = {
-            NodeId(node.node_id): Address(node.host, node.peers) for node in cluster.nodes if node.node_id != self._own
-        }
-        for gone in before.keys() - self._places.keys():
-            self._heard.pop(gone, None)
-            if self._transport is not None:
-                self._transport.forget(gone)
-        self._meet()
+        self._level = cluster.level
+        listed = {NodeId(node.node_id): Address(node.host, node.peers) for node in cluster.nodes}
+        del listed[NodeId(self._own)]
+        for gone in self._peers.keys() - listed.keys():
+            del self._peers[gone]
+            if self._hub is not None:
+                self._hub.forget(gone)
+        for node, address in listed.items():
+            peer = self._peers.get(node)
+            if peer is None:
+                self._peers[node] = _Peer(node, address)
+                if (
+                    self._hub is not None and self._hub.link_of(node, CONTROL) is not None
+                ):  # it was faster than the list
+                    self.on_peer(PeerUp(node, CONTROL, 0))
+            elif peer.address != address:
+                peer.address = address
+                self._introduce(peer)
+        self.tick()
 
     def opened(self, transport: Transport, defer: object) -> None:
-        self._transport = transport
-        self._meet()
+        """A node that starts may have a new address, so it reaches every other node once."""
+        assert isinstance(transport, Hub)
+        self._hub = transport
+        for peer in self._peers.values():
+            self._introduce(peer)
 
-    def _meet(self) -> None:
-        if self._transport is not None:
-            for node, address in self._places.items():
-                self._transport.meet(node, CONTROL, address)
+    def is_older(self, node: str) -> bool:
+        """Whether the node may run a version without SWIM."""
+        return max(self._level, self._peers[NodeId(node)].level) < levels.SWIM
+
+    # ---- lanes ----
+
+    def tick(self) -> None:
+        now = time.monotonic()
+        for peer in self._peers.values():
+            older = self.is_older(peer.node)
+            if older or now < max(peer.wanted_s + LINGER_S, peer.introduce_until_s):
+                if not peer.dialled:
+                    self._dial(peer)
+            elif self._hub is not None and (now >= peer.used_s + LINGER_S if peer.up else peer.dialled):
+                peer.dialled = False
+                self._hub.part(peer.node, CONTROL)
+            if older and peer.up and now >= peer.asked_s + POLL_S:
+                self._ask(peer)
+                self._reached(peer.node)
+
+    def _introduce(self, peer: _Peer) -> None:
+        if not peer.up:
+            peer.introduce_until_s = time.monotonic() + INTRODUCE_S
+        self._dial(peer)
+
+    def _dial(self, peer: _Peer) -> None:
+        if self._hub is not None:
+            peer.dialled = True
+            self._hub.meet(peer.node, CONTROL, peer.address)
+
+    def _want(self, peer: _Peer, now: float) -> None:
+        if not peer.dialled:
+            peer.opened_s = now
+            self._dial(peer)
+        if not peer.up and now >= peer.wanted_s + LINGER_S:
+            self.opening(peer.node)
+        peer.wanted_s = now
 
     def on_frame(self, arrival: Arrival) -> bool:
         """Nothing comes unasked."""
         return False
 
     def on_peer(self, event: PeerUp | PeerDown) -> None:
-        if event.lane != CONTROL:
+        peer = self._peers.get(event.peer)
+        if peer is None or event.lane != CONTROL:
             return
-        if isinstance(event, PeerUp):
-            self._up.add(event.peer)
-            self._ask(event.peer)
-        else:
-            self._up.discard(event.peer)
+        peer.up, peer.report = isinstance(event, PeerUp), None
+        if peer.up:
+            peer.used_s, peer.introduce_until_s = time.monotonic(), NEVER
+            if self._level < levels.SWIM or peer.used_s < peer.wanted_s + LINGER_S:  # it may have been rolled back
+                self._ask(peer)
+            self._reached(peer.node)
 
-    def ask(self) -> None:
-        """Everybody who can be reached."""
-        for node in self._up & self._places.keys():
-            self._ask(node)
+    def asked_by(self, node: NodeId) -> None:
+        """That node uses the lane."""
+        if peer := self._peers.get(node):
+            peer.used_s = time.monotonic()
 
-    def _ask(self, node: NodeId) -> None:
-        if self._transport is not None:
-            self._call(self._transport, node)
-            self._reached(node)
+    # ---- reports ----
 
-    async def refresh(self, nodes: Collection[str] | None = None) -> None:
-        """Asks these nodes now, or all of them, and waits a moment for their answers."""
-        asked = [node for node in self._up & self._places.keys() if nodes is None or node in nodes]
-        if asked and self._transport is not None:
-            await asyncio.wait([self._call(self._transport, node) for node in asked], timeout=REFRESH_S)
+    async def refresh(
+        self, nodes: Collection[str] | None = None, body: bytes = b"", absent: Collection[str] = ()
+    ) -> None:
+        """Asks these nodes now, or all of them, and waits a moment for their answers. body: what the requests carry.
+        absent: nodes whose lanes are not worth waiting for."""
+        peers = [peer for peer in self._peers.values() if nodes is None or peer.node in nodes]
+        for peer in peers:
+            peer.body = body or peer.body
+        await self._gather(peers, absent)
 
-    def _call(self, transport: Transport, node: NodeId) -> asyncio.Future[None]:
-        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    async def glance(self, absent: Collection[str]) -> None:
+        """As `refresh`, for callers that come often: it waits only for nodes without a recent report."""
+        now, lacking = time.monotonic(), []
+        for peer in self._peers.values():
+            if peer.report is None or now >= peer.heard_s + POLL_S:
+                lacking.append(peer)
+            elif now >= peer.asked_s + AGAIN_S:
+                self._want(peer, now)
+                self._ask(peer)
+        await self._gather(lacking, absent)
 
-        def ended(end: Answer | AnyStatus) -> None:
-            self._answered(node, end)
-            done.set_result(None)
+    async def _gather(self, peers: list[_Peer], absent: Collection[str]) -> None:
+        loop, now = asyncio.get_running_loop(), time.monotonic()
+        answers, wait_s = [], 0.0
+        for peer in peers:
+            self._want(peer, now)
+            left_s = REFRESH_S if peer.up else 0.0 if peer.node in absent else peer.opened_s + OPENING_S - now
+            if left_s > 0:
+                answers.append(loop.create_future())
+                peer.waiting.append(answers[-1])
+                wait_s = max(wait_s, left_s)
+            if peer.up:
+                self._ask(peer)
+        if answers:
+            await asyncio.wait(answers, timeout=wait_s)
+        for peer in peers:
+            peer.waiting = [one for one in peer.waiting if one not in answers]
 
-        if isinstance(transport.call(node, CONTROL, Kind.QUERY, Message(Type.NODE_REPORT, b""), CALL_MS, ended), Full):
-            done.set_result(None)
-        return done
+    def _ask(self, peer: _Peer) -> None:
+        assert self._hub is not None, "a lane has been up"
+        waiting, request = peer.waiting, Message(Type.NODE_REPORT, peer.body)
+        peer.waiting, peer.body, peer.asked_s = [], b"", time.monotonic()
 
-    def _answered(self, node: NodeId, end: Answer | AnyStatus) -> None:
-        if isinstance(end, Answer) and node in self._places:
-            try:
-                self._heard[node] = time.monotonic(), reports.decode(end.body)
-            except msgspec.DecodeError:
-                self._heard.pop(node, None)  # of a version that we do not understand
+        def ended(end: Answer | AnyStatus | Full) -> None:
+            if isinstance(end, Answer):
+                _store(peer, end.body)
+            for one in waiting:
+                one.set_result(None)
+
+        if isinstance(taken := self._hub.call(peer.node, CONTROL, Kind.QUERY, request, CALL_MS, ended), Full):
+            ended(taken)
 
     def fresh(self) -> Mapping[str, Report]:
         """By node id, of those that answered lately."""
         since = time.monotonic() - FRESH_S
-        return {node: report for node, (at, report) in self._heard.items() if at > since and node in self._up}
+        return {peer.node: peer.report for peer in self._peers.values() if peer.report and peer.heard_s > since}
+
+
+def _store(peer: _Peer, body: bytes) -> None:
+    try:
+        peer.report = reports.decode(body)
+    except msgspec.DecodeError:
+        peer.report = None  # of a version that we do not understand
+    else:
+        peer.heard_s, peer.level = time.monotonic(), peer.report.level

@@ -29,6 +29,7 @@ SERIES_SLICES = 8  # leaders that answer TS.MRANGE and its kin a slice at a time
 GATHERING = 7  # nodes that follow every group for a while: placement.py
 REPAIRS: int = lib.ND_LEVEL_REPAIRS  # of damaged keys: csrc/groups/damage.h
 PLACES = 8  # the list of members says where each group is, and groups split: placement/table.py
+SWIM = 8  # nodes that detect failures by datagrams, and ask for reports only when they need them: control/liveness.py
 SQL_COLUMNS = 8  # columns with a unit, or with capitals in an unquoted name: workers/sql/table.py
 SQL_PAUSES = 8  # sequencers that pause for the snapshot of a query: workers/sql/isolation.py
 TIMED = 6  # entries that name the time by which they judge expiry: csrc/groups/entry_time.h

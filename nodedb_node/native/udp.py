@@ -65,6 +65,7 @@ class Udp:
         self._watch.register(sock.fileno(), select.EPOLLIN)
         self._datagrams = ffi.new("nd_udp_datagram[]", lib.ND_UDP_RECV_MAX)
         self._from = ffi.new("nd_udp_addr[]", lib.ND_UDP_RECV_MAX)
+        self._diverted = ffi.new("uint8_t[]", lib.ND_UDP_DIVERTED_BYTES_MAX)
         self._addresses: dict[Address, Any] = {}
         self._names: dict[bytes, Address] = {}
 
@@ -101,6 +102,16 @@ class Udp:
                 last = one.sender
                 address = self._name(self._from[last])
             found.append((ffi.buffer(one.data, one.len)[:], address))
+        return found
+
+    def divert(self, prefix: bytes) -> None:
+        """From now on datagrams that begin like this are kept for `diverted`, whoever receives on the socket."""
+        _check(lib.nd_udp_divert(self._handle, prefix, len(prefix)))
+
+    def diverted(self) -> list[tuple[bytes, Address]]:
+        found = []
+        while size := lib.nd_udp_diverted(self._handle, self._diverted, self._from):
+            found.append((ffi.buffer(self._diverted, size)[:], self._name(self._from[0])))
         return found
 
     def send(self, to: Address, data: bytes, segment: int) -> int:

@@ -19,6 +19,7 @@ from nodedb_node.placement.shares import Cost, Shares, Worker
 from nodedb_node.placement.survey import Group, Survey
 from nodedb_node.placement.table import Step
 from nodedb_node.routing.partition import VSHARDS
+from nodedb_node.rpc.reports import Measured
 
 SMOOTH = 0.1  # the weight of the newest window
 WINDOWS = 6  # in a row, in which a worker must be busy
@@ -60,6 +61,21 @@ class Meter:
     @property
     def hot(self) -> list[Worker]:
         return [worker for worker, windows in self._busy_windows.items() if windows >= WINDOWS]
+
+    def measured(self) -> Measured:
+        """Its state, for the meter of another node."""
+        return Measured(
+            costs={group: cost for group, cost in self.costs.items() if any(cost)},
+            busy=tuple((*worker, windows) for worker, windows in self._busy_windows.items()),
+            rates={vshard: rate for vshard, rate in enumerate(self._rates) if rate},
+            ranges=tuple(self._ranges),
+        )
+
+    def adopt(self, measured: Measured) -> None:
+        self.costs = {group: Cost(*cost) for group, cost in measured.costs.items()}
+        self._busy_windows = Counter({(node, worker): windows for node, worker, windows in measured.busy})
+        self._rates = [measured.rates.get(vshard, 0.0) for vshard in range(VSHARDS)]
+        self._ranges = list(measured.ranges)
 
     def follow(self, cluster: Cluster) -> None:
         """Divides the cost of each group that has split among its parts, by their commands."""

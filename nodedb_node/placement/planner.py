@@ -109,7 +109,7 @@ def _fault(shares: Shares, group: Group, zones: set[str]) -> tuple[int, Cause, s
     for node in holders:
         if node not in hosts:
             return node, Cause.REPAIR, f"node {node} was removed"
-        if group.state is not None and node in group.state.lost:
+        if node in shares.survey.lost:
             return node, Cause.REPAIR, f"node {node} is lost"
     for node in holders:
         if not hosts[node].staying:

@@ -7,7 +7,7 @@ members.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from nodedb_node.membership.cluster import Cluster, Intent, Node
@@ -24,10 +24,11 @@ class Host(NamedTuple):
     bounds: tuple[int, ...]
     staying: bool
     holdings: Holdings | None
+    suspect: bool = False  # SWIM suspects it, or calls it dead
 
     @property
     def serves(self) -> bool:
-        return self.holdings is not None and self.holdings.serves
+        return self.holdings is not None and self.holdings.serves and not self.suspect
 
 
 class Group(NamedTuple):
@@ -65,11 +66,7 @@ class Survey(NamedTuple):
     cluster: Cluster
     hosts: Mapping[int, Host]
     groups: tuple[Group, ...]
-
-    @property
-    def lost(self) -> frozenset[int]:
-        """Nodes that some leader has not reached for `replace_after_s`."""
-        return frozenset(node for group in self.groups if group.leader and group.state for node in group.state.lost)
+    lost: frozenset[int] = frozenset()  # nodes whose copies are to be replaced
 
     def misplaced(self) -> list[int]:
         """Groups whose members or leader are not yet those that are wanted."""
@@ -82,9 +79,12 @@ def _is_led_as_wanted(group: Group, wanted: int) -> bool:
     return group.leader == wanted or (group.state is not None and wanted not in group.state.voters)
 
 
-def survey(cluster: Cluster, reports: Mapping[int, Holdings]) -> Survey:
+def survey(
+    cluster: Cluster, reports: Mapping[int, Holdings], suspect: Collection[int] = (), lost: Collection[int] = ()
+) -> Survey:
     """reports: by node number, of the nodes that answered lately."""
     hosts = {node.number: _host(cluster, node, reports.get(node.number)) for node in cluster.nodes}
+    hosts |= {number: hosts[number]._replace(suspect=True) for number in suspect}
     newest: dict[int, tuple[int, GroupState]] = {}
     for number, holdings in reports.items():
         for state in holdings.groups:
@@ -97,7 +97,7 @@ def survey(cluster: Cluster, reports: Mapping[int, Holdings]) -> Survey:
         leader = node if found is not None and found.leads else 0
         in_place = leader != 0 and found is not None and _has_wanted_members(cluster, found)
         groups.append(Group(number, first, last, leader, found, in_place))
-    return Survey(cluster, hosts, tuple(groups))
+    return Survey(cluster, hosts, tuple(groups), frozenset(lost))
 
 
 def _host(cluster: Cluster, node: Node, holdings: Holdings | None) -> Host:

@@ -47,7 +47,6 @@ class GroupState(Struct, frozen=True, kw_only=True, omit_defaults=True):
     learners: tuple[int, ...] = ()
     changing: bool = False  # a change of members is not complete
     catching_up: tuple[Learner, ...] = ()
-    lost: tuple[int, ...] = ()  # nodes that have been silent for `replace_after_s`, members or not
     refusal: str = ""  # why Raft refuses the next change of members
     bytes: tuple[int, ...] = ()  # by vShard, from the group's first one
     commands_per_second: tuple[int, ...] = ()  # likewise
@@ -98,6 +97,18 @@ class Report(Struct, frozen=True, kw_only=True):
     level: int = levels.UNTOLD  # the highest that its version understands
     clock_ahead_ms: int = 0  # of the median of the nodes' clocks; negative: behind it
     holdings: Holdings | None = None  # None from older versions, and in the status document
+    blocked: dict[int, str] = {}  # only from the planner's node: by group, what its move waits for
+
+
+class Measured(Struct, frozen=True):
+    """What the planner has learned over time. Once in a window its requests for reports carry this, so that any node
+    can show the plan or take over."""
+
+    costs: dict[int, tuple[float, float]] = {}  # by group: the cores that it takes at its leader and at a follower
+    busy: tuple[tuple[int, int, int], ...] = ()  # node, worker, and the windows in a row in which it was busy
+    down_s: dict[int, float] = {}  # by node, how long it has reported that a worker does not serve
+    rates: dict[int, float] = {}  # by vShard: smoothed commands a second
+    ranges: tuple[tuple[int, int], ...] = ()  # the first and last vShard of the groups that `costs` is for
 
 
 _decoder = msgspec.msgpack.Decoder(Report)
@@ -105,6 +116,14 @@ _decoder = msgspec.msgpack.Decoder(Report)
 
 def encode(report: Report) -> bytes:
     return msgspec.msgpack.encode(report)
+
+
+def encode_measured(measured: Measured) -> bytes:
+    return msgspec.msgpack.encode(measured)
+
+
+def decode_measured(raw: bytes) -> Measured:
+    return msgspec.msgpack.decode(raw, type=Measured)
 
 
 def decode(raw: bytes) -> Report:

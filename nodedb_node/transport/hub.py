@@ -117,6 +117,15 @@ class Hub:
         found.reach.wake(self._now_us())
         self._touch(found)
 
+    def part(self, peer: NodeId, lane: Process) -> None:
+        """Undoes `meet`: the lane is dialled no more, and its session ends in order. The peer may dial again."""
+        found = self._lanes.get((peer, lane))
+        if found is not None:
+            found.address = None
+            if found.link is not None:
+                self.replace(found.link)
+            self._forget_stranger(found)
+
     def seek(self, lane: Process, address: Address) -> None:
         """Dial whoever is there, once: a session with a lane of this number that is not reached yet stays."""
         link = self.new_link()

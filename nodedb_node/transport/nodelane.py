@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from nodedb_node import __version__, log
 from nodedb_node.errors import StartError
 from nodedb_node.host.boot import Boot
-from nodedb_node.ids import ClusterId, NodeId, Process
+from nodedb_node.ids import CONTROL, ClusterId, NodeId, Process
 from nodedb_node.metadata.limits import SESSIONS_RENEWED_S
 
 if TYPE_CHECKING:
@@ -178,7 +178,10 @@ class NodeLane:
             self._members.on_peer(event)
         why = getattr(event, "why", None)
         what = "peer up" if why is None else "peer down"
-        log.info(what, peer=event.peer, lane=event.lane, generation=event.generation, why=why or "-")
+        on_demand = self._boot.process == CONTROL and event.lane == CONTROL
+        (log.debug if on_demand else log.info)(
+            what, peer=event.peer, lane=event.lane, generation=event.generation, why=why or "-"
+        )
 
     def _keep_up(self, endpoint: Endpoint) -> None:
         assert self.credentials is not None

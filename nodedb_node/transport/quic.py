@@ -117,6 +117,7 @@ class Endpoint:
         self._lines = LineRate()
         self._closed = False
         self._deferred: list[Callable[[], None]] = []
+        self._on_datagram: Callable[[bytes, Address], None] | None = None
         self._names = Names(loop, udp.address[0])
         self.carrier = (make or best())(udp, credentials.reset_key(), self)
         self.table: Any = self.carrier.table() or ffi.new("nd_carrier *")  # the carrier's functions, if they are in C
@@ -133,6 +134,20 @@ class Endpoint:
         return self.udp.fileno()
 
     # ---- the owner's side ----
+
+    def listen(self, prefix: bytes, on_datagram: Callable[[bytes, Address], None]) -> None:
+        """Another protocol shares the socket: it gets the datagrams with this prefix, unchecked."""
+        self.udp.divert(prefix)
+        self._on_datagram = on_datagram
+
+    def send_datagram(self, address: Address, datagram: bytes) -> None:
+        """Outside of any connection. It is lost if the host's name cannot be looked up."""
+
+        def found(host: str, _: str) -> None:
+            if host and not self._closed:
+                self.udp.send((host, address.port), datagram, len(datagram))
+
+        self._names.find(address.host, found)
 
     def soon(self) -> None:
         """Something was given to the hub: a turn is needed."""
@@ -259,6 +274,9 @@ class Endpoint:
                 self.carrier.tell(*told)
             elif read:
                 self.carrier.read()
+            if self._on_datagram is not None:
+                for datagram, source in self.udp.diverted():
+                    self._on_datagram(datagram, Address(*source))
             if now >= self._own_at:
                 self._look_at_deadlines(now)
             if hub.dirty:

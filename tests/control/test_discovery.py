@@ -93,7 +93,7 @@ def find_each_other(stage: QuicStage, hosts: Sequence[Host]) -> None:
 
     def whole() -> bool:
         for host in hosts:
-            host.finder.tick()
+            host.finder.tick({})
         pairs = itertools.permutations(hosts, 2)
         return all(one.player.transport.link_of(other.player.node_id, CONTROL) is not None for one, other in pairs)
 

@@ -81,6 +81,15 @@ def test_a_lost_zone_is_replaced_and_filled_again_when_it_returns():
     assert set(world.zones()) == {3} and spread(world.held(), world) == 0
 
 
+def test_no_copy_goes_to_a_suspect_and_none_is_taken_from_it():
+    world = World("     ", groups=16)
+    world.settle()
+    held = world.held()[4]
+    world.suspect, world.lost = {4}, {5}
+    steps = world.settle()
+    assert steps and all(step.source == 5 and step.target != 4 for step in steps) and world.held()[4] == held
+
+
 def test_a_drain_waits_for_the_busy_node_of_the_right_zone():
     world = World("abcab", groups=16)
     world.settle()

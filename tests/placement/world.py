@@ -30,7 +30,7 @@ class World:
     def __init__(self, zones, groups=8, workers=1, sizes=None):
         self.now_s, self.meter = 1_000_000, Meter()
         self.sizes = sizes or {}
-        self.silent, self.lost = set(), set()
+        self.silent, self.suspect, self.lost = set(), set(), set()
         self.foreign_bytes, self.group_bytes = Counter(), Counter()
         self.rates = Counter()  # reads a second, by vShard
         first = tuple(node(number, zone.strip()) for number, zone in enumerate(zones[:3], 1))
@@ -59,19 +59,20 @@ class World:
     def survey(self, states=None):
         """states: by group, what its leader reports instead of the planned members."""
         held = {one.number: [] for one in self.cluster.nodes if one.number not in self.silent | self.lost}
-        used, lost = Counter(self.foreign_bytes), tuple(self.lost)
+        used = Counter(self.foreign_bytes)
         ranges = self.cluster.ranges()
         for group, place in enumerate(self.cluster.places):
             up = [number for number in place.holders if number in held]
             used.update(dict.fromkeys(up, self.group_bytes[group]))
             if 2 * len(up) > len(place.holders):
                 size = (self.group_bytes[group],)
-                state = GroupState(group=group, term=1, leads=True, voters=place.holders, lost=lost, bytes=size)
+                state = GroupState(group=group, term=1, leads=True, voters=place.holders, bytes=size)
                 if self.rates:
                     first, last = ranges[group]
                     state = replace(state, commands_per_second=tuple(self.rates[v] for v in range(first, last + 1)))
                 held[place.leader if place.leader in up else up[0]].append((states or {}).get(group, state))
-        found = survey(self.cluster, {number: holdings(groups, used[number]) for number, groups in held.items()})
+        told = {number: holdings(groups, used[number]) for number, groups in held.items()}
+        found = survey(self.cluster, told, self.suspect, self.lost)
         for number, size in self.sizes.items():
             found.hosts[number] = found.hosts[number]._replace(bounds=tuple(range(0, 1024, 1024 // size)))
         return found

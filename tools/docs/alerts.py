@@ -42,6 +42,8 @@ ALERTS = (
         "NodedbNoSpareNode", "{groups_without_spare} > 0", 15, "warning",
         "losing one more node would stop writes to {{ $value }} groups",
     ),
+    Alert("NodedbNodeDead", '{nodes}{{state="dead"}} > 0', 2, "warning", "{{ $value }} nodes of the cluster are down"),
+    Alert("NodedbLinkCut", "{nodes_indirect} > 0", 10, "warning", "{{ $value }} living nodes cannot be reached"),
     Alert("NodedbMoveStuck", "{moves_blocked} > 0", 5, "warning", "{{ $value }} moves of groups are blocked"),
     Alert("NodedbMovesUndone", "{moves_undone_recently} > 2", 0, "warning", "moves of groups keep being undone"),
     Alert(

@@ -87,7 +87,7 @@ class Reconciler:
             elif not self._log.busy:
                 self._led.setdefault(group, self._loop.time())
                 done += self._step_of(group, raft, lost, absent)
-        self.reporter.report(self.cluster, self._groups, lost, self._said)
+        self.reporter.report(self.cluster, self._groups, self._said)
         self._next.cancel()
         self._next = self._loop.call_later(LOOK_S if done else CALM_S, self._look)
 

@@ -58,23 +58,21 @@ class Reporter:
         """Control is a new process and knows nothing."""
         self._told = None
 
-    def report(
-        self, cluster: Cluster, groups: Iterable[GroupId], lost: frozenset[int], refusals: Mapping[GroupId, str]
-    ) -> None:
-        """lost: nodes that have been silent for very long; refusals: why Raft refused a group's change of members."""
+    def report(self, cluster: Cluster, groups: Iterable[GroupId], refusals: Mapping[GroupId, str]) -> None:
+        """refusals: why Raft refused a group's change of members."""
         ranges = cluster.ranges()
         vshards = {group: range(ranges[group][0], ranges[group][1] + 1) for group in groups if group < len(ranges)}
         if self._samples.keys() != vshards.keys() or time.monotonic() >= self._counters.at_s + SAMPLE_S:
             self._sample(vshards)
         held = [group for group in vshards if self._log.holds(group)]
-        states = tuple(self._state(group, lost, refusals.get(group, "")) for group in held)
+        states = tuple(self._state(group, refusals.get(group, "")) for group in held)
         voting = {state.group for state in states if state.votes}
         self._eviction.count_only(run for group, run in vshards.items() if group in voting)
         state = WorkerState(states, self._cores, self._write_share, self._forwarded, self._eviction.maxmemory)
         if state != self._told and self._send(documents.WORKER_STATE, 0, encode(state)):
             self._told = state
 
-    def _state(self, group: GroupId, lost: frozenset[int], refusal: str) -> GroupState:
+    def _state(self, group: GroupId, refusal: str) -> GroupState:
         raft = self._log.raft(group)
         index, configuration = raft.configs[-1]
         leads = raft.role is LEADER
@@ -89,7 +87,6 @@ class Reporter:
             learners=tuple(sorted(node_of(member.node) for member in configuration.learners)),
             changing=index > raft.commit or bool(configuration.outgoing),
             catching_up=tuple(self._learner(raft, peer) for peer in behind),
-            lost=tuple(sorted(lost)) if leads else (),
             refusal=refusal,
             bytes=sizes,
             commands_per_second=rates,

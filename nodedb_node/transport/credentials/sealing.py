@@ -10,7 +10,9 @@ from __future__ import annotations
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
+from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.hpke import AEAD, KDF, KEM, Suite
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 _SUITE = Suite(KEM.X25519, KDF.HKDF_SHA256, AEAD.CHACHA20_POLY1305)
 
@@ -49,6 +51,11 @@ class SealingKey:
             return _SUITE.decrypt(sealed, self._key, info=purpose)
         except (InvalidTag, ValueError) as error:
             raise SealError("a sealed secret cannot be opened with this node's key") from error
+
+    def shared_secret(self, public: bytes, purpose: bytes) -> bytes:
+        """32 bytes that only this node and the owner of `public` can compute: X25519, then HKDF-SHA256."""
+        agreed = self._key.exchange(X25519PublicKey.from_public_bytes(public))
+        return HKDF(SHA256(), 32, salt=None, info=purpose).derive(agreed)
 
     def __repr__(self) -> str:
         return "SealingKey(<secret>)"

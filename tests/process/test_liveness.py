@@ -1,0 +1,162 @@
+"""Five real nodes find out who is alive: at rest, with a cut link, under bad datagrams, and when one is lost."""
+
+# Proves: M24, M40
+
+import os
+import shutil
+import signal
+import socket
+import time
+from contextlib import contextmanager
+
+import pytest
+import redis
+
+from nodedb_node.cli.status import ask
+from nodedb_node.host.datadir import identity_of
+from nodedb_node.membership.swim.datagrams import Codec, pair_purpose
+from nodedb_node.membership.swim.messages import Kind, Message, State, Update
+from nodedb_node.transport.credentials.files import CredentialFiles
+from tests.process.node import wait_for
+from tests.process.test_upgrade import version
+from tests.transport.test_namespaces import CLONE_NEWNET, libc, run
+from tools.bench.servers import free_ports
+from tools.cluster import HOST, Local, down, run_verb
+
+pytestmark = [pytest.mark.process, pytest.mark.cluster]
+
+PERIOD_S = 0.5
+SETTINGS = {
+    "NODEDB_SWIM_PERIOD_MS": "500",
+    "NODEDB_PLACEMENT_DISK_HIGH_PERCENT": "100",
+    "NODEDB_PLACEMENT_DISK_TARGET_PERCENT": "100",
+    "NODEDB_WAL_SEGMENT_BYTES": str(20 << 20),
+}
+WAIT_S = 90
+
+
+@pytest.fixture(scope="module")
+def own_network():
+    """Whether this thread and its children have a network of their own, in which links may be cut."""
+    before = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
+    entered = bool(shutil.which("ip")) and libc.unshare(CLONE_NEWNET) == 0
+    try:
+        if entered:
+            run("ip", "link", "set", "lo", "up")
+        yield entered
+    finally:
+        assert not entered or libc.setns(before, CLONE_NEWNET) == 0
+        os.close(before)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory, own_network):
+    directory = tmp_path_factory.mktemp("cluster")
+    code = version(directory / "code", "nodedb_node/membership/cluster.py", "AFTER_S = 600", "AFTER_S = 5")
+    found = Local(str(directory), 5, 1, free_ports(700) - 100, "mtls", SETTINGS, str(code))
+    try:
+        found.up()
+        wait_for(found.is_spread, "placement to settle", WAIT_S)
+        wait_for(lambda: all_alive(found), "all nodes to know each other", WAIT_S)
+        yield found
+    finally:
+        down(found)
+
+
+def metric(cluster, node, name):
+    lines = ask(HOST, cluster.port(node, 1), path="/metrics").decode().splitlines()
+    return sum(float(line.split()[-1]) for line in lines if line.startswith(f"nodedb_{name}"))
+
+
+def all_alive(cluster):
+    return all(metric(cluster, node, 'nodes{state="alive"}') == 4 for node in cluster.numbers)
+
+
+def node_list(cluster, node):
+    return run_verb("node", "list", "--data-dir", str(cluster.data_dir(node)))
+
+
+@contextmanager
+def cut(cluster, one, other):
+    """Drops all datagrams between two nodes."""
+    ports = [f"{cluster.port(node)}:{cluster.port(node, 99)}" for node in (one, other)]
+    try:
+        for source, target in (ports, ports[::-1]):
+            run("iptables", "-A", "INPUT", "-p", "udp", "--sport", source, "--dport", target, "-j", "DROP")
+    except (RuntimeError, FileNotFoundError) as error:
+        pytest.skip(f"no firewall here: {error}")
+    try:
+        yield
+    finally:
+        run("iptables", "-F", "INPUT")
+
+
+def test_control_lanes_close_at_rest_and_open_for_a_status(cluster):
+    def sessions():
+        return sum(metric(cluster, node, 'lane_sessions{process="control"}') for node in cluster.numbers)
+
+    wait_for(lambda: sessions() <= 2 * 4, "all lanes but the planner's to close", WAIT_S)
+    wait_for(lambda: cluster.document(4).nodes_to_lose == 1, "reports of all nodes", WAIT_S)
+    assert node_list(cluster, 4).count("alive for") == 5
+
+
+def test_bad_datagrams_are_counted_and_change_nothing(cluster):
+    ids = [identity_of(str(cluster.data_dir(node))) for node in (1, 2)]
+    keys = [CredentialFiles(str(cluster.data_dir(node))).sealing_key() for node in (1, 2)]
+    secret = keys[1].shared_secret(keys[0].public, pair_purpose(ids[0].cluster_id, ids[0].node_id, ids[1].node_id))
+    slander = Message(Kind.PING, 1, 1, 1 << 60, 0, 1 << 60, (Update(3, 1 << 60, 0, State.DEAD),))
+
+    def datagram(sender, life, key):
+        codec = Codec(sender, life)
+        codec.set_secrets({1: key})
+        return codec.encode(1, slander)
+
+    bad = {
+        "forged": datagram(2, 1 << 60, bytes(32)),
+        "unknown_sender": datagram(9, 1 << 60, secret),
+        "replayed": datagram(2, 1, secret),  # genuine, but of an earlier life
+        "malformed": datagram(2, 1 << 60, secret)[:40],
+    }
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        for reason, data in bad.items():
+            name = f'swim_refusals_total{{reason="{reason}"}}'
+            before = metric(cluster, 1, name)
+            sock.sendto(data, (HOST, cluster.port(1, 3)))
+            wait_for(lambda: metric(cluster, 1, name) > before, f"a refusal as {reason}")  # noqa: B023
+    wait_for(lambda: all_alive(cluster), "all nodes to be alive")
+    assert metric(cluster, 1, 'swim_refusals_total{reason="replayed"}') == 1, "node 2's own datagrams still pass"
+
+
+def test_a_cut_link_kills_nobody_and_is_named(cluster, own_network):
+    if not own_network:
+        pytest.skip("network namespaces need root and ip")
+    deaths = [cluster.log_of(node).count("a node is dead") for node in cluster.numbers]
+    with cut(cluster, 4, 5):
+        end = time.monotonic() + 12 * PERIOD_S  # three rounds of probes
+        for node, other in ((4, 5), (5, 4)):
+            line = f"node {other} is alive, but this node cannot reach it"
+            wait_for(lambda: line in node_list(cluster, node), "the cut to be named", WAIT_S)  # noqa: B023
+        wait_for(lambda: time.monotonic() > end and all_alive(cluster), "further probes", WAIT_S)
+        assert [cluster.log_of(node).count("a node is dead") for node in cluster.numbers] == deaths
+    wait_for(lambda: not metric(cluster, 4, "nodes_indirect"), "the link to be used again", WAIT_S)
+
+
+def test_a_dead_node_is_replaced_and_alive_again_after_a_restart(cluster):
+    with redis.Redis(port=cluster.port(2)) as one:
+        one.mset({f"key{n}": n for n in range(100)})
+    assert any(5 in row.voters for row in cluster.overview(2).groups)
+    cluster.signal(5, signal.SIGKILL)
+    wait_for(lambda: all(metric(cluster, node, 'nodes{state="dead"}') for node in range(1, 5)), "its death", WAIT_S)
+    listed = node_list(cluster, 2)
+    assert "dead for" in listed and "node 5 is down" in listed
+
+    def replaced():
+        found = cluster.overview(2)
+        return found.status.settled and all(len(row.voters) == 3 and 5 not in row.voters for row in found.groups)
+
+    wait_for(replaced, "its copies to be rebuilt", WAIT_S)
+    assert any("node 5 is lost" in cluster.log_of(node) for node in range(1, 5))
+    cluster.spawn(5)
+    wait_for(lambda: not cluster.unready(5).startswith("does not") and all_alive(cluster), "its return", WAIT_S)
+    with redis.Redis(port=cluster.port(2)) as one:
+        assert one.mget([f"key{n}" for n in range(100)]) == [b"%d" % n for n in range(100)]
