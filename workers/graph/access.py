@@ -127,8 +127,6 @@ class Host(Protocol):
     def check_deadline(self) -> None:
         """Raises GraphError("Query timed out") once the query's time is over. Called for each batch."""
 
-    def seconds_left(self) -> float: ...
-
     def now_ms(self) -> int:
         """Unix time."""
 

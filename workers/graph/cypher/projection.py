@@ -130,7 +130,7 @@ def _check_grouped(tree: syntax.Tree, grouped: Scope, before: Scope) -> None:
         return
     if isinstance(tree, Variable | syntax.NodePattern | syntax.EdgePattern):
         name = tree.name if isinstance(tree, Variable) else tree.variable
-        if name in before and name not in grouped:
+        if (name in before or tree in before.computed) and name not in grouped:
             raise GraphError(f"'{name}' is used beside an aggregate but is not a grouping key; add it as a column")
     for child in syntax.children(tree):
         _check_grouped(child, grouped, before)
