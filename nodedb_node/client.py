@@ -1,9 +1,10 @@
-"""A small blocking Redis client, for the verbs that read or write keys. World file: one connection."""
+"""A small blocking Redis client, for verbs and sidecar processes. World file: one connection."""
 
 from __future__ import annotations
 
 import socket
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -33,9 +34,21 @@ def command(*arguments: bytes) -> bytes:
 class Connection:
     """A connection that speaks RESP2."""
 
-    def __init__(self, host: str, port: int) -> None:
-        self._socket = socket.create_connection((host, port), timeout=PATIENCE_S)
+    def __init__(self, connected: socket.socket) -> None:
+        self._socket = connected
+        self._socket.settimeout(PATIENCE_S)
         self._file = self._socket.makefile("rb")
+
+    @classmethod
+    def to(cls, host: str, port: int) -> Connection:
+        return cls(socket.create_connection((host, port), timeout=PATIENCE_S))
+
+    def close(self) -> None:
+        """A thread that waits for a reply gets an error."""
+        with suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
+        self._file.close()
+        self._socket.close()
 
     def run(self, commands: bytes, count: int) -> list[bytes]:
         """Sends encoded commands, and returns the first line of each reply."""

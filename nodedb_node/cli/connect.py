@@ -16,7 +16,7 @@ def connect(
     host, port = parse(address, option) if address else (clients.bind or "127.0.0.1", clients.port)
     password = _password(password_file) if password_file else None
     try:
-        connection = Connection(host, port)
+        connection = Connection.to(host, port)
         if password is not None:
             connection.must(b"AUTH", user.encode(), password)
     except OSError as error:

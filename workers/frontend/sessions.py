@@ -361,7 +361,7 @@ class Sessions:
         self.rules = Rules(host.engine, self.call, host.boot.groups, workers)
         self.cold = Cold(host, self.call, self._go_on)
         tables = sql.Tables(host.access, self.sql, self.indexes)
-        self.sql.visible, self.sql.declare = tables.visible, tables.declare
+        self.sql.visible, self.sql.declare, self.sql.may_write = tables.visible, tables.declare, tables.may_write
         host.access.on_deleted = self.sql.user_deleted
         self.sql.sequencer = SequencerEngine(host.engine, self.flush)
         self.sql.enter = partial(enter, host.access, clients.protected_mode)

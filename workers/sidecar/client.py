@@ -19,7 +19,7 @@ def _door(fd: int) -> socket.socket:
 
 
 def connect(begin: Begin) -> socket.socket:
-    """A new blocking connection, for a process that workers/sidecar/on_demand.py has started. Any thread may call it.
+    """A new blocking connection, for a process that was given a door. Any thread may call it.
     If the worker has no room for another client, the connection ends at once. Raises OSError."""
     own, other = socket.socketpair()
     with other:

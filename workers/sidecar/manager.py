@@ -19,9 +19,11 @@ import msgspec
 from nodedb_node import log
 from nodedb_node.host.boot import Boot
 from nodedb_node.membership import levels
+from nodedb_node.native.engine import Engine
 from nodedb_node.native.feed import FeedEngine
 from nodedb_node.native.index import PLACES
 from nodedb_node.native.page import Page
+from workers.sidecar.acceptor import Acceptor
 from workers.sidecar.link import ENDED, Link, Refused
 from workers.sidecar.memory import SidecarMemory
 from workers.sidecar.spawn import spawn
@@ -42,6 +44,7 @@ class Host(Protocol):
     """The part of the worker that such processes need."""
 
     boot: Boot
+    engine: Engine
     loop: asyncio.AbstractEventLoop
     page: Page
     sidecar_memory: SidecarMemory
@@ -71,6 +74,7 @@ class Program(NamedTuple):
     follows: str  # what its declarations are called
     unknown: str  # the error for a number that no declaration has
     base_bytes: int  # the memory that such a process takes before it holds any data
+    is_client: bool = False  # it connects to its worker: workers/sidecar/client.py
 
 
 class Waiting(NamedTuple):
@@ -98,6 +102,7 @@ class Sidecar(Generic[D]):
         self._open = opened
         self._places: dict[int, int] = {}  # of declarations, by number
         self._declared: dict[int, D] = {}  # by number
+        self._acceptor: Acceptor | None = None
         self._link: Link | None = None
         self._opened = False  # the process knows what it follows: what comes before would be lost
         self._up = asyncio.Event()  # the same
@@ -211,7 +216,10 @@ class Sidecar(Generic[D]):
         try:
             bytes_max = self._host.sidecar_memory.grant(program.name, program.base_bytes)
             on_kill = partial(setattr, link, "why")
-            pid, stream = spawn(self._host, program.module, program.name, bytes_max, program.base_bytes, on_kill)
+            if program.is_client and self._acceptor is None:
+                self._acceptor = Acceptor(self._host.loop, self._host.engine)
+            door = self._acceptor.door if self._acceptor else None
+            pid, stream = spawn(self._host, program.module, program.name, bytes_max, program.base_bytes, on_kill, door)
         except Refused as error:
             self._failed("cannot start", str(error))
         except OSError as error:

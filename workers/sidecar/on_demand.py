@@ -7,23 +7,17 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import socket
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 from nodedb_node import log
-from nodedb_node.native.engine import Engine
-from workers.sidecar import manager
+from workers.sidecar.acceptor import Acceptor
 from workers.sidecar.link import Link, Refused
+from workers.sidecar.manager import Host
 from workers.sidecar.spawn import spawn
 
-
-class Host(manager.Host, Protocol):
-    """The part of the worker that such a process needs."""
-
-    engine: Engine
+__all__ = ["Host", "OnDemand"]
 
 
 def _asks_nothing(_: bytes) -> None:
@@ -47,6 +41,7 @@ class OnDemand:
         self._host, self._module, self._kind, self._base_bytes = host, module, kind, base_bytes
         self._greeting, self._answer = greeting, answer
         self._opening: asyncio.Task[Link | Refused] | None = None
+        self._acceptor: Acceptor | None = None
         self.link: Link | None = None  # while the process runs and has answered the greeting
         self.starts = 0
 
@@ -75,33 +70,17 @@ class OnDemand:
     async def _start(self) -> Link:
         host = self._host
         bytes_max = host.sidecar_memory.grant(self._kind, self._base_bytes)
-        link = Link(self._answer, lambda _: None, lambda: self._ended(pid, door))
-        own, other = socket.socketpair(type=socket.SOCK_DGRAM)
-        with own, other:
-            on_kill = partial(setattr, link, "why")
-            pid, stream = spawn(host, self._module, self._kind, bytes_max, self._base_bytes, on_kill, other)
-            door = own.dup()
+        link = Link(self._answer, lambda _: None, lambda: self._ended(pid))
+        on_kill = partial(setattr, link, "why")
+        self._acceptor = self._acceptor or Acceptor(host.loop, host.engine)
+        pid, stream = spawn(host, self._module, self._kind, bytes_max, self._base_bytes, on_kill, self._acceptor.door)
         self.starts += 1
-        door.setblocking(False)
-        host.loop.add_reader(door.fileno(), self._adopt, door)
         await host.loop.create_unix_connection(lambda: link, sock=stream)
         await link.call(self._greeting, None)
         return link
 
-    def _adopt(self, door: socket.socket) -> None:
-        """Serves a socket that the process has sent. If there is no room for it, the process sees it close."""
-        with suppress(OSError):
-            for fd in socket.recv_fds(door, 1, 1)[1]:
-                with socket.socket(fileno=fd) as client:
-                    client.set_inheritable(False)
-                    client.setblocking(False)
-                    self._host.engine.adopt(fd, sidecar=True)
-                    client.detach()
-
-    def _ended(self, pid: int, door: socket.socket) -> None:
+    def _ended(self, pid: int) -> None:
         log.warning(f"the {self._kind} process has ended", pid=pid)
         self.link = None
-        self._host.loop.remove_reader(door.fileno())
-        door.close()
         os.kill(pid, signal.SIGKILL)
         os.waitpid(pid, 0)

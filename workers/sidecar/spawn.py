@@ -48,13 +48,14 @@ def spawn(
 ) -> Spawned:
     """Starts the process, named `kind` and the worker's number, and counts it against the memory budget (see
     SidecarMemory.add). It inherits `door`. Raises OSError."""
-    boot, closed = parent.boot, [(os.POSIX_SPAWN_CLOSE, fd) for fd in _inheritable()]
+    boot, door_fd = parent.boot, door.fileno() if door else -1
+    closed = [(os.POSIX_SPAWN_CLOSE, fd) for fd in _inheritable() if fd != door_fd]
     own, other = socket.socketpair()
     pins = boot.pins[boot.process]
     cores = boot.background_cores(pins[0] if pins else None) or sorted(os.sched_getaffinity(0))
     place, deadline_ms = (boot.node_number, int(boot.worker)), boot.config.clients.deadline_ms
     logs = boot.config.log.level, boot.config.log.format
-    begin = Begin(f"{kind}-{boot.worker}", *place, deadline_ms, *logs, bytes_max, cores, door.fileno() if door else -1)
+    begin = Begin(f"{kind}-{boot.worker}", *place, deadline_ms, *logs, bytes_max, cores, door_fd)
     with own, other:
         other.set_inheritable(True)
         if door is not None:

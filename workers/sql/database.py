@@ -32,7 +32,7 @@ CLOSED: dict[str, str | bool | int | float | list[str]] = {
 POSTGRES = {"integer_division": "true", "ieee_floating_point_ops": "false", "default_null_order": "'postgres'"}
 # The default zone must not depend on where the node runs. Only `connect` changes the settings that stay unlocked.
 LOCK = f"SET GLOBAL TimeZone = 'UTC'; SET allowed_configs = {['TimeZone', *POSTGRES]}; SET lock_configuration = true"
-READ_ONLY = "0A000", "SQL is read-only: write rows as keys, with commands such as HSET"
+READ_ONLY = "0A000", "a query is read-only: only statements that begin with INSERT, UPDATE or DELETE write"
 STATES = {
     duckdb.ParserException: "42601",
     duckdb.SyntaxException: "42601",
@@ -54,12 +54,16 @@ REFUSALS = {
     "TRYAGAIN": "40001",
     "CLUSTERDOWN": "57P03",
     "NOPERM": "42501",
+    "OOM": "53200",
+    "NOSPACE": "53100",
+    "READONLY": "25006",
 }
 WORDS = {  # by SQLSTATE; all others are ERR
     "42501": "NOPERM",
     "57014": "DEADLINE",
     "53200": "OVERLOAD",
     "40001": "TRYAGAIN",
+    "40003": "UNKNOWN",
     "57P03": "CLUSTERDOWN",
 }
 PASSING = ("40001", "57P03")  # to be asked again in a moment

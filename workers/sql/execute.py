@@ -7,13 +7,14 @@ World file: queries run in threads.
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from datetime import UTC, datetime
 from typing import NamedTuple
 
 import duckdb
 import pyarrow as pa
+from msgspec import structs
 
 from workers.sidecar.link import Refused
 from workers.sql.database import BATCH_ROWS, PASSING, bound, collected, connect, explained
@@ -24,7 +25,7 @@ from workers.sql.lexer import SqlError, names_in
 from workers.sql.peers import Held, Home, Peers
 from workers.sql.query_split import PARTIALS, Halves, split
 from workers.sql.statement import Prepared, prepare
-from workers.sql.table import Table
+from workers.sql.table import KEY, Table
 from workers.sql.tables import schema_of
 from workers.sql.time_zones import without_zones
 from workers.sql.wire import DUCKDB, Dialect, Fragment, Input, Visible
@@ -42,6 +43,13 @@ class Split(NamedTuple):
     inputs: list[Input]
 
 
+class Overlay(NamedTuple):
+    """The uncommitted writes of a session to one table: the stored rows of `keys` give way to `rows`."""
+
+    keys: list[str]
+    rows: pa.Table
+
+
 class Query:
     """One statement with rows. It runs in a thread, and may be stopped from the loop."""
 
@@ -56,6 +64,8 @@ class Query:
     ) -> None:
         self._parameters, self._dialect = parameters, dialect
         self._db, self._visible, self._text, self._keep_ms = home.db, visible, text, timeout_ms + KEPT_MS
+        self.overlays: Mapping[str, Overlay] = {}  # by table name
+        self.local: Mapping[str, pa.Table] = {}  # further tables, which only this query sees
         self._peers = Peers(home)
         self._exchange = Exchange(self._peers, 0)
 
@@ -89,6 +99,7 @@ class Query:
 
     def _prepared(self, tables: list[Table]) -> Prepared:
         schemas = {table.name: schema_of(table) for table in tables}
+        schemas |= {name: rows.schema for name, rows in self.local.items()}
         with self._cursor() as cursor:
             return prepare(cursor, self._text, self._parameters, self._dialect, schemas)
 
@@ -118,6 +129,7 @@ class Query:
             text = without_zones(self._db, self._dialect, text)
         if (
             held.alike
+            and not (self.overlays or self.local)
             and "(" not in explain
             and self._peers.others
             and (samples or held.bytes_elsewhere >= SPLIT_BYTES)
@@ -131,8 +143,21 @@ class Query:
     def _pulled(self, text: str, inputs: list[Input]) -> pa.Table:
         """The answer to the statement as it was typed."""
         with self._cursor() as cursor:
-            self._exchange.register(cursor, inputs)
+            self._register(cursor, inputs)
             return collected(bound(cursor, text).to_arrow_reader(BATCH_ROWS))
+
+    def _register(self, cursor: duckdb.DuckDBPyConnection, inputs: list[Input]) -> None:
+        """A table with an overlay becomes a view. The names of its parts are too long to be those of tables."""
+        stored = {name: f"{number:064}" for number, name in enumerate(self.overlays)}
+        self._exchange.register(cursor, [structs.replace(one, name=stored.get(one.name, one.name)) for one in inputs])
+        for name, (keys, rows) in self.overlays.items():
+            part = stored[name]
+            cursor.register(f"{part} keys", pa.table({KEY: keys}))
+            cursor.register(f"{part} rows", rows)
+            view = f'FROM "{part}" ANTI JOIN "{part} keys" USING ({KEY}) UNION ALL FROM "{part} rows"'
+            cursor.register(name, cursor.sql(view))
+        for name, rows in self.local.items():
+            cursor.register(name, rows)
 
     # ---- split ----
 

@@ -16,7 +16,9 @@ from typing import Any
 
 import msgspec
 
+from nodedb_node.client import Connection
 from workers import resp
+from workers.sidecar import client
 from workers.sidecar.link import Link, Refused
 from workers.sidecar.wire import Begin
 from workers.sql import fragments, reply
@@ -25,9 +27,9 @@ from workers.sql.database import explained, open_database, refusal
 from workers.sql.peers import Home
 from workers.sql.pgwire.server import Server
 from workers.sql.pgwire.service import served
-from workers.sql.session import Session, SqlError
+from workers.sql.session import Mode, Session, SqlError
 from workers.sql.tables import Tables
-from workers.sql.wire import Ask, Declare, Disconnect, Look, Measure, Open, Part, ToSql, Visible
+from workers.sql.wire import Ask, Declare, Disconnect, Look, MayWrite, Measure, Open, Part, ToSql, Visible
 
 SPARE_BYTES = 1 << 30
 ANSWERED_S = 1.0  # until whoever dropped a table has heard of it
@@ -42,7 +44,7 @@ class Process:
 
     def __init__(self, begin: Begin) -> None:
         db = open_database(begin.bytes_max // 4)
-        self.timeout_ms = begin.deadline_ms
+        self._begin, self.timeout_ms = begin, begin.deadline_ms
         self.shelf = Tables(begin.bytes_max, os.urandom(16), now_ms)
         self.port: Server | None = None  # for PostgreSQL's clients
         self.ended = asyncio.Event()
@@ -75,6 +77,7 @@ class Process:
     async def _command(self, asked: Ask) -> bytes:
         """The reply to the command SQL."""
         session = Session(self, asked.user)
+        session.mode = Mode.REFUSED if asked.begun else Mode.AT_ONCE
         try:
             answer = await session.answer(asked.text)
             return await asyncio.to_thread(reply.encoded, answer, asked.resp, asked.bytes_max)
@@ -89,6 +92,15 @@ class Process:
         except Refused as error:
             raise explained(error) from None
         return found
+
+    async def may_write(self, asked: MayWrite) -> bool:
+        try:
+            return bool(await self.link.call(asked, bool))
+        except Refused as error:
+            raise explained(error) from None
+
+    def connect(self) -> Connection:
+        return Connection(client.connect(self._begin))
 
     async def declare(self, user: bytes, text: str) -> None:
         try:

@@ -41,7 +41,7 @@ def listed(column: pa.Array) -> list[Any]:
 def encoded(answer: Answer, version: int, bytes_max: int) -> bytes:
     """The names of the columns, then the rows; raises SqlError for more than a client may be owed."""
     if answer.table is None:
-        return resp.OK
+        return resp.OK if answer.written is None else b":%d\r\n" % answer.written
     table = answer.table
     parts = [b"*%d\r\n" % (table.num_rows + 1), resp.encode([*table.column_names], version)]
     head, size = b"*%d\r\n" % table.num_columns, 0

@@ -40,6 +40,7 @@ from workers.sql.wire import (
     Gather,
     Listen,
     Look,
+    MayWrite,
     Measure,
     Open,
     Part,
@@ -53,7 +54,7 @@ from workers.sql.wire import (
 UNKNOWN = "TRYAGAIN the table was just created or dropped: try again in a moment"
 
 
-TABLES = Program("workers.sql", "sql", "table", UNKNOWN, base_bytes=72 << 20)
+TABLES = Program("workers.sql", "sql", "table", UNKNOWN, base_bytes=72 << 20, is_client=True)
 
 
 class TableCatalog(Protocol):
@@ -78,6 +79,7 @@ class Sql:
         self.sequencer: Sequencer
         self.visible: Callable[[bytes, frozenset[str] | None], Awaitable[Visible]]  # what a user may read
         self.declare: Callable[[bytes, str], Awaitable[None]]  # raises SqlError
+        self.may_write: Callable[[MayWrite], bool]
         self.enter: Callable[[Enter], Awaitable[str]]  # a client of the PostgreSQL protocol; raises SqlError
 
     def adopt(self, catalog: TableCatalog) -> None:
@@ -88,10 +90,10 @@ class Sql:
         if len(self._tables) < len(catalog.tables):  # other processes have this one read its share of the series
             self.sidecar.spawn(self.sidecar.ready())
 
-    async def command(self, user: bytes, text: str, version: int, bytes_max: int) -> bytes:
+    async def command(self, asked: Ask) -> bytes:
         """The reply to a client's statement; raises Refused."""
         link = await self.sidecar.ready()
-        return bytes(await link.call(Ask(user, text, version, bytes_max), bytes))
+        return bytes(await link.call(asked, bytes))
 
     async def kill_clients(self, wanted: Disconnect) -> int:
         """Ends connections to this node's SQL port, and returns their number. Any worker may call it."""
@@ -154,6 +156,8 @@ class Sql:
                 return self.visible(user, names)
             case Declare(user, text):
                 return self._declared(user, text)
+            case MayWrite() as asked:
+                return self.may_write(asked)
             case Gather(tables, question, []) if tables and self.sidecar.level >= levels.SQL_PAUSES:
                 shares, deadline_ms = self._shares(), self._host.boot.config.clients.deadline_ms
                 snapshot = partial(self._gathered, tables, question, shares)

@@ -8,33 +8,57 @@ the query began. Otherwise SqlError is raised. World file: queries run in thread
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+import random
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from enum import Enum, auto
+from functools import partial
 from typing import Protocol
 
 import pyarrow as pa
 from msgspec import structs
 
+from nodedb_node.client import Connection
 from workers.sidecar.manager import MOVED_S, PATIENCE
+from workers.sql import dml
 from workers.sql.cancellation import CANCELLED
-from workers.sql.database import PASSING, READ_ONLY
+from workers.sql.database import PASSING
 from workers.sql.execute import QUERIES_MAX, Query
 from workers.sql.lexer import Pieces, SqlError, names_in, unqualified
 from workers.sql.peers import Home
 from workers.sql.statement import SEVERAL
+from workers.sql.storing import Texts, needed_commands
 from workers.sql.tables import schema_of
-from workers.sql.wire import DUCKDB, Visible
+from workers.sql.transaction import Step, Transaction
+from workers.sql.wire import DUCKDB, MayWrite, Visible
+from workers.sql.writes import Writer
 
-__all__ = ["Answer", "Listed", "Node", "Session", "SqlError"]
+__all__ = ["Answer", "Listed", "Mode", "Node", "Session", "SqlError"]
 
-TRANSACTIONS = {  # without effect: each statement sees one moment, and nothing is written
+TRANSACTIONS = {  # their callers keep the state, and choose the session's Mode
     "BEGIN": "BEGIN", "START": "START TRANSACTION", "COMMIT": "COMMIT", "END": "COMMIT", "ROLLBACK": "ROLLBACK",
     "ABORT": "ROLLBACK", "SAVEPOINT": "SAVEPOINT", "RELEASE": "RELEASE", "DISCARD": "DISCARD ALL",
 }  # fmt: skip
 READS = ("SELECT", "WITH", "VALUES", "TABLE", "FROM", "(", "DESCRIBE", "EXPLAIN", "SUMMARIZE")
+CONFLICT_S, CONFLICT_S_MAX = 0.02, 0.4  # the longest pause after the first conflict, and after later ones
 TIMEOUT = "statement_timeout"
 TIMED_OUT = "57014", "canceling statement due to statement timeout", "[clients] deadline_ms is the upper limit"
+
+
+class Mode(Enum):
+    """What becomes of the next statement's writes."""
+
+    AT_ONCE = auto()  # they are committed, and computed again after a conflict
+    DEFERRED = auto()  # they wait for Session.commit
+    READ_ONLY = auto()
+    REFUSED = auto()  # the SQL command cannot keep them until a COMMIT
+
+
+REFUSALS = {
+    Mode.READ_ONLY: ("25006", "cannot write in a read-only transaction"),
+    Mode.REFUSED: ("0A000", "the SQL command cannot write between BEGIN and COMMIT", "use the PostgreSQL port"),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +67,7 @@ class Answer:
 
     tag: str  # "SELECT 3", "CREATE TABLE", "SET" …
     table: pa.Table | None  # None for statements without rows
+    written: int | None = None  # the number of rows of a write
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +86,10 @@ class Node(Protocol):
     timeout_ms: int  # of a statement; a client can only lower it
 
     async def visible(self, user: bytes, names: frozenset[str] | None) -> Visible: ...
+    async def may_write(self, asked: MayWrite) -> bool: ...
+    def connect(self) -> Connection:
+        """A new connection to the worker, which no user's rules restrict."""
+
     async def declare(self, user: bytes, text: str) -> None:
         """CREATE TABLE, DROP TABLE; raises SqlError."""
 
@@ -73,6 +102,8 @@ class Session:
         self.settings = dict[str, str]()
         self.dialect = DUCKDB
         self.timeout_max_ms = node.timeout_ms
+        self.mode = Mode.AT_ONCE
+        self._transaction = Transaction(node.connect)
         self._query: Query | None = None
         self._cancelled = False
 
@@ -89,6 +120,11 @@ class Session:
             return Answer(TRANSACTIONS[word], None)
         if word in ("SET", "RESET"):
             return self._set(pieces)
+        if word in dml.WRITES:
+            count = await self._write(dml.parse(unqualified(text)), parameters)
+            return Answer(f"{word}{' 0' * (word == 'INSERT')} {count}", None, count)
+        if word == "COPY":
+            raise SqlError("0A000", "COPY works only on the PostgreSQL port", "or use nodedb-node import and export")
         if word == "SHOW":
             found = await self._show(pieces)
         elif word in READS:
@@ -96,7 +132,7 @@ class Session:
         elif not word:
             return Answer("", None)
         else:
-            raise SqlError(READ_ONLY[0], f"{word[:64]} is not supported. {READ_ONLY[1]}")
+            raise SqlError("0A000", f"{word[:64]} is not supported")
         return Answer(f"SELECT {found.num_rows}", found)
 
     async def describe(self, text: str) -> pa.Schema | None:
@@ -125,8 +161,8 @@ class Session:
         """Those that this user may read."""
         visible = await self._visible()
         return [
-            Listed(table.name, table.shown, schema_of(table))
-            for table in sorted(visible.tables, key=lambda table: table.name)
+            Listed(one.name, one.shown, schema_of(one).with_metadata({"prefix": one.prefix, "type": one.kind}))
+            for one in sorted(visible.tables, key=lambda table: table.name)
         ]
 
     async def _visible(self, names: frozenset[str] | None = None) -> Visible:
@@ -163,13 +199,84 @@ class Session:
             raise SqlError("42704", f'unrecognized configuration parameter "{name}"')
         return pa.table({name: [self.settings[name]]})
 
+    # ---- writes ----
+
+    async def _write(self, statement: dml.Insert | dml.Update, parameters: Sequence[str | None]) -> int:
+        if isinstance(statement, dml.Update):
+            writer = await self._writer(statement.table, ["UPDATE" if statement.assignments else "DELETE"], parameters)
+            return await self._apply(partial(writer.update, statement))
+        updates = statement.on_conflict is not None and bool(statement.on_conflict.assignments)
+        writer = await self._writer(statement.table, ["INSERT", *["UPDATE"] * updates], parameters)
+        rows = writer.new_rows(statement.columns, await writer.values(statement, parameters))
+        return await self._apply(partial(writer.insert, rows, statement.on_conflict))
+
+    async def load(self, table: str, columns: list[str], rows: list[Texts]) -> None:
+        """Inserts a batch of COPY. Raises SqlError."""
+        self._cancelled = False
+        writer = await self._writer(table, ["INSERT"], ())
+        new_rows = writer.new_rows(columns, [list(column) for column in zip(*rows, strict=True)])
+        await self._apply(partial(writer.insert, new_rows, None))
+
+    async def _writer(self, name: str, verbs: list[str], parameters: Sequence[str | None]) -> Writer:
+        if self.mode in REFUSALS:
+            raise SqlError(*REFUSALS[self.mode])
+        visible = await self._node.visible(self._user, frozenset([name]))
+        if not visible.tables and not visible.hidden:
+            raise SqlError("42P01", f'relation "{name}" does not exist')
+        table = next(iter(visible.tables), None)
+        if table is not None and not table.kept:
+            raise SqlError("0A000", "SQL cannot write to a table of time series", "use TS.ADD")
+        commands = tuple(command for verb in verbs for command in needed_commands(table, verb)) if table else ()
+        if table is None or not await self._node.may_write(MayWrite(self._user, table.prefix, commands)):
+            raise SqlError("42501", f"permission denied for table {name}")
+        until = asyncio.get_running_loop().time() + self._timeout_s
+
+        async def select(text: str, local: Mapping[str, pa.Table]) -> pa.Table:
+            if asyncio.get_running_loop().time() > until:
+                raise SqlError(*TIMED_OUT)
+            return await self._rows(text, parameters, local)
+
+        return Writer(self._transaction, table, select, self.dialect.zone)
+
+    async def _apply(self, compute: Callable[[], Awaitable[Step]]) -> int:
+        """Returns the number of rows that the statement writes."""
+        transaction, loop = self._transaction, asyncio.get_running_loop()
+        if self.mode is Mode.DEFERRED:
+            transaction.add(step := await compute())
+            return len(step.rows)
+        until, pause_s = loop.time() + self._timeout_s * PATIENCE, CONFLICT_S
+        while True:
+            try:
+                transaction.add(step := await compute())
+                if self._cancelled:
+                    raise SqlError(*CANCELLED)
+                await transaction.commit()
+                return len(step.rows)
+            except SqlError as error:
+                if error.code not in PASSING or loop.time() > until:
+                    raise
+            finally:
+                transaction.rewind()
+            await asyncio.sleep(random.uniform(0, pause_s))
+            pause_s = min(2 * pause_s, CONFLICT_S_MAX)
+
+    async def commit(self) -> None:
+        """Commits the deferred writes. Raises SqlError."""
+        await self._transaction.commit()
+
+    def rewind(self, statements: int) -> None:
+        """Drops the deferred writes after the first statements."""
+        self._transaction.rewind(statements)
+
     # ---- queries ----
 
     @property
     def _timeout_s(self) -> float:
         return min(int(self.settings.get(TIMEOUT, "0")) or self.timeout_max_ms, self.timeout_max_ms) / 1000
 
-    async def _rows(self, text: str, parameters: Sequence[str | None]) -> pa.Table:
+    async def _rows(
+        self, text: str, parameters: Sequence[str | None], local: Mapping[str, pa.Table] | None = None
+    ) -> pa.Table:
         """The rows of a question. A change of leaders, and all else that passes by itself, is waited for."""
         text, loop = unqualified(text), asyncio.get_running_loop()
         begun = loop.time()
@@ -179,6 +286,7 @@ class Session:
                 async with asyncio.timeout(left):
                     visible = await self._visible(names_in(text))
                     query = Query(self._node.home, visible, text, int(left * 1000), parameters, self.dialect)
+                    query.overlays, query.local = self._transaction.overlays(query.tables()), local or {}
                     return await self._run(query, query.run)
             except TimeoutError:
                 raise SqlError(*TIMED_OUT) from None

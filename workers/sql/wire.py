@@ -24,6 +24,7 @@ class Ask(Struct, frozen=True, tag="ask"):
     text: str
     resp: int
     bytes_max: int  # of the reply
+    begun: bool = False  # the client has sent BEGIN, and may expect ROLLBACK to undo writes
 
 
 class Part(Struct, frozen=True, tag="part"):
@@ -84,6 +85,14 @@ class Declare(Struct, frozen=True, tag="declare"):
     text: str
 
 
+class MayWrite(Struct, frozen=True, tag="may-write"):
+    """Answer: whether the user may run these commands on all keys under the prefix."""
+
+    user: bytes
+    prefix: str
+    commands: tuple[str, ...]
+
+
 class Gather(Struct, frozen=True, tag="gather"):
     """Ask the SQL processes of these workers, or (no shares) those that answer for all vShards. Answer: [Told, …]."""
 
@@ -136,7 +145,7 @@ class Series(Struct, frozen=True, tag="series"):
     words: list[bytes]
 
 
-ToWorker = Look | Declare | Gather | Series | Listen | Enter
+ToWorker = Look | Declare | MayWrite | Gather | Series | Listen | Enter
 
 # ---- between SQL processes ----
 

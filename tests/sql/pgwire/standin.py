@@ -56,6 +56,9 @@ class Session:
     async def describe(self, text):
         return self.run(f"SELECT * FROM ({text}) LIMIT 0", ()).table.schema
 
+    def rewind(self, statements):
+        assert statements == 0, "it defers no writes"
+
     def cancel(self):
         self.db.interrupt()
 

@@ -16,10 +16,12 @@ from workers.frontend.shared_documents import SharedDocument
 from workers.sidecar.dependencies import SQL, lacking
 from workers.sidecar.link import Refused
 from workers.sql.ddl import Create, Drop, parse
-from workers.sql.lexer import STATEMENT_BYTES_MAX, SqlError
+from workers.sql.lexer import STATEMENT_BYTES_MAX, SqlError, tokens
 from workers.sql.service import Sql
 from workers.sql.table import Table
-from workers.sql.wire import Visible
+from workers.sql.wire import Ask, MayWrite, Visible
+
+PEEK_CHARS = 4096  # of a statement, which the worker scans for its first word
 
 
 class Tables:
@@ -50,6 +52,10 @@ class Tables:
         seen = [table for table in tables if known.user.reaches_all(table.prefix.encode(), READ, "sql")]
         names = {table.name for table in seen}
         return Visible(seen, [table.name for table in tables if table.name not in names])
+
+    def may_write(self, asked: MayWrite) -> bool:
+        known, prefix = self._access.find(asked.user), asked.prefix.encode()
+        return known is not None and all(known.user.reaches_all(prefix, WRITE, name) for name in asked.commands)
 
     async def declare(self, user: bytes, text: str) -> None:
         """CREATE TABLE, DROP TABLE; raises SqlError."""
@@ -111,7 +117,10 @@ async def sql(ctx: Context, argv: list[bytes]) -> bytes:
         text = argv[1].decode()
     except UnicodeDecodeError:
         return resp.error("ERR the statement is not valid UTF-8")
-    return await ctx.sql.command(ctx.user, text, ctx.resp, ctx.output_bytes_max)
+    first = next((token.text.upper() for token in tokens(text[:PEEK_CHARS]) if token.kind != "space"), "")
+    if first in ("BEGIN", "START", "COMMIT", "END", "ROLLBACK", "ABORT"):
+        ctx.session.sql_begun = first in ("BEGIN", "START")
+    return await ctx.sql.command(Ask(ctx.user, text, ctx.resp, ctx.output_bytes_max, ctx.session.sql_begun))
 
 
 HANDLERS: dict[str, AsyncHandler] = {"sql": sql}

@@ -50,7 +50,7 @@ class Catalogs:
 
     def view(self, tables: Tables, user: str, database: str, dialect: Dialect) -> View:
         """Cheap, once there is one for these tables."""
-        key = tuple((name, tuple(schema.names), tuple(map(str, schema.types))) for name, schema in tables.items())
+        key = tuple((name, schema.serialize().to_pybytes()) for name, schema in tables.items())
         found = self._made.pop(key, None) or Catalog(tables)
         self._made[key] = found
         if len(self._made) > CATALOGS_MAX:
@@ -131,6 +131,8 @@ class Script:
 def _literal(value: object) -> str:
     if value is None:
         return "NULL"
+    if isinstance(value, list):
+        return f"[{', '.join(map(_literal, value))}]"
     return exp.Literal.string(value).sql("duckdb") if isinstance(value, str) else str(value)
 
 
@@ -146,6 +148,7 @@ def _made(tables: Tables) -> Any:
         script.add("pg_class", oid=oid, relname=name, relnamespace=11, **plain)
     for oid, (name, schema) in enumerate(tables.items(), FIRST_OID):
         more = {"relreplident": "d", "relam": 2, "reltuples": -1, "relnatts": len(schema)}
+        more["reloptions"] = [b"=".join(option).decode() for option in sorted((schema.metadata or {}).items())] or None
         script.add("pg_class", oid=oid, relname=name, relnamespace=2200, **plain, **more)
         for number, field in enumerate(schema, 1):
             kind = {"atttypid": oid_of(field.type), "atttypmod": -1, "attislocal": True, "attlen": -1}

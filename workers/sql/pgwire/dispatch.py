@@ -25,13 +25,13 @@ class Asker:
     """One client's questions."""
 
     def __init__(self, user: str, database: str, session: Session, catalogs: Catalogs) -> None:
-        self.user, self._database, self._session, self._catalogs = user, database, session, catalogs
+        self.user, self._database, self.session, self._catalogs = user, database, session, catalogs
         self._view: View | None = None
         self._asked, self._busy = 0, False
 
     def use(self, dialect: Dialect) -> None:
         """Sets the dialect of the next statements."""
-        self._session.dialect = dialect
+        self.session.dialect = dialect
 
     async def answer(self, text: str, parameters: Sequence[str | None], timeout_ms: int) -> Answer:
         """timeout_ms: 0 = as the node has it. Raises SqlError."""
@@ -45,14 +45,14 @@ class Asker:
         question, tables = await self._catalog_question(text)
         if question is not None:
             return await self._look(question, tables, parameters, timeout_ms)
-        self._session.settings["statement_timeout"] = str(timeout_ms)
-        return await self._session.answer(text, parameters)
+        self.session.settings["statement_timeout"] = str(timeout_ms)
+        return await self.session.answer(text, parameters)
 
     async def describe(self, text: str) -> pa.Schema | None:
         """Raises SqlError."""
         question, tables = await self._catalog_question(text)
         if question is None:
-            return await self._session.describe(text)
+            return await self.session.describe(text)
         answer = await self._look(question, tables, [None] * PARAMETERS_MAX, 0)  # small: its rows cost nothing
         return None if answer.table is None else answer.table.schema
 
@@ -68,11 +68,11 @@ class Asker:
         if self._busy and number == self._asked:
             if self._view is not None:
                 self._view.stop()
-            self._session.cancel()
+            self.session.cancel()
             asyncio.get_running_loop().call_later(AGAIN_S, self._cancel, number)
 
     async def _tables(self) -> dict[str, pa.Schema]:
-        return {table.name: table.schema for table in await self._session.tables()}
+        return {table.name: table.schema for table in await self.session.tables()}
 
     async def _catalog_question(self, text: str) -> tuple[exp.Expr | None, dict[str, pa.Schema]]:
         """None: it is about tables."""
@@ -84,8 +84,8 @@ class Asker:
     async def _look(
         self, question: exp.Expr, tables: dict[str, pa.Schema], parameters: Sequence[str | None], timeout_ms: int
     ) -> Answer:
-        self._view = view = self._catalogs.view(tables, self.user, self._database, self._session.dialect)
-        timeout_ms = min(timeout_ms or self._session.timeout_max_ms, self._session.timeout_max_ms)
+        self._view = view = self._catalogs.view(tables, self.user, self._database, self.session.dialect)
+        timeout_ms = min(timeout_ms or self.session.timeout_max_ms, self.session.timeout_max_ms)
         timer = asyncio.get_running_loop().call_later(timeout_ms / 1000, view.stop)
         try:
             table = await asyncio.to_thread(view.answer, question, parameters)

@@ -49,12 +49,28 @@ def inferred(text: str, count: int, tables: dict[str, pa.Schema]) -> list[int]:
     for name, schema in tables.items():
         if name in named:
             columns |= {field.name.lower(): oid_of(field.type) for field in schema}
+    if isinstance(question, exp.Insert):
+        _type_values(question, tables)
     question = annotate_types(question.transform(_typed, columns))
     for parameter in question.find_all(exp.Parameter):
         number = int(parameter.name) if parameter.name.isdecimal() else 0
         if 0 < number <= count:
             found[number - 1] = found[number - 1] or _wanted(parameter)
     return [oid or types.TEXT.oid for oid in found]
+
+
+def _type_values(insert: exp.Insert, tables: dict[str, pa.Schema]) -> None:
+    """Casts each of the VALUES to the type of its column."""
+    target = insert.find(exp.Table)
+    schema = next((one for name, one in tables.items() if target and name.lower() == target.name.lower()), None)
+    if schema is None or not isinstance(insert.expression, exp.Values):
+        return
+    oids = {field.name.lower(): oid_of(field.type) for field in schema}
+    names = [name.name.lower() for name in insert.this.expressions] or list(oids)
+    for row in insert.expression.expressions:
+        for name, value in zip(names, list(row.expressions), strict=False):
+            if name in oids:
+                value.replace(exp.cast(value.copy(), BY_OID[oids[name]].duck))
 
 
 def _typed(node: exp.Expr, columns: dict[str, int]) -> exp.Expr:

@@ -14,20 +14,36 @@ from typing import Any, TypeVar
 
 import pyarrow as pa
 
-from workers.sql.lexer import STATEMENT_BYTES_MAX, SqlError, unquoted
+from workers.sql.dml import WRITES, Copy, parse_copy
+from workers.sql.lexer import QUERY_STARTS, STATEMENT_BYTES_MAX, SqlError, unqualified, unquoted
 from workers.sql.pgwire import rows, wire
+from workers.sql.pgwire.copying import Format, Incoming
 from workers.sql.pgwire.cursors import Cursors, Portal
-from workers.sql.pgwire.requests import Ask, Cancel, Describe, Infer, Login, More, Question, Secure, Sent
+from workers.sql.pgwire.requests import (
+    Ask,
+    Cancel,
+    Commit,
+    Describe,
+    Infer,
+    Load,
+    Login,
+    More,
+    Question,
+    Rewind,
+    Secure,
+    Sent,
+)
 from workers.sql.pgwire.settings import Settings
 from workers.sql.pgwire.statements import parameters, replaced, split, words
 from workers.sql.pgwire.types import TEXT, duck_of, oid_of
 from workers.sql.pgwire.values import needs_type, text_of
-from workers.sql.session import READS
+from workers.sql.session import READS, Mode
 
 T = TypeVar("T")
 Talk = Generator[Question, Any, T]
 STATEMENTS_MAX, PORTALS_MAX = 1_000, 100
 ANSWERS = {"show", "fetch", *map(str.lower, READS)}  # statements that give rows
+WRITING = {"copy", *map(str.lower, WRITES)}
 SET_CONFIG = re.compile(  # as Django sets the time zone
     r"select\s+(?:pg_catalog\.)?set_config\(\s*('[^']*'|\$\d+)\s*,\s*('[^']*'|\$\d+)\s*,\s*(true|false)\s*\)", re.I
 )
@@ -74,6 +90,9 @@ class Protocol:
         self._bound: dict[str, Bound] = {}
         self._cursors = Cursors()
         self._state = "I"
+        self._writes = 0  # statements and batches of COPY that wait for a commit
+        self._deferring = False  # one was tried, so the session may hold watches
+        self._alone = False  # the running statement is all that the client sends before it waits
         self.settings = Settings("", {})
 
     # ---- bytes ----
@@ -175,19 +194,35 @@ class Protocol:
                 failed = False
                 if self._state == "I":
                     self._bound.clear()
-                self.written.append(wire.ready(self._state))
             elif not failed:
                 try:
                     yield from self._handle(kind, body)
                 except SqlError as fault:
-                    self._fail(fault)
+                    yield from self._fail(fault)
                     failed = kind != b"Q"
-            if kind == b"Q":
-                self.written.append(wire.ready(self._state))
+            if kind in (b"Q", b"S"):
+                yield from self._ready()
 
-    def _fail(self, fault: SqlError) -> None:
+    def _ready(self) -> Talk[None]:
+        """Outside a transaction block, the statements since the last such point are one transaction."""
+        if self._state == "I":
+            try:
+                yield from self._settle(commit=True)
+            except SqlError as fault:
+                self.written.append(wire.error(fault))
+        self.written.append(wire.ready(self._state))
+
+    def _settle(self, commit: bool) -> Talk[None]:
+        deferring, self._deferring, self._writes = self._deferring, False, 0
+        if deferring:
+            yield Commit() if commit else Rewind(0)
+
+    def _fail(self, fault: SqlError) -> Talk[None]:
         self.written.append(wire.error(fault))
-        self._state = "I" if self._state == "I" else "E"
+        if self._state == "I":
+            yield from self._settle(commit=False)
+        else:
+            self._state = "E"
 
     def _handle(self, kind: bytes, body: bytes) -> Talk[None]:
         reader = wire.Reader(body)
@@ -217,6 +252,7 @@ class Protocol:
         statements = split(_checked(text))
         if not statements:
             self.written.append(wire.EMPTY)
+        self._alone = len(statements) == 1
         for statement in statements:
             portal = yield from self._run(statement, ())
             if portal.table is not None:
@@ -320,6 +356,10 @@ class Protocol:
         if not bound.text:
             self.written.append(wire.EMPTY)
             return
+        if _first(bound.text) in WRITING:
+            while not self._buffer:  # the client gets no reply before it sends Sync or Flush
+                yield More()
+            self._alone = self._buffer[:1] == b"S"
         yield from self._rows((yield from self._started(bound)), bound.formats, max(most, 0))
 
     # ---- answers ----
@@ -361,13 +401,13 @@ class Protocol:
         match first:
             case "begin" | "start":
                 self._warn_of_isolation(text)
-                self.settings.save()
+                self.settings.begin(list(said))
                 self._state = "T"
                 return Portal("BEGIN" if first == "begin" else "START TRANSACTION")
             case "commit" | "end" | "rollback" | "abort":
-                return self._end(first, list(said))
+                return (yield from self._end(first, list(said)))
             case "savepoint":
-                self.settings.save(unquoted([first, *said][-1]))
+                self.settings.save(unquoted([first, *said][-1]), self._writes)
                 return Portal("SAVEPOINT")
             case "release":
                 self.settings.release(unquoted([first, *said][-1]), False)
@@ -404,21 +444,77 @@ class Protocol:
                 return Portal("DECLARE CURSOR")
             case "fetch" | "move" | "close":
                 return self._cursors.command(first, list(said))
+            case "create" | "drop" if self._state == "T":
+                self.written.append(wire.warning(f"{first.upper()} takes effect at once: ROLLBACK cannot undo it"))
+                return (yield from self._asked(text, values))
+            case "copy":
+                return (yield from self._copy(text))
             case _:
                 return (yield from self._asked(text, values))
 
     def _asked(self, text: str, values: list[str | None] | tuple[()]) -> Talk[Portal]:
-        answer = yield Ask(text, values, self.settings.timeout_ms)
+        mode = self._mode() if _first(text) in WRITING else Mode.READ_ONLY
+        answer = yield Ask(text, values, self.settings.timeout_ms, mode)
+        self._writes += mode is Mode.DEFERRED
         return Portal(answer.tag, answer.table)
 
-    def _end(self, first: str, rest: list[str]) -> Portal:
+    def _mode(self) -> Mode:
+        """That of a write which is about to run."""
+        if self.settings.read_only:
+            return Mode.READ_ONLY
+        self._deferring |= self._state != "I" or not self._alone
+        return Mode.DEFERRED if self._deferring else Mode.AT_ONCE
+
+    def _copy(self, text: str) -> Talk[Portal]:
+        copy = parse_copy(unqualified(text))
+        form = Format(copy.options)
+        if copy.incoming:
+            width = len((yield Describe(copy.query)))
+            self.written.append(wire.copying(b"G", width))
+            return Portal(f"COPY {(yield from self._copy_in(copy, Incoming(form, width)))}")
+        if _first(copy.query).upper() not in QUERY_STARTS:
+            raise SqlError("42601", "COPY needs a table or a query")
+        table = (yield from self._asked(copy.query, ())).table
+        assert table is not None, "a query gave no rows"
+        self.written.append(wire.copying(b"H", table.num_columns))
+        for some in form.messages(table):
+            self.written.append(some)
+            yield Sent()
+        self.written.append(wire.message(b"c"))
+        return Portal(f"COPY {table.num_rows}")
+
+    def _copy_in(self, copy: Copy, incoming: Incoming) -> Talk[int]:
+        """Outside a transaction each batch is committed by itself."""
+        count, kind = 0, b""
+        try:
+            while kind != b"c":
+                kind, body = yield from self._message()
+                if kind not in b"dcHS":
+                    raise SqlError("57014", "COPY was ended by the client")
+                for rows in incoming.batches(body, last=kind == b"c"):
+                    mode = self._mode()
+                    yield Load(copy.table, copy.columns, rows, mode)
+                    self._writes += mode is Mode.DEFERRED
+                    count += len(rows)
+        except SqlError as fault:
+            if count and not self._deferring:
+                raise SqlError(fault.code, f"{fault.message}; the first {count} rows are committed") from None
+            raise
+        return count
+
+    def _end(self, first: str, rest: list[str]) -> Talk[Portal]:
+        if "chain" in rest and "no" not in rest:
+            raise SqlError("0A000", "AND CHAIN is not supported", "send BEGIN again")
         if "to" in rest:
-            self.settings.release(unquoted(rest[-1]), True)
+            self._writes = self.settings.release(unquoted(rest[-1]), True)
+            if self._deferring:
+                yield Rewind(self._writes)
             self._state = "T"
             return Portal("ROLLBACK")
         commits, self._state = first in ("commit", "end") and self._state != "E", "I"
         self._cursors.end()
         self.settings.end(commits)
+        yield from self._settle(commits)
         return Portal("COMMIT" if commits else "ROLLBACK")
 
     def _warn_of_isolation(self, text: str) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from workers.sql.session import Mode
+
 
 @dataclass(frozen=True, slots=True)
 class More:
@@ -44,6 +46,29 @@ class Ask:
     text: str
     parameters: Sequence[str | None]
     timeout_ms: int
+    mode: Mode = Mode.READ_ONLY
+
+
+@dataclass(frozen=True, slots=True)
+class Load:
+    """Insert a batch of COPY. Raises SqlError."""
+
+    table: str
+    columns: list[str]
+    rows: list[list[str | None]]
+    mode: Mode
+
+
+@dataclass(frozen=True, slots=True)
+class Commit:
+    """Commit the deferred writes. Raises SqlError."""
+
+
+@dataclass(frozen=True, slots=True)
+class Rewind:
+    """Drop the deferred writes after the first statements and batches."""
+
+    kept: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,4 +86,4 @@ class Infer:
     count: int
 
 
-Question = More | Sent | Secure | Cancel | Login | Ask | Describe | Infer
+Question = More | Sent | Secure | Cancel | Login | Ask | Load | Commit | Rewind | Describe | Infer

@@ -21,7 +21,20 @@ from nodedb_node import log
 from workers.sql.lexer import SqlError
 from workers.sql.pgwire.dispatch import Asker
 from workers.sql.pgwire.protocol import Peer, Protocol
-from workers.sql.pgwire.requests import Ask, Cancel, Describe, Infer, Login, More, Question, Secure, Sent
+from workers.sql.pgwire.requests import (
+    Ask,
+    Cancel,
+    Commit,
+    Describe,
+    Infer,
+    Load,
+    Login,
+    More,
+    Question,
+    Rewind,
+    Secure,
+    Sent,
+)
 from workers.sql.pgwire.wire import error
 from workers.sql.wire import Disconnect
 
@@ -194,6 +207,8 @@ class Client(asyncio.Protocol):
             self.end(SqlError("XX000", f"internal error: {type(fault).__name__}"))
         finally:
             self._transport.close()
+            if self._asker is not None:
+                self._asker.session.rewind(0)
 
     async def _drive(self) -> None:
         talk = self._protocol.talk()
@@ -243,8 +258,16 @@ class Client(asyncio.Protocol):
                 self._limit.reschedule(None)
                 self._user = self._asker.user
                 return self._asker.user
-            case Ask(text, values, timeout_ms):
+            case Ask(text, values, timeout_ms, mode):
+                self._asking.session.mode = mode
                 return await self._asking.answer(text, values, timeout_ms)
+            case Load(table, columns, rows, mode):
+                self._asking.session.mode = mode
+                await self._asking.session.load(table, columns, rows)
+            case Commit():
+                await self._asking.session.commit()
+            case Rewind(kept):
+                self._asking.session.rewind(kept)
             case Describe(text):
                 return await self._asking.describe(text)
             case Infer(text, count):

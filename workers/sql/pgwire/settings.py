@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import shlex
+from typing import NamedTuple
 
 from workers.sql.lexer import SqlError, unquoted
 from workers.sql.pgwire import zones
@@ -52,6 +53,7 @@ REPORTED = {  # to the client, at the start and when they change
     "is_superuser": "is_superuser",
     "session_authorization": "session_authorization",
 }
+READ_ONLY, READ_ONLY_BY_DEFAULT = "transaction_read_only", "default_transaction_read_only"
 SAVEPOINTS_MAX = 1_000
 MAX, BYTES_MAX = 200, 1024  # of settings that a client invents
 TIME = re.compile(r"(\d{1,9})\s*(ms|s|min|h|d|)")
@@ -64,6 +66,15 @@ def _plain(name: str) -> str:
     return {"transaction isolation level": "transaction_isolation", "time zone": "timezone"}.get(name, name)
 
 
+class Saved(NamedTuple):
+    """The state at a savepoint."""
+
+    name: str
+    now: dict[str, str]
+    lasting: dict[str, str]
+    writes: int  # that the transaction had deferred
+
+
 class Settings:
     """The settings of one client."""
 
@@ -73,7 +84,7 @@ class Settings:
         self._first |= {"is_superuser": "off", "session_authorization": user}
         self._now = dict(self._first)
         self._lasting = dict(self._now)  # what is left after COMMIT: the same without SET LOCAL
-        self._saved = list[tuple[str, dict[str, str], dict[str, str]]]()  # both, at BEGIN and at each savepoint
+        self._saved = list[Saved]()  # at BEGIN and at each savepoint
         for name, value in (_options(started.get("options", "")) | started).items():
             if name.lower() not in FIXED and name.lower() not in ("user", "database", "options", "replication"):
                 self.put(name, value)
@@ -115,28 +126,45 @@ class Settings:
         if not local:
             self._lasting[name] = value
 
-    def save(self, savepoint: str = "") -> None:
+    def save(self, savepoint: str = "", writes: int = 0) -> None:
         """Begins a transaction, or sets a savepoint in it. Raises SqlError."""
         if len(self._saved) > SAVEPOINTS_MAX:
             raise SqlError("54000", f"a transaction can have at most {SAVEPOINTS_MAX} savepoints")
         if savepoint and not self._saved:
             raise SqlError("25P01", "SAVEPOINT can only be used in transaction blocks")
         if savepoint or not self._saved:
-            self._saved.append((savepoint, dict(self._now), dict(self._lasting)))
+            self._saved.append(Saved(savepoint, dict(self._now), dict(self._lasting), writes))
 
-    def release(self, savepoint: str, roll_back: bool) -> None:
-        """Forgets a savepoint and all later ones, or rolls back to it. Raises SqlError."""
-        places = [place for place, saved in enumerate(self._saved) if place and saved[0] == savepoint]
+    def release(self, savepoint: str, roll_back: bool) -> int:
+        """Forgets a savepoint and all later ones, or rolls back to it, and returns its `writes`. Raises SqlError."""
+        places = [place for place, saved in enumerate(self._saved) if place and saved.name == savepoint]
         if not places:
             raise SqlError("3B001", f'savepoint "{savepoint}" does not exist')
+        saved = self._saved[places[-1]]
         if roll_back:
-            self._now, self._lasting = map(dict, self._saved[places[-1]][1:])
+            self._now, self._lasting = dict(saved.now), dict(saved.lasting)
         del self._saved[places[-1] + roll_back :]
+        return saved.writes
+
+    def begin(self, words: list[str]) -> None:
+        """Begins a transaction, given the words after BEGIN."""
+        if not self._saved:
+            self.save()
+            self.put(READ_ONLY, self._now[READ_ONLY_BY_DEFAULT], local=True)
+        self._access_mode(READ_ONLY, words)
+
+    def _access_mode(self, name: str, words: list[str]) -> None:
+        if "only" in words or "write" in words:
+            self.put(name, "on" if "only" in words else "off", local=name == READ_ONLY)
+
+    @property
+    def read_only(self) -> bool:
+        return self._now[READ_ONLY if self._saved else READ_ONLY_BY_DEFAULT].lower() not in ("off", "false", "no", "0")
 
     def end(self, commit: bool) -> None:
         """Ends the transaction."""
         if self._saved and not commit:
-            self._lasting = self._saved[0][2]
+            self._lasting = self._saved[0].lasting
         self._now, self._saved = dict(self._lasting), []
 
     def knows(self, name: str) -> bool:
@@ -165,8 +193,8 @@ class Settings:
                 self.put("timezone", "GMT" + ("+" if clock[:1] == "-" else "-") + clock.lstrip("+-"), local)
             case ["time", "zone", *value]:
                 self.put("timezone", _joined(value), local)
-            case ["characteristics" | "transaction", *_]:
-                pass  # the protocol warns of isolation levels that the node does not provide
+            case ["characteristics" | "transaction" as scope, *modes]:  # the protocol warns of isolation levels
+                self._access_mode(READ_ONLY if scope == "transaction" else READ_ONLY_BY_DEFAULT, modes)
             case ["names", *value]:
                 self.put("client_encoding", unquoted(value[0]) if value else "utf8")
             case [name, "=" | "to", *value] if value:

@@ -47,6 +47,11 @@ def warning(text: str) -> bytes:
     return message(b"N", f"SWARNING\0VWARNING\0C01000\0M{text}\0\0".encode())
 
 
+def copying(kind: bytes, count: int) -> bytes:
+    """Begins COPY with so many columns, all as text. kind: G = from the client, H = to the client."""
+    return message(kind, struct.pack(">bh", 0, count) + bytes(2 * count))
+
+
 def parameters(oids: Sequence[int]) -> bytes:
     return message(b"t", struct.pack(f">H{len(oids)}I", len(oids), *oids))
 

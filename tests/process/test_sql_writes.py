@@ -1,0 +1,246 @@
+"""INSERT, UPDATE, DELETE and COPY at a running node, on both ports, with PostgreSQL's own clients."""
+
+import asyncio
+import datetime
+import glob
+import json
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from decimal import Decimal
+
+import asyncpg
+import psycopg
+import pytest
+import redis
+
+from tests.process.node import Node
+from tests.process.test_postgresql import again, connected
+
+pytestmark = pytest.mark.process
+
+COLUMNS = "name text, n bigint, price numeric(6, 2), ok boolean, seen timestamptz"
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with Node(tmp_path_factory.mktemp("node"), workers=2) as running:
+        running.settings["sql.port"] = running.port + 9
+        yield running.start()
+
+
+@pytest.fixture
+def keys(node):
+    with redis.Redis(port=node.port, decode_responses=True, protocol=2) as client:
+        yield client
+
+
+@pytest.fixture
+def declare(node, keys):
+    """Declares the table t over the keys t:*, and returns a client."""
+    with connected(node) as client:
+
+        def declare(columns=COLUMNS, kind="hash"):
+            again(lambda: client.execute(f"CREATE TABLE t ({columns}) WITH (prefix = 't:', type = '{kind}')"))
+            again(lambda: client.execute("SELECT count(*) FROM t"))
+            return client
+
+        yield declare
+        client.execute("ROLLBACK; DROP TABLE IF EXISTS t, other")
+    keys.flushall()
+
+
+def state(client, text, *values):
+    with pytest.raises(psycopg.Error) as refused:
+        client.execute(text, values or None)
+    return refused.value.sqlstate
+
+
+def names(client):
+    return client.execute("SELECT key, name FROM t ORDER BY key").fetchall()
+
+
+@pytest.mark.parametrize("kind", ["hash", "json"])
+def test_values_are_read_as_they_were_written(declare, keys, kind):
+    client = declare(kind=kind)
+    row = ("t:1", "O'Neil \\ \"é\"", -(2**63), Decimal("12.50"), True, datetime.datetime.now(datetime.UTC))
+    assert client.execute("INSERT INTO t VALUES (%s, %s, %s, %s, %s, %s)", row).rowcount == 1
+    client.execute("INSERT INTO public.t (key, name, n) VALUES ('t:' || 2, '007', 1 + 1), ('t:3', 8, DEFAULT)")
+    client.execute("INSERT INTO t SELECT key || '0', name, n, price, ok, seen FROM t WHERE ok")
+    assert client.execute("SELECT * FROM t WHERE ok ORDER BY key").fetchall() == [row, ("t:10", *row[1:])]
+    stored = keys.hgetall("t:2") if kind == "hash" else json.loads(keys.execute_command("JSON.GET", "t:2"))
+    assert stored == {"name": "007", "n": "2" if kind == "hash" else 2}
+    assert client.execute("UPDATE t SET n = n * 2, name = NULL WHERE name IS NOT DISTINCT FROM '007'").rowcount == 1
+    assert client.execute("DELETE FROM t AS a USING t b WHERE a.key = b.key || '0'").rowcount == 1
+    assert client.execute("SELECT key, name, n FROM t WHERE ok IS NULL ORDER BY 1").fetchall() == [
+        ("t:2", None, 4),
+        ("t:3", "8", None),
+    ]
+
+
+def test_an_update_keeps_what_it_does_not_assign(declare, keys):
+    client = declare("userName text, at timestamptz UNIT 'ms', n bigint PATH 'count'")
+    keys.hset("t:1", mapping={"username": "a", "more": "x"})
+    keys.expire("t:1", 1000)
+    client.execute("SET TimeZone = 'Europe/Berlin'")
+    client.execute("UPDATE t SET username = 'b', at = '1970-01-01 01:00:01.5', n = 3")
+    assert keys.hgetall("t:1") == {"username": "b", "more": "x", "at": "1500", "count": "3"}
+    assert keys.ttl("t:1") > 0
+
+
+def test_paths_of_documents_are_written(declare, keys):
+    client = declare("city text PATH '$.at.city', zip text PATH '$.at.zip', tag text PATH '$.tags[0]'", "json")
+    client.execute("INSERT INTO t (key, city, zip) VALUES ('t:1', 'Rome', '00100')")
+    client.execute("UPDATE t SET city = NULL")
+    assert keys.execute_command("JSON.GET", "t:1") == '{"at":{"zip":"00100"}}'
+    assert state(client, "UPDATE t SET tag = 'a'") == "0A000"
+
+
+def test_a_refused_statement_writes_nothing(declare, keys):
+    client = declare()
+    client.execute("INSERT INTO t (key, name) VALUES ('t:1', 'a')")
+    keys.set("t:string", "x")
+    insert = "INSERT INTO t (key, n) VALUES ('t:new', 1), "
+    for text, code in {
+        insert + "('t:1', 2)": "23505",
+        insert + "('t:new', 2)": "23505",
+        insert + "('t:string', 2) ON CONFLICT (key) DO UPDATE SET n = 1": "23505",
+        insert + "('t:new', 2) ON CONFLICT (key) DO UPDATE SET n = 1": "21000",
+        insert + "('elsewhere', 2)": "23514",
+        insert + "('t:2', 1.5)": "22P02",
+        insert + "('t:2', NULL)": "23502",
+        insert + "('t:2', 2) RETURNING key": "0A000",
+        "INSERT INTO t (key, n) VALUES ('t:2', 1, 2)": "42601",
+        "INSERT INTO t (key, m) VALUES ('t:2', 1)": "42703",
+        "INSERT INTO t (n) SELECT * FROM range(50001)": "54000",
+        "INSERT INTO t (name) SELECT repeat('x', 1000000) FROM range(17)": "54000",
+        "INSERT INTO missing VALUES (1)": "42P01",
+        "UPDATE t SET key = 't:2'": "0A000",
+        "UPDATE t SET price = 1.005": "22P02",
+        "UPDATE t SET n = i FROM range(2) r(i)": "21000",
+        "DELETE FROM t WHERE false) UNION SELECT ('t:string'": "42601",
+        "DELETE FROM t USING range(1) UNION SELECT 'elsewhere'": "23514",
+        "INSERT INTO t (key, n) VALUES ('t:2', 1); SELECT 1 / 0": "22012",
+    }.items():
+        assert state(client, text) == code, text
+    assert sorted(keys.keys()) == ["t:1", "t:string"] and keys.hgetall("t:1") == {"name": "a"}
+
+
+def test_on_conflict(declare):
+    client = declare()
+    client.execute("INSERT INTO t (key, n) VALUES ('t:1', 1), ('t:2', 2)")
+    insert = "INSERT INTO t (key, n) VALUES ('t:1', 10), ('t:2', 20), (%s, 30) ON CONFLICT "
+    assert client.execute(insert + "DO NOTHING", ["t:3"]).rowcount == 1
+    assert client.execute(insert + "(key) DO UPDATE SET n = t.n + excluded.n WHERE t.n > %s", ["t:4", 1]).rowcount == 2
+    assert client.execute("SELECT n FROM t ORDER BY key").fetchall() == [(1,), (22,), (30,), (30,)]
+
+
+def test_a_transaction_is_seen_by_itself_and_then_by_all(declare, node, keys):
+    client = declare()
+    client.execute("CREATE TABLE other (name text) WITH (prefix = 't')")
+    client.execute("INSERT INTO t (key, name) VALUES ('t:1', 'a'), ('t:2', 'b')")
+    for ending in ("ROLLBACK", "COMMIT"):
+        client.execute("BEGIN; DELETE FROM t WHERE key = 't:1'; INSERT INTO t (key, name) VALUES ('t:3', 'c')")
+        client.execute("SAVEPOINT s; DELETE FROM t")
+        assert names(client) == [] and state(client, "SELECT * FROM other") == "0A000"
+        client.execute("ROLLBACK TO s")
+        client.execute("INSERT INTO t (key, name) VALUES ('t:1', 'new'); UPDATE t SET name = upper(name)")
+        assert names(client) == [("t:1", "NEW"), ("t:2", "B"), ("t:3", "C")]
+        assert keys.hget("t:1", "name") == "a" and not keys.exists("t:3")
+        client.execute(ending)
+    assert [keys.hget(f"t:{number}", "name") for number in (1, 2, 3)] == ["NEW", "B", "C"]
+    client.execute("BEGIN; UPDATE t SET name = name || '!'")
+    keys.hset("t:2", "name", "mine")
+    assert state(client, "COMMIT") == "40001"
+    assert names(client) == [("t:1", "NEW"), ("t:2", "mine"), ("t:3", "C")]
+    client.execute("BEGIN; DELETE FROM t")
+    assert state(client, "SELECT 1 / 0") == "22012"
+    assert client.execute("COMMIT").statusmessage == "ROLLBACK" and len(names(client)) == 3
+    assert state(client, "BEGIN READ ONLY; DELETE FROM t") == "25006"
+    with connected(node, options="-c default_transaction_read_only=on") as reader:
+        assert state(reader, "DELETE FROM t") == "25006"
+
+
+def test_no_update_is_lost_beside_redis_clients(declare, node, keys):
+    declare().execute("INSERT INTO t (key, n) VALUES ('t:1', 0), ('t:2', 0)")
+
+    def add(port):
+        with connected(node) as client:
+            for _ in range(8):
+                if port == "redis":
+                    keys.hincrby("t:1", "n", 1), keys.hincrby("t:2", "n", 1)
+                    client.execute("SELECT count(*) FROM t")  # spreads these writes among the others
+                else:
+                    again(lambda: client.execute("UPDATE t SET n = n + 1"))
+
+    with ThreadPoolExecutor() as threads:
+        list(threads.map(add, ["sql", "sql", "redis"]))
+    assert keys.hget("t:1", "n") == keys.hget("t:2", "n") == "24"
+
+
+def test_the_command_writes_with_the_rights_of_the_keys(declare, node, keys):
+    declare()
+    assert keys.execute_command("SQL", "INSERT INTO t (name) VALUES ('a'), ('b')") == 2
+    keys.execute_command("ACL", "SETUSER", "reader", "on", "nopass", "~*", "+@read", "+@connection")
+    keys.execute_command("ACL", "SETUSER", "partly", "on", "nopass", "%R~*", "~t:1*", "+@all")
+    keys.execute_command("ACL", "SETUSER", "adder", "on", "nopass", "~t:*", "+@all", "-del")
+    for user, text in ("reader", "UPDATE t SET n = 1"), ("partly", "UPDATE t SET n = 1"), ("adder", "DELETE FROM t"):
+        with redis.Redis(port=node.port, username=user, password="any") as limited:
+            assert limited.execute_command("SQL", "SELECT count(*) FROM t")[1] == [2]
+            with pytest.raises(redis.exceptions.NoPermissionError):
+                limited.execute_command("SQL", text)
+    keys.execute_command("SQL", "BEGIN")
+    with pytest.raises(redis.ResponseError, match="between BEGIN and COMMIT"):
+        keys.execute_command("SQL", "DELETE FROM t")
+    keys.execute_command("SQL", "ROLLBACK")
+    assert keys.execute_command("SQL", "DELETE FROM t") == 2
+
+
+def test_asyncpg_writes_many_rows_at_once(declare, node):
+    client = declare()
+
+    async def write():
+        other = await asyncpg.connect(host="127.0.0.1", port=node.settings["sql.port"], user="default")
+        insert = "INSERT INTO t (key, n, price) VALUES ($1, $2, $3)"
+        await other.executemany(insert, [(f"t:{n}", n, Decimal("1.5")) for n in range(20)])
+        with pytest.raises(asyncpg.UniqueViolationError):
+            await other.executemany(insert, [("t:new", 1, None), ("t:1", 1, None)])
+        await other.close()
+
+    asyncio.run(write())
+    assert client.execute("SELECT count(*), sum(price) FROM t").fetchall() == [(20, 30)]
+
+
+@pytest.mark.parametrize("options", ["", "CSV HEADER", "(FORMAT csv, DELIMITER ';', NULL 'none')"])
+def test_psql_copies_rows_out_and_in(declare, node, tmp_path, options):
+    def psql(*commands):
+        program = max(glob.glob("/usr/lib/postgresql/*/bin/psql"))
+        argv = [program, "-X", "-h", "127.0.0.1", "-p", str(node.settings["sql.port"]), "-v", "ON_ERROR_STOP=1"]
+        argv += [word for command in commands for word in ("-c", command)]
+        return subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=True).stdout
+
+    client = declare()
+    texts = ["", "none", "\\N", "\\.", 'a,"b";\tc\r\nd\\', None]
+    client.cursor().executemany("INSERT INTO t (name, ok) VALUES (%s, true)", [[text] for text in texts])
+    before = names(client)
+    said = psql(f"\\copy t TO 'rows' {options}", "DELETE FROM t", f"\\copy t FROM 'rows' {options}", "\\d+ t")
+    assert said.startswith("COPY 6\nDELETE 6\nCOPY 6\n") and "Options: prefix=t:, type=hash" in said
+    assert names(client) == before and sorted(map(str, texts)) == sorted(str(name) for _, name in before)
+
+
+def test_copy_commits_batches_only_outside_a_transaction(declare, keys):
+    client = declare()
+
+    def copy(last):
+        with client.cursor().copy("COPY t (key, n) FROM STDIN") as rows:
+            for number in range(2500):
+                rows.write_row((f"t:{number}", number if number < 2499 else last))
+
+    with pytest.raises(psycopg.DataError, match='"x" does not fit'), client.transaction():
+        copy("x")
+    assert keys.dbsize() == 0
+    with pytest.raises(psycopg.DataError, match="the first 2000 rows are committed"):
+        copy("x")
+    assert client.execute("DELETE FROM t").rowcount == 2000
+    with client.transaction():
+        copy(1)
+    assert keys.dbsize() == 2500

@@ -1,0 +1,29 @@
+"""The worker's side of workers/sidecar/client.py: it serves the sockets that a sidecar process sends. World file."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from contextlib import suppress
+
+from nodedb_node.native.engine import Engine
+
+
+class Acceptor:
+    """It outlives the processes of one kind, each of which inherits `door`."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, engine: Engine) -> None:
+        self._engine = engine
+        self._own, self.door = socket.socketpair(type=socket.SOCK_DGRAM)
+        self._own.setblocking(False)
+        loop.add_reader(self._own.fileno(), self._adopt)
+
+    def _adopt(self) -> None:
+        """If there is no room for the connection, the process sees it close."""
+        with suppress(OSError):
+            for fd in socket.recv_fds(self._own, 1, 1)[1]:
+                with socket.socket(fileno=fd) as client:
+                    client.set_inheritable(False)
+                    client.setblocking(False)
+                    self._engine.adopt(fd, sidecar=True)
+                    client.detach()

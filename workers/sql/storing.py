@@ -1,0 +1,163 @@
+"""Turns the values of a write into the text that is stored, and rows into commands. Pure.
+
+Invariant: conversion.py reads back exactly the value that was written. A value that does not fit its column is refused.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+from decimal import Decimal
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from nodedb_node.tabular import rows as tabular
+from workers.sql.conversion import TIME, converted
+from workers.sql.lexer import SqlError, unquoted
+from workers.sql.pgwire.rows import cells
+from workers.sql.table import NUMERIC_SCALE, UNITS, Column, Table
+
+Command = tuple[bytes, ...]
+Texts = list[str | None]
+
+ZONED = "TIMESTAMP WITH TIME ZONE"
+INTEGERS = ("SMALLINT", "INTEGER", "BIGINT")
+_MEMBER = re.compile(r"""\.([^\W\d]\w*)|\[("(?:[^"\\]|\\.)*")\]|\['([^'\\]*)'\]""")
+_CAST = re.compile(r"CAST\((.*) AS ([A-Z ]+)\)|(.*)::([A-Za-z ]+)", re.DOTALL)
+_LITERAL = re.compile(r"'(?:[^'\0]|'')*'|-?(?:0|[1-9]\d*)(?:\.\d+)?")
+_SAME_TYPES = {
+    "TEXT": "VARCHAR", "FLOAT8": "DOUBLE", "DOUBLE PRECISION": "DOUBLE", "TIMESTAMPTZ": ZONED,
+    "TIMESTAMP WITHOUT TIME ZONE": "TIMESTAMP",
+}  # fmt: skip
+
+
+class Computed(Exception):
+    """An expression is more than a constant."""
+
+
+def constant(expression: str, parameters: Sequence[str | None], column_type: str) -> str | None:
+    """The value of a literal or a parameter, with casts that cannot change it. It saves a plain INSERT the query that
+    would evaluate it. Raises Computed."""
+    if _LITERAL.fullmatch(expression):
+        return unquoted(expression)
+    if expression.upper() in ("NULL", "TRUE", "FALSE"):
+        return None if expression.upper() == "NULL" else expression.lower()
+    if re.fullmatch(r"\$[1-9]\d{0,4}", expression) and int(expression[1:]) <= len(parameters):
+        return parameters[int(expression[1:]) - 1]
+    if len(expression) > 100 or not (cast := _CAST.fullmatch(expression)):
+        raise Computed
+    value, kind = constant(cast[1] or cast[3], parameters, column_type), (cast[2] or cast[4]).upper()
+    kind = _SAME_TYPES.get(kind, kind)
+    if kind in INTEGERS and re.fullmatch(r"0|-?[1-9]\d*", value or "0") and column_type in (*INTEGERS, "DOUBLE"):
+        return value
+    if kind in (column_type, "VARCHAR"):
+        return value
+    raise Computed
+
+
+def texts_of(values: pa.Array | pa.ChunkedArray) -> Texts:
+    """The values of a query's column, as text."""
+    whole = values.combine_chunks() if isinstance(values, pa.ChunkedArray) else values
+    text = whole if pa.types.is_boolean(whole.type) else cells(whole, False)
+    return list(text.cast(pa.string()).to_pylist())
+
+
+def stored(given: Texts, column: Column, zone: str) -> Texts:
+    """The values in their standard spelling. A timestamptz without a zone is in the session's. Raises SqlError."""
+    if column.type == "VARCHAR":
+        return given
+    if column.type == ZONED and zone != "UTC":
+        given = [text and _in_zone(text, zone) for text in given]
+    texts = pa.array(given, pa.string())
+    values = converted(texts, column.type, column.unit)
+    if values.null_count > texts.null_count:
+        wrong = texts.filter(pc.and_not(values.is_null(), texts.is_null()))[0].as_py()
+        message = f'"{wrong[:64]}" does not fit column "{column.name}" of type {column.type.lower()}'
+        raise SqlError("22P02", message, "values are not rounded: use round() or a cast")
+    if column.unit:
+        counts = values.cast(pa.int64()).to_pylist()
+        return [None if one is None else _plain(Decimal(one).scaleb(-UNITS[column.unit])) for one in counts]
+    if column.type.endswith(f",{NUMERIC_SCALE})"):
+        return [text and _plain(Decimal(text)) for text in texts_of(values)]
+    return texts_of(values)
+
+
+def _plain(number: Decimal) -> str:
+    text = format(number, "f")
+    return text.rstrip("0").removesuffix(".") if "." in text else text
+
+
+def _in_zone(text: str, zone: str) -> str:
+    found = TIME.fullmatch(text.strip())
+    has_zone = found is None or found.end() > max(found.end(group) for group in range(3, 9))
+    return text if has_zone else f"{text.strip()} {zone}"
+
+
+def typed(table: Table, rows: dict[str, Texts]) -> pa.Table:
+    """Rows of stored texts by key, as a query sees them."""
+    columns = [pa.array(rows.keys(), pa.string())]
+    for number, column in enumerate(table.columns):
+        texts = pa.array([row[number] for row in rows.values()], pa.string())
+        columns.append(converted(texts, column.type, column.unit))
+    return pa.table(columns, [name for name, _ in table.shown])
+
+
+def needed_commands(table: Table, verb: str) -> tuple[str, ...]:
+    """The commands that a user must be allowed to run for a statement."""
+    hashes = {"INSERT": ("hset",), "UPDATE": ("hset", "hdel"), "DELETE": ("del",)}
+    documents = {"INSERT": ("json.set",), "UPDATE": ("json.merge",), "DELETE": ("del",)}
+    return (hashes if table.kind == "hash" else documents)[verb]
+
+
+def has_path(table: Table, key: str, path: str) -> Command:
+    """A command whose reply is true if the key has a value at the path."""
+    return (b"HEXISTS" if table.kind == "hash" else b"JSON.TYPE", key.encode(), path.encode())
+
+
+def commands(table: Table, key: str, values: list[tuple[Column, str, str | None]], is_new: bool) -> list[Command]:
+    """Writes each column's value to the path beside it. NULL removes what is there."""
+    if is_new:
+        values = [one for one in values if one[2] is not None]
+    if table.kind == "json":
+        return [(b"JSON.SET" if is_new else b"JSON.MERGE", key.encode(), b"$", _document(values).encode())]
+    pairs = [word.encode() for _, path, text in values if text is not None for word in (path, text)]
+    gone = [path.encode() for _, path, text in values if text is None]
+    # HSET comes first, so that the hash is never empty and keeps its expiry.
+    return [(name, key.encode(), *words) for name, words in ((b"HSET", pairs), (b"HDEL", gone)) if words]
+
+
+def _members(column: Column, path: str) -> list[str]:
+    path = path.removeprefix("$")
+    found = list(_MEMBER.finditer(path))
+    if not found or "".join(member[0] for member in found) != path:
+        raise SqlError("0A000", f'column "{column.name}" cannot be written: its PATH must name members of objects')
+    return [json.loads(member[2]) if member[2] else member[1] or member[3] for member in found]
+
+
+def _document(values: list[tuple[Column, str, str | None]]) -> str:
+    tree: dict[str, Any] = {}
+    for column, path, text in values:
+        *parents, last = _members(column, path)
+        branch: Any = tree
+        for name in parents:
+            branch = branch.setdefault(name, {}) if isinstance(branch, dict) else branch
+        if not isinstance(branch, dict) or last in branch:
+            raise SqlError("0A000", f'column "{column.name}" overlaps another column: write one of them')
+        branch[last] = (tabular.NULL, "null") if text is None else (_json_type(column), text)
+    return _object(tree)
+
+
+def _object(tree: dict[str, Any]) -> str:
+    members = {name: (tabular.NESTED, _object(one)) if isinstance(one, dict) else one for name, one in tree.items()}
+    return tabular.as_document(members).decode()
+
+
+def _json_type(column: Column) -> str:
+    if column.type in INTEGERS:
+        return tabular.INTEGER
+    if column.unit or column.type.startswith("DECIMAL"):
+        return "numeric"
+    return {"BOOLEAN": tabular.BOOLEAN, "DOUBLE": tabular.FLOAT, "FLOAT": tabular.FLOAT}.get(column.type, tabular.TEXT)
