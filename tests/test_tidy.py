@@ -25,6 +25,7 @@ WORLD_MODULES |= {"uvloop"}
 
 # Started by name: from the command line's table, or by the supervisor.
 ENTRIES = {"nodedb_node.__main__", "nodedb_node.control.__main__", "workers.__main__", "workers.redistribute"}
+ENTRIES |= {"nodedb_node.arrays"}  # imported by applications
 ENTRIES |= {"workers.check"}
 ENTRIES |= {"nodedb_node.loadtest.__main__", "workers.search.__main__", "workers.sql.__main__"}
 

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from msgspec import structs
 
+from workers.arrays.service import Arrays
 from workers.graph.service import Graphs
 from workers.search.schema import IndexCatalog
 from workers.search.service import Search
@@ -39,4 +40,4 @@ class EngineCatalog(IndexCatalog, frozen=True, omit_defaults=True):
 
 
 ENGINES: tuple[type[Service[EngineCatalog]], ...] = (Search, Sql)
-REQUESTS = (*(request for engine in ENGINES for request in engine.REQUESTS), *Graphs.REQUESTS)
+REQUESTS = (*(request for engine in ENGINES for request in engine.REQUESTS), *Graphs.REQUESTS, *Arrays.REQUESTS)

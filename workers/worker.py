@@ -258,6 +258,7 @@ class Worker:
         if boot.generation > 1:
             self._task(self.sessions.follow_settings())
         self.sessions.cold.begin()
+        self.sessions.arrays.begin()
         for shared in self.sessions.local_admin.shared.values():
             self._task(shared.begin())
 

@@ -92,6 +92,8 @@ typedef struct nd_metrics {
     uint64_t graphs, graph_nodes, graph_edges; /* of the graphs whose home this worker leads */
     uint64_t graph_requests, graph_errors, graph_commits, graph_conflicts, graph_cache_bytes, graph_starts;
     uint64_t ring_tx_full;
+    uint64_t arrays_running, arrays_starts, arrays_tiles_read, arrays_tiles_written;
+    uint64_t arrays_pruned_bytes, arrays_prune_errors;
     uint64_t core_moves;                      /* of a pinned worker that stepped aside, or went home */
     uint64_t nospace;                         /* 1 while writes are refused for lack of disk space */
     uint64_t clock_ahead_ms, clock_behind_ms; /* of the median of the nodes' clocks; one of them is 0 */

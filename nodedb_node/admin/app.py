@@ -1,4 +1,4 @@
-"""The HTTP endpoints as an ASGI application: the page, /livez, /readyz, /metrics, /status, and the one for samples.
+"""The HTTP endpoints as an ASGI application: the page, /livez, /readyz, /metrics, /status, samples and arrays.
 
 Invariant: every answer is computed from facts read for that request; only an order to /cluster changes the node. Health
 answers are plain text with one line per check, so that a probe's log can be read by a person. guard.py decides who may
@@ -17,7 +17,9 @@ from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
+from starlette.types import ASGIApp
 
+from nodedb_node.admin.door import Connect
 from nodedb_node.admin.exposition import NodeCollector
 from nodedb_node.admin.facts import NodeFacts
 from nodedb_node.admin.guard import TRUSTED
@@ -27,6 +29,7 @@ from nodedb_node.admin.page import page
 from nodedb_node.admin.readiness import Check, excluded, readiness
 from nodedb_node.admin.remotewrite import PATH, Enter, RemoteWrite
 from nodedb_node.admin.status import Document
+from nodedb_node.admin.users import ARRAYS_PREFIX
 from nodedb_node.errors import UNREADABLE
 from nodedb_node.membership.rules import Refused
 
@@ -39,6 +42,7 @@ INDEX = """nodedb-node
 /metrics  Prometheus metrics
 /status   the status document, JSON
 /api/v1/write  Prometheus remote write
+/arrays/NAME/KEY  a dataset as Zarr files
 /placement  where the groups are, their moves and the plan, JSON
 """
 
@@ -55,11 +59,13 @@ class Endpoints:
         order: Callable[[AnyOrder], Awaitable[Struct]],
         enter: Enter,
         placement: Callable[[], Awaitable[Struct]],
+        connect: Connect,
         only_tls: bool = False,
         fetch: Callable[[bool], Awaitable[None]] | None = None,
     ) -> None:
         """fetch: gets the other nodes' reports; its argument says that only moves are of interest."""
         self._fetch = fetch
+        self._connect, self._only_tls = connect, only_tls
         self.remote_write = RemoteWrite(enter, only_tls)
         self._order, self._placement = order, placement
         self._facts = facts
@@ -112,6 +118,11 @@ class Endpoints:
     async def placement(self, _: Request) -> Response:
         return Response(msgspec.json.encode(await self._placement()), media_type="application/json")
 
+    async def arrays(self, request: Request) -> ASGIApp:
+        from nodedb_node.admin.arrays import ArrayRequest  # a node without arrays does without
+
+        return ArrayRequest(request, self._connect, self._only_tls)
+
 
 async def _body(request: Request) -> bytes:
     body = b""
@@ -146,5 +157,6 @@ def application(endpoints: Endpoints) -> Starlette:
             Route("/placement", endpoints.placement),
             Route("/cluster", endpoints.cluster, methods=["POST"]),
             Route(PATH, endpoints.remote_write.write, methods=["POST"]),
+            Route(ARRAYS_PREFIX + "{target:path}", endpoints.arrays),
         ]
     )

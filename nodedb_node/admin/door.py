@@ -9,13 +9,15 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
 from nodedb_node.acl.messages import Visit, encode
 
 READ_BYTES = 1 << 16
 PASSING = b"TRYAGAIN "  # begins an error that passes
+
+Connect = Callable[[Visit], Awaitable[socket.socket]]  # Door.connect
 
 
 class Refused(Exception):
@@ -57,23 +59,32 @@ class Door:
     def __init__(self, descriptor: int) -> None:
         self._door = socket.socket(fileno=os.dup(descriptor))
 
+    async def connect(self, visit: Visit) -> socket.socket:
+        """A non-blocking socket that a worker serves as the user. Raises Refused, or OSError when no worker takes
+        anybody."""
+        here, there = socket.socketpair()
+        try:
+            with there:
+                socket.send_fds(self._door, [encode(visit)], [there.fileno()])
+            here.setblocking(False)
+            answer = b""
+            while not answer.endswith(b"\n"):
+                data = await asyncio.get_running_loop().sock_recv(here, READ_BYTES)
+                if not data:
+                    raise ConnectionResetError("the worker ended")
+                answer += data
+            if answer.rstrip() != b"+OK":
+                raise Refused(answer[1:].rstrip().decode())
+        except BaseException:
+            here.close()
+            raise
+        return here
+
     @asynccontextmanager
     async def enter(self, visit: Visit) -> AsyncIterator[Client]:
-        """Raises Refused, or OSError when no worker takes anybody."""
-        here, there = socket.socketpair()
-        with there:
-            try:
-                socket.send_fds(self._door, [encode(visit)], [there.fileno()])
-            except OSError:
-                here.close()
-                raise
-        reader, writer = await asyncio.open_unix_connection(sock=here)
+        """The same as a client for samples."""
+        reader, writer = await asyncio.open_unix_connection(sock=await self.connect(visit))
         try:
-            answer = (await reader.readline()).rstrip()
-            if not answer:
-                raise ConnectionResetError("the worker ended")
-            if answer != b"+OK":
-                raise Refused(answer[1:].decode())
             yield Client(reader, writer)
         finally:
             writer.close()

@@ -4,8 +4,9 @@ Invariant: from loopback everything may be asked, under a name that means this m
 its own name mean 127.0.0.1 and read the answers in a browser that runs here (DNS rebinding). Everybody else needs the
 token, but for whether the node lives and is ready, which is one word: load balancers ask it, and carry no secrets. A
 browser asks its user for it, as the password of any name, but only at a name that means this host: at another one the
-page may be after it. Senders of samples are users of the node, and show their passwords to the application. A refused
-request never reaches that. The peer's own address counts, never a header that says where a request came from.
+page may be after it. Senders of samples and readers of arrays are users of the node, and show their passwords to the
+application. A refused request never reaches that. The peer's own address counts, never a header that says where a
+request came from.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from collections.abc import Callable, Iterable
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from nodedb_node.admin import remotewrite
+from nodedb_node.admin import remotewrite, users
 
 OPEN_PATHS = frozenset({"/livez", "/readyz"})
 ASK_PASSWORD = 'Basic realm="nodedb-node: any name, the admin token as password", charset="UTF-8"'
@@ -44,8 +45,8 @@ class Guard:
         local, known = loopback(address), self._is_known(scope)
         asks = scope["method"] in ("GET", "HEAD")  # whoever changes something shows the token: a web page cannot
         trusted = (local and known and asks) or self._shows_token(scope)
-        if trusted or scope["path"] in OPEN_PATHS | USERS_PATHS:
-            await self._app({**scope, TRUSTED: trusted, remotewrite.LOCAL: local and known}, receive, send)
+        if trusted or scope["path"] in OPEN_PATHS | USERS_PATHS or scope["path"].startswith(users.ARRAYS_PREFIX):
+            await self._app({**scope, TRUSTED: trusted, users.LOCAL: local and known}, receive, send)
             return
         self._refused(address)
         headers = {"www-authenticate": 'Bearer realm="nodedb-node"' + (f", {ASK_PASSWORD}" if known else "")}

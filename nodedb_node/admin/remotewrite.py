@@ -9,7 +9,6 @@ here: the type of the body makes a browser ask first, and nobody answers.
 from __future__ import annotations
 
 import asyncio
-import base64
 import re
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
@@ -18,33 +17,24 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import PlainTextResponse, Response
 
 from nodedb_node.acl.messages import Visit
+from nodedb_node.admin import users
 from nodedb_node.admin.door import Client, Refused
+from nodedb_node.admin.users import Answer
 from nodedb_node.native.remotewrite import BYTES_MAX, Metrics, TooLarge, read
 
 PATH = "/api/v1/write"
-LOCAL = "nodedb.local"  # in the scope: asked from loopback, under a name that means this host
 AT_ONCE = 4  # bodies that are read or stored; others wait
 SECONDS_MAX = 25.0  # senders wait for 30
 KIND = re.compile(r"application/x-protobuf(?:;\s*proto=(prometheus\.WriteRequest|io\.prometheus\.write\.v2\.Request))?")
 SPAN = re.compile(r"(\d{1,9})(ms|s|m|h|d|w|y)")
 SPANS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000, "y": 31_536_000_000}
 TOO_LARGE = f"a body may hold {BYTES_MAX >> 20} MiB: send fewer samples per request"
-ASK_PASSWORD = 'Basic realm="nodedb-node: a user of the node", charset="UTF-8"'
-NEEDS_TLS = "with [clients] tls = only a password must come over HTTPS: set [http] tls_cert and tls_key"
 NO_SERIES = b"ERR TSDB: the key does not exist"
 GONE = b"TRYAGAIN the series has just been deleted"
 NEVER = ("ERR ", "WRONGTYPE ", "NOPERM ")  # errors that the same samples meet again
 
 
 Enter = Callable[[Visit], AbstractAsyncContextManager[Client]]
-
-
-class Answer(Exception):
-    """The request ends with this status."""
-
-    def __init__(self, status: int, text: str, **headers: str) -> None:
-        super().__init__(text)
-        self.status, self.headers = status, headers
 
 
 class RemoteWrite:
@@ -58,16 +48,15 @@ class RemoteWrite:
     async def write(self, request: Request) -> Response:
         try:
             second, retention_ms = _second(request), _retention_ms(request)
-            if self._only_tls and request.scope["scheme"] != "https" and "authorization" in request.headers:
-                raise Answer(403, NEEDS_TLS)
-            async with asyncio.timeout(SECONDS_MAX), self._enter(_visit(request)) as client, self._room:
+            visit = users.visit(request, self._only_tls)
+            async with asyncio.timeout(SECONDS_MAX), self._enter(visit) as client, self._room:
                 metrics = _read(await _body(request), second, retention_ms)
                 errors = await _written(client, metrics)
                 return _outcome(errors, metrics, min(client.numbers, metrics.samples))
         except Refused as error:
-            return _refusal(str(error))
+            return users.refusal(str(error))
         except Answer as answer:
-            return PlainTextResponse(f"{answer}\n", answer.status, answer.headers)
+            return answer.response()
         except ClientDisconnect:
             return Response(status_code=400)  # which nobody reads
         except (TimeoutError, OSError) as error:
@@ -75,14 +64,6 @@ class RemoteWrite:
             return PlainTextResponse(
                 f"not all samples were stored, send them again: {why}\n", 503, {"retry-after": "1"}
             )
-
-
-def _refusal(error: str) -> Response:
-    """The answer to a sender that a worker did not let in."""
-    word, _, why = error.partition(" ")
-    if word != "WRONGPASS":
-        return PlainTextResponse(f"{error}\n", 503, {"retry-after": "1"})
-    return PlainTextResponse(f"{why}\n", 401, {"www-authenticate": ASK_PASSWORD})
 
 
 def _outcome(errors: list[bytes], metrics: Metrics, stored: int) -> Response:
@@ -112,21 +93,6 @@ async def _written(client: Client, metrics: Metrics) -> list[bytes]:
         for number, error in zip(new, again, strict=True):
             errors[number] = refused if error == NO_SERIES else error
     return errors
-
-
-def _visit(request: Request) -> Visit:
-    address = request.client.host if request.client else ""
-    shown = request.headers.get("authorization")
-    if shown is None:
-        return Visit("default", None, address, request.scope.get(LOCAL, False))
-    scheme, _, rest = shown.partition(" ")
-    try:
-        user, colon, password = base64.b64decode(rest.strip(), validate=True).decode().partition(":")
-    except ValueError:
-        user = colon = password = ""
-    if scheme.lower() != "basic" or not colon:
-        raise Answer(401, "send the name and password of a user (basic_auth)", **{"www-authenticate": ASK_PASSWORD})
-    return Visit(user, password, address, request.scope.get(LOCAL, False))
 
 
 def _second(request: Request) -> bool:

@@ -117,6 +117,17 @@ class Table(Struct, frozen=True, kw_only=True):
     reason: str = ""
 
 
+class Arrays(Struct, frozen=True):
+    """The array processes of this node: how many run, and their work since their workers started."""
+
+    running: int
+    starts: int
+    tiles_read: int
+    tiles_written: int
+    pruned_bytes: int
+    prune_errors: int
+
+
 class Lane(Struct, frozen=True, kw_only=True):
     """A process's endpoint towards other nodes."""
 
@@ -222,6 +233,7 @@ class Document(Struct, frozen=True, kw_only=True):
     indexes: tuple[Index, ...] = ()
     tables: tuple[Table, ...] = ()
     graphs: tuple[GraphRow, ...] = ()  # the largest of those whose name is in a group that this node leads
+    arrays: Arrays | None = None  # until an array process has started
     replicas: tuple[Group, ...]
     nodes: tuple[Node, ...] = ()  # of a node that is alone: none
     level: int = levels.UNTOLD  # of what versions understand, that which the cluster uses
@@ -283,6 +295,7 @@ def document(now: NodeFacts, earlier: NodeFacts | None, loops: Iterable[LoopMetr
             Table(rows=held, **rest) for held, rest in _followed(worker.counters.tables for worker in now.workers)
         ),
         graphs=tuple(graph for worker in now.workers for graph in worker.counters.graphs),
+        arrays=_arrays(now),
         replicas=replicas,
         nodes=nodes,
         level=used,
@@ -296,6 +309,11 @@ def document(now: NodeFacts, earlier: NodeFacts | None, loops: Iterable[LoopMetr
         moves=now.moves,
         busiest=now.busiest,
     )
+
+
+def _arrays(now: NodeFacts) -> Arrays | None:
+    sums = [sum(one.counters.values[f"arrays_{name}"] for one in now.workers) for name in Arrays.__struct_fields__]
+    return Arrays(*sums) if any(sums) else None
 
 
 def _report(now: NodeFacts, failed: Sequence[str], workers: Sequence[Worker], replicas: Sequence[Group]) -> Report:

@@ -227,6 +227,12 @@ def lines(document: Document) -> Iterator[str]:
     if document.graphs:
         yield ""
         yield from table(GRAPH_COLUMNS, ((one.name, f"{one.nodes:,}", f"{one.edges:,}") for one in document.graphs))
+    if arrays := document.arrays:
+        yield ""
+        yield (
+            f"arrays: {arrays.running} processes, {arrays.tiles_read} tiles read, {arrays.tiles_written} written, "
+            f"{bytes_text(arrays.pruned_bytes)} pruned, {arrays.prune_errors} errors in pruning"
+        )
     if document.lanes:
         yield ""
         yield from table(LANE_COLUMNS, (lane_row(lane) for lane in document.lanes))

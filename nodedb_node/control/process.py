@@ -351,6 +351,7 @@ class Control:
 
     def _endpoints(self) -> Endpoints:
         sources = self._sources
+        door = Door(self._boot.door_fds[0])
         return Endpoints(
             facts=lambda: sources.facts(usage=False),
             measured=lambda: sources.facts(usage=True),
@@ -359,7 +360,8 @@ class Control:
             order=Orders(
                 self._boot, self._membership, self._joining, self._levels, lambda: self._balancer, self._splitting
             ).carry_out,
-            enter=Door(self._boot.door_fds[0]).enter,
+            enter=door.enter,
+            connect=door.connect,
             only_tls=self._boot.config.clients.tls == "only",
             placement=self._overview,
             fetch=self._fetch_reports,

@@ -24,7 +24,8 @@ SHAPES = Extra("shapes", "search", ("shapely",))
 SQL = Extra("sql", "SQL", ("duckdb", "numpy", "pyarrow", "sqlglot"))
 STORAGE = Extra("storage", "object storage", ("obstore",))
 GRAPH = Extra("graph", "Cypher", ("numpy", "re2", "scipy"))
-EXTRAS = (GRAPH, SHAPES, SQL, STORAGE)
+ARRAYS = Extra("arrays", "the array engine", ("zarr", "hilbertcurve", "numcodecs", "numpy"))
+EXTRAS = (GRAPH, SHAPES, SQL, STORAGE, ARRAYS)
 
 
 class Missing(NamedTuple):

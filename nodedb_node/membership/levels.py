@@ -31,6 +31,7 @@ REPAIRS: int = lib.ND_LEVEL_REPAIRS  # of damaged keys: csrc/groups/damage.h
 PLACES = 8  # the list of members says where each group is, and groups split: placement/table.py
 SWIM = 8  # nodes that detect failures by datagrams, and ask for reports only when they need them: control/liveness.py
 SQL_COLUMNS = 8  # columns with a unit, or with capitals in an unquoted name: workers/sql/table.py
+ARRAYS = 8  # array processes that reduce tiles for those of other nodes: workers/arrays/aggregate.py
 SQL_PAUSES = 8  # sequencers that pause for the snapshot of a query: workers/sql/isolation.py
 TIMED = 6  # entries that name the time by which they judge expiry: csrc/groups/entry_time.h
 

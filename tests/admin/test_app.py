@@ -34,8 +34,9 @@ def asking(facts: NodeFacts) -> Ask:
     async def placement() -> Done:
         return Done()
 
+    loops = LoopRegistry().all
     endpoints = Endpoints(
-        lambda: facts, lambda: facts, lambda: document(facts, None), LoopRegistry().all, order, nobody, placement
+        lambda: facts, lambda: facts, lambda: document(facts, None), loops, order, nobody, placement, nobody
     )
 
     def ask(path: str, **options: object) -> httpx.Response:

@@ -11,6 +11,7 @@ from workers.commands.row import SINCE, Flag, make_row
 from workers.frontend.handlers import (
     acl,
     admin,
+    arrays,
     auth,
     clients,
     connection,
@@ -59,6 +60,7 @@ def test_who_runs_a_command() -> None:
     handlers |= {**acl.HANDLERS, **acl.ASYNC_HANDLERS, **auth.HANDLERS, **clients.HANDLERS, **admin.HANDLERS}
     handlers |= scripts.HANDLERS | functions.HANDLERS | search.HANDLERS | series.HANDLERS | tracking.HANDLERS
     handlers |= graphs.HANDLERS | sql.HANDLERS | search_config.HANDLERS | sync.HANDLERS
+    handlers |= arrays.HANDLERS
     for row in table.ROWS:
         runs_in_python = row.name in handlers
         by_engine = bool(row.flags & (Flag.SESSION | Flag.TXN | Flag.PUBSUB | Flag.SCRIPT)) or row.name == "nd.ask"

@@ -322,6 +322,23 @@ def sql(directory: Path, nodes: int, workers: int, rows: int, samples: int, roun
 
 
 @main.command()
+@directory_option
+@click.option("--nodes", default=1, show_default=True)
+@click.option("--workers", default=2, show_default=True, help="Of each node.")
+@click.option("--mib", default=256, show_default=True, help="Of the array that is written, read and aggregated.")
+@click.option("--tiles", default=100_000, show_default=True, help="Of the large commit.")
+@click.option("--operations", default=10_000, show_default=True, help="Random ones, compared with numpy.")
+@click.option("--rounds", default=3, show_default=True)
+def arrays(directory: Path, nodes: int, workers: int, mib: int, tiles: int, operations: int, rounds: int) -> None:
+    """Arrays beside zarr on local files, aggregates, and the p99 of GET beside them."""
+    from tools.bench import arrays as array_run  # zarr is slow to import
+
+    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
+        for line in array_run.measure(Path(base), nodes, workers, mib, tiles, operations, rounds):
+            console.print(line, highlight=False)
+
+
+@main.command()
 @click.option("--busy", default=64, show_default=True, help="Groups that all propose 1 KiB in every turn.")
 @click.option("--turns", default=500, show_default=True)
 @click.option("--idle", default=1000, show_default=True, help="Groups in which nothing happens.")

@@ -18,6 +18,7 @@ FAMILIES = {
     "vectorset": "Vector sets",
     "sql": "SQL",
     "graph": "Graphs",
+    "array": "Arrays",
     "generic": "Keys of any type",
     "transactions": "Transactions",
     "pubsub": "Publish/subscribe",

@@ -384,6 +384,16 @@ ts.nrevrange O(N*M): numkeys:i key:k* from-timestamp to-timestamp [LATEST]
     [{[ALIGN=align] AGGREGATION={aggregators* bucket-duration:i} [BUCKETTIMESTAMP=bucket-timestamp]
     [EMPTY]}]
 ts.mget O(N): [LATEST] [(WITHLABELS|SELECTED_LABELS=label*)] FILTER=filter-expression*
+array.create O(1): array type SHAPE=sizes TILE=sizes [FILL=value]
+array.set O(N): array selection value*
+array.get O(N): array selection [(ASOF=unix-time-milliseconds:t|VERSION=version:i)]
+array.cells O(N): array selection [COUNT=count:i] [(ASOF=unix-time-milliseconds:t|VERSION=version:i)]
+array.agg O(N): array selection reducer* [BY=dimension:i] [(ASOF=unix-time-milliseconds:t|VERSION=version:i)]
+array.del O(N): array selection
+array.info O(N): dataset-or-array
+array.history O(N): dataset [COUNT=count:i]
+array.keep O(1): dataset seconds:i
+array.drop O(N): dataset-or-array
 ts.mrange O(N*M): from-timestamp to-timestamp [LATEST] [FILTER_BY_TS=timestamp:i*] [FILTER_BY_VALUE={min:d max:d}]
     [(WITHLABELS|SELECTED_LABELS=label*)] [COUNT=count:i]
     [{[ALIGN=align] AGGREGATION={aggregators bucket-duration:i} [BUCKETTIMESTAMP=bucket-timestamp] [EMPTY]}]

@@ -13,6 +13,7 @@ from nodedb_node.routing import view
 from nodedb_node.routing.table import Route
 from nodedb_node.routing.view import Member
 from workers.acl.access import Access
+from workers.arrays.service import Arrays
 from workers.engines import EngineCatalog
 from workers.frontend.function_libraries import Functions, Libraries
 from workers.frontend.requests import Request
@@ -53,6 +54,7 @@ class Context(Protocol):
     search: Search  # the way to the worker's index process
     sql: Sql  # the way to its SQL process
     graphs: Graphs  # the way to its graph process
+    arrays: Arrays  # the way to its array process
     indexes: SharedDocument[EngineCatalog]  # the declared ones
     functions: Functions  # that the worker knows
     libraries: SharedDocument[Libraries]

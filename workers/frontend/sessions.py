@@ -37,6 +37,7 @@ from nodedb_node.routing.partition import groups_of_worker, vshards_of_group
 from nodedb_node.routing.table import Route
 from workers import resp
 from workers.acl.access import Access, Client
+from workers.arrays.service import Arrays
 from workers.cold.service import Cold
 from workers.engines import ENGINES, EngineCatalog
 from workers.frontend import live_settings, server_info
@@ -45,6 +46,7 @@ from workers.frontend.function_libraries import Functions, Libraries
 from workers.frontend.handlers import (
     acl,
     admin,
+    arrays,
     auth,
     clients,
     connection,
@@ -105,6 +107,7 @@ ASYNC_HANDLERS: dict[str, Callable[[Context, list[bytes]], Awaitable[bytes | Non
     **search_config.HANDLERS,
     **series.HANDLERS,
     **latest.HANDLERS,
+    **arrays.HANDLERS,
     **sql.HANDLERS,
     **graphs.HANDLERS,
 }
@@ -153,7 +156,7 @@ class CommandContext:
         self.output_bytes_max = boot.config.clients.output_bytes_max
         self.closing = False
         self.access = sessions.host.access
-        self.scripts = sessions.local_admin.scripts
+        self.scripts, self.arrays = sessions.local_admin.scripts, sessions.arrays
         self.search, self.sql, self.indexes = sessions.search, sessions.sql, sessions.indexes
         self.graphs = sessions.graphs
         self.functions, self.libraries = sessions.functions, sessions.libraries
@@ -360,6 +363,8 @@ class Sessions:
         self.local_admin.shared = {documents.SCHEMAS: self.indexes, documents.FUNCTIONS: self.libraries}
         self.rules = Rules(host.engine, self.call, host.boot.groups, workers)
         self.cold = Cold(host, self.call, self._go_on)
+        self.arrays = Arrays(host, self.router)
+        self.router.attach(self.arrays)
         tables = sql.Tables(host.access, self.sql, self.indexes)
         self.sql.visible, self.sql.declare, self.sql.may_write = tables.visible, tables.declare, tables.may_write
         host.access.on_deleted = self.sql.user_deleted

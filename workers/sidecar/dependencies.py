@@ -10,6 +10,7 @@ from nodedb_node.host import extras
 PACKAGES = {"Stemmer": "PyStemmer"}  # by what they are imported as
 (SHAPES,) = extras.SHAPES.modules
 SQL = extras.SQL.modules
+ARRAYS = extras.ARRAYS.modules
 
 
 def text(module: str) -> str:

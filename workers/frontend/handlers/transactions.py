@@ -59,6 +59,8 @@ async def execute(ctx: Context, argv: list[bytes]) -> bytes:
         return resp.error("ERR SQL is not allowed between MULTI and EXEC: nothing was done")
     if any(one.name.startswith("graph.") for one in asked):  # it would commit apart from the transaction
         return resp.error("ERR graph commands are not allowed between MULTI and EXEC: nothing was done")
+    if any(one.name.startswith("array.") for one in asked):  # it makes a version of its own
+        return resp.error("ERR ARRAY commands are not allowed between MULTI and EXEC: nothing was done")
     replies = {one.place: await ctx.answer(one.name, one.argv, one.db) for one in asked if one.first}
     done = list[bytes]()
     if argv[4] or argv[5]:  # keys are watched, or the engine has commands

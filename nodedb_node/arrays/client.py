@@ -1,0 +1,252 @@
+"""An asyncio client of the node that shares one connection among all its callers. World file: sockets and time.
+
+Every command of this package may be sent twice, so the client repeats a command whose reply was lost or asks for a
+retry. The same code runs over TCP in a client's process, and over a socket that a worker has adopted inside the node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import ssl
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from socket import socket
+from typing import Any, TypeVar, cast
+from urllib.parse import parse_qsl, unquote, urlsplit
+
+from nodedb_node.arrays.errors import ArrayError, Unavailable, from_reply
+
+Word = bytes | memoryview | str | int
+T = TypeVar("T")
+R = TypeVar("R")
+
+PATIENCE_S = 30.0  # for one command with all its retries; an election or a restart takes much less
+PAUSE_S, PAUSE_S_MAX = 0.02, 0.5
+IN_FLIGHT_MAX = 32  # commands; with parts of 256 KiB these are 8 MiB
+NOT_APPLIED = ("TRYAGAIN", "CLUSTERDOWN", "OVERLOAD", "DEADLINE", "LOADING")
+REFUSED = ("OOM", "NOSPACE", "READONLY", "NOPERM", "NOAUTH", "WRONGPASS")
+REDIRECTED = "ERR arrays need a port that forwards commands: use the node's shared port, not in mode 'moved'"
+TLS_OPTIONS = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
+
+
+class _Incomplete(Exception):
+    """The buffer must have at least `size` bytes before the reply can be read."""
+
+    def __init__(self, size: int) -> None:
+        self.size = size
+
+
+def _parse(data: bytearray, at: int) -> tuple[Any, int]:
+    """The RESP2 reply that begins at `at`, and its end. An error reply is returned as an exception."""
+    end = data.find(b"\r\n", at)
+    if end < 0:
+        raise _Incomplete(len(data) + 1)
+    kind, line, at = data[at : at + 1], data[at + 1 : end], end + 2
+    if kind == b"$":
+        size = int(line)
+        if size < 0:
+            return None, at
+        if len(data) < at + size + 2:
+            raise _Incomplete(at + size + 2)
+        return bytes(memoryview(data)[at : at + size]), at + size + 2
+    if kind == b"*":
+        items = []
+        for _ in range(int(line)):
+            item, at = _parse(data, at)
+            items.append(item)
+        return items, at
+    if kind == b":":
+        return int(line), at
+    if kind == b"+":
+        return line.decode(), at
+    if kind == b"-":
+        return from_reply(line.decode(errors="replace")), at
+    raise ValueError("the server does not speak the Redis protocol")
+
+
+class Connection(asyncio.Protocol):
+    """One connection. Replies arrive in the order of the commands."""
+
+    def __init__(self) -> None:
+        self._transport: asyncio.Transport | None = None
+        self._replies = deque[asyncio.Future[Any]]()
+        self._buffer, self._needed = bytearray(), 0
+        self._why = "the node closed the connection"
+
+    @property
+    def is_open(self) -> bool:
+        return self._transport is not None and not self._transport.is_closing()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._transport = None
+        while self._replies:
+            self._settle(ConnectionResetError(str(exc or self._why)))
+
+    def data_received(self, data: bytes) -> None:
+        self._buffer += data
+        while self._buffer and len(self._buffer) >= self._needed:
+            try:
+                reply, end = _parse(self._buffer, 0)
+            except _Incomplete as incomplete:
+                self._needed = incomplete.size
+                return
+            except ValueError as error:
+                self._why = str(error)
+                self.close()
+                return
+            del self._buffer[:end]
+            self._needed = 0
+            if self._replies:
+                self._settle(reply)
+            else:  # the node says why it refuses the connection
+                self._why = str(reply)
+
+    def _settle(self, reply: Any) -> None:
+        future = self._replies.popleft()
+        if not future.done():
+            future.set_result(reply)
+
+    async def call(self, *words: Word) -> Any:
+        """The reply to a command. Raises ArrayError for an error reply, and OSError if the connection ends."""
+        if self._transport is None or not self.is_open:
+            raise ConnectionResetError(self._why)
+        pieces: list[bytes | memoryview] = [b"*%d\r\n" % len(words)]
+        for word in words:
+            data = word if isinstance(word, bytes | memoryview) else str(word).encode()
+            pieces += (b"$%d\r\n" % len(data), data, b"\r\n")
+        future = asyncio.get_running_loop().create_future()
+        self._replies.append(future)
+        self._transport.write(b"".join(pieces))
+        reply = await future
+        if isinstance(reply, Exception):
+            raise reply
+        return reply
+
+    def close(self) -> None:
+        if self._transport is not None:
+            self._transport.abort()
+
+
+async def over_socket(connected: socket) -> Connection:
+    """A connection over a socket that a worker has adopted."""
+    return (await asyncio.get_running_loop().create_unix_connection(Connection, sock=connected))[1]
+
+
+class Client:
+    """Sends commands, and connects again when the connection has ended."""
+
+    def __init__(self, connect: Callable[[], Awaitable[Connection]], patience_s: float = PATIENCE_S) -> None:
+        self._connect, self._patience_s = connect, patience_s
+        self._connection: Connection | None = None
+        self._connecting = asyncio.Lock()
+        self._room = asyncio.Semaphore(IN_FLIGHT_MAX)
+
+    async def call(self, *words: Word) -> Any:
+        """The reply to a command that may be repeated. Raises ArrayError."""
+        async with self._room:
+            until, pause_s, code = time.monotonic() + self._patience_s, PAUSE_S, "TRYAGAIN"
+            while True:
+                connection = None
+                try:
+                    async with asyncio.timeout(self._patience_s):
+                        connection = await self._connected()
+                        return await connection.call(*words)
+                except ArrayError as error:
+                    if code == "UNKNOWN" and error.code in REFUSED:  # the first attempt may have been applied
+                        raise Unavailable(f"UNKNOWN a reply was lost, and the retry was refused: {error}") from None
+                    if error.code not in (*NOT_APPLIED, "UNKNOWN"):
+                        raise ArrayError(REDIRECTED) if error.code == "MOVED" else error from None
+                    why, code = str(error), "UNKNOWN" if error.code == "UNKNOWN" else code
+                except OSError as error:
+                    why = str(error) or "it took too long"
+                    if connection is not None:
+                        connection.close()
+                        code = "UNKNOWN"
+                # A node that was never reached is more likely a wrong address than a restart.
+                if self._connection is None or time.monotonic() + pause_s > until:
+                    raise Unavailable(f"{code} the node does not answer: {why}")
+                await asyncio.sleep(pause_s)
+                pause_s = min(2 * pause_s, PAUSE_S_MAX)
+
+    async def _connected(self) -> Connection:
+        async with self._connecting:
+            if self._connection is None or not self._connection.is_open:
+                self._connection = await self._connect()
+            return self._connection
+
+    def close(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+
+
+class Address:
+    """A parsed URL: redis://[USER:PASSWORD@]HOST[:PORT], or rediss:// with the options in TLS_OPTIONS."""
+
+    def __init__(self, url: str) -> None:
+        parts = urlsplit(url)
+        self.tls, self.options = parts.scheme == "rediss", dict(parse_qsl(parts.query))
+        if parts.scheme not in ("redis", "rediss") or not parts.hostname:
+            raise ValueError("the URL must be redis://[USER:PASSWORD@]HOST[:PORT], or rediss:// for TLS")
+        if parts.path not in ("", "/", "/0"):
+            raise ValueError("arrays are available only in database 0")
+        if unknown := sorted(set(self.options) - set(TLS_OPTIONS if self.tls else ())):
+            raise ValueError(f"unknown option {unknown[0]!r} in the URL; rediss:// takes {', '.join(TLS_OPTIONS)}")
+        self.host, self.port = parts.hostname, parts.port or 6379
+        self.user, self.password = unquote(parts.username or ""), unquote(parts.password or "")
+        self.shown = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"  # without the password
+
+    async def connect(self) -> Connection:
+        context = None
+        if self.tls:
+            context = ssl.create_default_context(cafile=self.options.get("ssl_ca_certs"))
+            if "ssl_certfile" in self.options:
+                context.load_cert_chain(self.options["ssl_certfile"], self.options.get("ssl_keyfile"))
+        loop = asyncio.get_running_loop()
+        _, connection = await loop.create_connection(Connection, self.host, self.port, ssl=context)
+        if self.user or self.password:
+            try:
+                await connection.call("AUTH", self.user or "default", self.password)
+            except BaseException:
+                connection.close()
+                raise
+        return connection
+
+
+_clients = dict[tuple[int, asyncio.AbstractEventLoop, str], Client]()
+
+
+def client_of(url: str) -> Client:
+    """The client for this process and event loop. Stores hold only the URL, because dask pickles them."""
+    key = os.getpid(), asyncio.get_running_loop(), url
+    if key not in _clients:
+        for other in [other for other in list(_clients) if other[1].is_closed()]:
+            _clients.pop(other, None)
+        _clients[key] = Client(partial(Address.connect, Address(url)))
+    return _clients[key]
+
+
+async def each(function: Callable[[T], Awaitable[R]], items: Iterable[T], at_once: int) -> list[R]:
+    """The results in order. The first failure cancels the other calls, and is raised as it is."""
+    pending = list(items)
+    if len(pending) == 1:
+        return [await function(pending[0])]
+    results: list[Any] = [None] * len(pending)
+    numbered = enumerate(pending)
+
+    async def work() -> None:
+        for number, item in numbered:
+            results[number] = await function(item)
+
+    tasks = [asyncio.ensure_future(work()) for _ in range(min(at_once, len(pending)))]
+    try:
+        await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()
+    return results

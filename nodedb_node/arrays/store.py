@@ -1,0 +1,336 @@
+"""The zarr store for a dataset, and the codec pipeline that goes with it. World file: it talks to a node.
+
+A store sees single keys, and cannot tell which of them belong to one read or assignment. A codec pipeline can, so
+importing this module makes `Pipeline` zarr's default. It treats arrays in other stores as zarr's own pipeline does.
+"""
+
+from __future__ import annotations
+
+import copy
+import math
+from collections.abc import AsyncIterator, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from functools import partial
+from typing import Any, Self
+
+import zarr
+from zarr.abc import store as abc
+from zarr.core.buffer import Buffer, BufferPrototype, NDBuffer
+from zarr.core.codec_pipeline import BatchedCodecPipeline
+from zarr.core.metadata import ArrayV3Metadata
+from zarr.core.sync import sync
+from zarr.registry import get_pipeline_class, register_pipeline
+
+from nodedb_node.arrays import layout, placement, writing
+from nodedb_node.arrays.client import Address, client_of, each
+from nodedb_node.arrays.dataset import ANY, NEWEST, Change, Dataset, View
+from nodedb_node.arrays.errors import ArrayError, Conflict, Unavailable
+from nodedb_node.arrays.layout import Blob
+from nodedb_node.arrays.tiling import Tiling, document_of, encoding_of, parse_document
+
+READS_AT_ONCE = 10
+ZARR_2 = (".zarray", ".zgroup", ".zattrs", ".zmetadata")
+BYPASSED = (
+    "ERR {key} is a tile, and was written without this store's codec pipeline, so concurrent writers could lose cells: "
+    "leave zarr's setting codec_pipeline.path as importing Store has set it"
+)
+
+
+def _span(wanted: abc.ByteRequest | None, size: int) -> tuple[int, int]:
+    match wanted:
+        case None:
+            return 0, size
+        case abc.RangeByteRequest():
+            return wanted.start, wanted.end
+        case abc.OffsetByteRequest():
+            return wanted.offset, size
+        case abc.SuffixByteRequest():
+            return max(0, size - wanted.suffix), size
+    raise TypeError(f"Unexpected byte_range, got {wanted!r}")
+
+
+class Store(abc.Store):
+    """The dataset `name` in the node at `url`: redis://[USER:PASSWORD@]HOST[:PORT], or rediss:// for TLS.
+
+    With `at` (seconds since 1970, or a datetime) or `version`, the store is read-only and shows the dataset as it was.
+    Failures raise ArrayError."""
+
+    supports_writes = supports_deletes = supports_listing = True
+
+    def __init__(
+        self,
+        url: str,
+        name: str,
+        *,
+        at: float | datetime | None = None,
+        version: int | None = None,
+        read_only: bool = False,
+    ) -> None:
+        super().__init__(read_only=read_only or at is not None or version is not None)
+        self._shown = Address(url).shown
+        self.url, self.name, self.view = url, layout.checked_name(name), NEWEST
+        self.committed: int | None = None  # the version that a transaction has made
+        if at is not None and version is not None:
+            raise ValueError("give either at or version")
+        if version is not None:
+            if version < 0:
+                raise ValueError("a version cannot be negative")
+            self.view = self._run(Dataset.fixed, View(version))
+        elif at is not None:
+            seconds = at.timestamp() if isinstance(at, datetime) else at
+            self.view = self._run(Dataset.at_time, math.floor(round(seconds * 1000, 3)))
+
+    @property
+    def dataset(self) -> Dataset:
+        """Usable only in the running event loop."""
+        return Dataset(client_of(self.url), self.name)
+
+    def _run(self, method: Any, *arguments: Any) -> Any:
+        async def call() -> Any:
+            return await method(self.dataset, *arguments)
+
+        return sync(call())
+
+    def _with(self, view: View, read_only: bool) -> Self:
+        other = copy.copy(self)
+        other.view, other._read_only, other._is_open = view, read_only, False
+        return other
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Store) and (self.url, self.name, self.view) == (other.url, other.name, other.view)
+
+    def __repr__(self) -> str:
+        fixed = "" if self.version is None else f", version={self.version}"
+        return f"Store({self._shown!r}, {self.name!r}{fixed})"
+
+    # ---- versions ----
+
+    @property
+    def version(self) -> int | None:
+        """The version that a snapshot shows or a transaction started from; otherwise None."""
+        return self.view.version if self.view.version >= 0 else None
+
+    def snapshot(self) -> Self:
+        """A read-only store that is fixed at the newest version."""
+        if self.view.stage:
+            raise ValueError("a transaction has no snapshots")
+        return self._with(self._run(Dataset.fixed, self.view), read_only=True)
+
+    @contextmanager
+    def transaction(self) -> Iterator[Self]:
+        """A store whose writes, also from other processes, become one version when the block ends, or none if it
+        raises. Leaving the block raises Conflict if another writer has changed one of the same tiles, or the metadata
+        of an array that was written."""
+        self._check_writable()
+        if self.view.stage:
+            raise ValueError("transactions cannot be nested")
+        inner = self._with(self._run(Dataset.begin), read_only=False)
+        try:
+            yield inner
+        except Unavailable:
+            raise
+        except BaseException:
+            with suppress(ArrayError):  # the transaction then expires
+                self._run(Dataset.abort, inner.view)
+            raise
+        inner.committed = self._run(Dataset.commit, inner.view)
+
+    def with_read_only(self, read_only: bool = False) -> Self:
+        if not read_only and self.version is not None and not self.view.stage:
+            raise ValueError("an earlier version cannot be written")
+        return self._with(self.view, read_only)
+
+    # ---- reading ----
+
+    async def _blob(self, key: str) -> Blob | None:
+        return (await self.dataset.find(self.view, [key]))[1][0]
+
+    async def get(
+        self, key: str, prototype: BufferPrototype, byte_range: abc.ByteRequest | None = None
+    ) -> Buffer | None:
+        return (await self.get_partial_values(prototype, [(key, byte_range)]))[0]
+
+    async def get_partial_values(
+        self, prototype: BufferPrototype, key_ranges: Iterable[tuple[str, abc.ByteRequest | None]]
+    ) -> list[Buffer | None]:
+        wanted = list(key_ranges)
+
+        async def read(seen: View, blobs: list[Blob | None]) -> list[Buffer | None]:
+            getters = [_Getter(self.dataset, seen, key, blob) for (key, _), blob in zip(wanted, blobs, strict=True)]
+            return await each(lambda n: getters[n].get(prototype, wanted[n][1]), range(len(wanted)), READS_AT_ONCE)
+
+        return await self.dataset.consistently(self.view, [key for key, _ in wanted], read)
+
+    async def exists(self, key: str) -> bool:
+        return await self._blob(key) is not None
+
+    async def getsize(self, key: str) -> int:
+        blob = await self._blob(key)
+        if blob is None:
+            raise FileNotFoundError(key)
+        return blob.size
+
+    async def getsize_prefix(self, prefix: str) -> int:
+        return sum([blob.size async for _, blob in self.dataset.entries(self.view, prefix)])
+
+    async def list_prefix(self, prefix: str) -> AsyncIterator[str]:
+        async for key, _ in self.dataset.entries(self.view, prefix):
+            yield key
+
+    async def list_dir(self, prefix: str) -> AsyncIterator[str]:
+        for name in await self.dataset.children(self.view, prefix):
+            yield name
+
+    # ---- writing ----
+
+    async def _refuse_tile(self, key: str) -> None:
+        if layout.is_metadata(key):
+            return
+        keys = [layout.metadata_key(path) for path in layout.ancestors(key)]
+        seen, blobs = await self.dataset.find(self.view, keys)
+        for above, blob in zip(keys, blobs, strict=True):
+            if blob and parse_document(await self.dataset.read(seen, above, blob)).get("node_type") == "array":
+                raise ArrayError(BYPASSED.format(key=f"{self.name}/{key}"))
+
+    async def _set(self, key: str, value: Buffer, expected: bytes) -> None:
+        if not key or key.startswith("\1"):
+            raise ArrayError(f"ERR invalid key {key!r}")
+        if key.rpartition("/")[2] in ZARR_2:
+            raise ArrayError("ERR datasets have Zarr format 3: pass zarr_format=3")
+        await self._refuse_tile(key)
+        await writing.replace(self.dataset, self.view, {key: (placement.tag_of(key), expected, value.to_bytes())})
+
+    async def set(self, key: str, value: Buffer) -> None:
+        self._check_writable()
+        await self._set(key, value, ANY)
+
+    async def set_if_not_exists(self, key: str, value: Buffer) -> None:
+        self._check_writable()
+        if not await self.exists(key):
+            await self._set(key, value, b"")
+
+    async def delete(self, key: str) -> None:
+        self._check_writable()
+        if get_pipeline_class() is not Pipeline:  # otherwise zarr deletes tiles here only to shrink an array
+            await self._refuse_tile(key)
+        if self.view.stage or await self.exists(key):
+            await self.dataset.put(self.view, [Change(key, ANY, b"")])
+
+    async def delete_dir(self, prefix: str) -> None:
+        self._check_writable()
+        async for _ in writing.attempts():
+            changes = await writing.removal(self.dataset, await self.dataset.fixed(self.view), prefix)
+            if not changes or isinstance(await self.dataset.put(self.view, changes), int):
+                return
+
+    def list(self) -> AsyncIterator[str]:  # last, because it hides the built-in name in the class
+        return self.list_prefix("")
+
+
+@dataclass
+class _Getter:
+    """What zarr reads in place of a key: the blob that the key had when the read began."""
+
+    dataset: Dataset
+    view: View
+    key: str
+    blob: Blob | None
+
+    async def get(self, prototype: BufferPrototype, byte_range: abc.ByteRequest | None = None) -> Buffer | None:
+        if self.blob is None:
+            return None
+        data = await self.dataset.read(self.view, self.key, self.blob, *_span(byte_range, self.blob.size))
+        return prototype.buffer.from_bytes(data)
+
+
+@dataclass
+class _Setter:
+    """What zarr reads and writes in place of a key during an assignment."""
+
+    tile: writing.Tile
+
+    async def get(self, prototype: BufferPrototype, byte_range: abc.ByteRequest | None = None) -> Buffer | None:
+        data = await self.tile.read(*_span(byte_range, self.tile.blob.size if self.tile.blob else 0))
+        return None if data is None else prototype.buffer.from_bytes(data)
+
+    async def set(self, value: Buffer) -> None:
+        await self.tile.write(value.to_bytes())
+
+    async def delete(self) -> None:
+        await self.tile.write(None)
+
+
+@dataclass
+class _Opened:
+    """An array of a Store, as it was when zarr opened it."""
+
+    tiling: Tiling
+    checked: Blob | None = None  # the last metadata that was found to agree
+
+    async def check(self, dataset: Dataset, path: str, view: View, blob: Blob | None) -> None:
+        """Raises Conflict if the stored tiles no longer mean what zarr takes them for."""
+        if blob is not None and blob == self.checked:
+            return
+        stored = parse_document(await dataset.read(view, layout.metadata_key(path), blob)) if blob else {}
+        if stored.get("node_type") == "array":
+            stored = document_of(ArrayV3Metadata.from_dict(stored))  # other writers may leave out defaults
+        if encoding_of(stored) != encoding_of(document_of(self.tiling.metadata)):
+            raise Conflict(f"CONFLICT the array {dataset.name}/{path} was deleted or replaced: open it again")
+        self.checked = blob
+
+
+@dataclass(frozen=True)
+class Pipeline(BatchedCodecPipeline):
+    """Makes one read see one version, and one assignment make one."""
+
+    opened: _Opened | None = field(default=None, compare=False)  # None for other stores, and inside shards
+
+    @classmethod
+    def from_array_metadata_and_store(cls, array_metadata: Any, store: abc.Store) -> Self:
+        if not isinstance(store, Store) or not isinstance(array_metadata, ArrayV3Metadata):
+            raise NotImplementedError  # zarr then calls from_codecs
+        return replace(cls.from_codecs(array_metadata.codecs), opened=_Opened(Tiling(array_metadata)))
+
+    async def read(self, batch_info: Iterable[Any], out: NDBuffer, drop_axes: tuple[int, ...] = ()) -> None:
+        batch, opened, decode = list(batch_info), self.opened, super().read
+        if opened is None or not batch:
+            return await decode(batch, out, drop_axes)
+        store, keys = batch[0][0].store, [place.path for place, *_ in batch]
+        dataset, path = store.dataset, opened.tiling.path_of(keys[0])
+
+        async def read(seen: View, blobs: list[Blob | None]) -> None:
+            await opened.check(dataset, path, seen, blobs[0])
+            rows = zip(keys, blobs[1:], batch, strict=True)
+            tiles: list[Any] = [(_Getter(dataset, seen, key, blob), *info[1:]) for key, blob, info in rows]
+            await each(lambda tile: self.read_batch([tile], out, drop_axes), tiles, _at_once())
+
+        await dataset.consistently(store.view, [layout.metadata_key(path), *keys], read)
+        return None
+
+    async def write(self, batch_info: Iterable[Any], value: NDBuffer, drop_axes: tuple[int, ...] = ()) -> None:
+        batch, opened = list(batch_info), self.opened
+        if opened is None or not batch:
+            return await super().write(batch, value, drop_axes)
+        store, infos = batch[0][0].store, {place.path: info for place, *info in batch}
+        store._check_writable()
+        dataset, tiling = store.dataset, opened.tiling
+        path = tiling.path_of(batch[0][0].path)
+        tags = {key: tiling.tag(path, tiling.tile_of(path, key) or (0,) * len(tiling.grid)) for key in infos}
+
+        async def make(tiles: list[writing.Tile]) -> None:
+            rows: list[Any] = [(_Setter(tile), *infos[tile.key]) for tile in tiles]
+            await each(lambda row: self.write_batch([row], value, drop_axes), rows, _at_once())
+
+        await writing.assign(dataset, store.view, path, tags, partial(opened.check, dataset, path), make)
+        return None
+
+
+def _at_once() -> int:
+    return int(zarr.config.get("async.concurrency") or READS_AT_ONCE)
+
+
+register_pipeline(Pipeline)
+if get_pipeline_class() is BatchedCodecPipeline:  # an application's own choice stays
+    zarr.config.set({"codec_pipeline.path": f"{__name__}.Pipeline"})

@@ -1,0 +1,63 @@
+"""How an array is cut into tiles, and what their keys are. Pure."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Any
+
+from zarr.core.buffer import default_buffer_prototype
+from zarr.core.metadata import ArrayV3Metadata
+
+from nodedb_node.arrays import layout, placement
+
+# The fields of zarr.json that say what a tile's bytes mean. The shape and the attributes may change under a writer.
+ENCODING = ("data_type", "chunk_grid", "chunk_key_encoding", "fill_value", "codecs")
+
+
+def document_of(metadata: ArrayV3Metadata) -> dict[str, Any]:
+    """The array's zarr.json, as zarr would write it."""
+    return dict(json.loads(metadata.to_buffer_dict(default_buffer_prototype())[layout.METADATA].to_bytes()))
+
+
+def parse_document(data: bytes) -> dict[str, Any]:
+    """A zarr.json; empty if the data is not a JSON object."""
+    try:
+        document = json.loads(data)
+    except (ValueError, RecursionError):
+        return {}
+    return document if isinstance(document, dict) else {}
+
+
+def encoding_of(document: dict[str, Any]) -> str:
+    """Equal for two arrays whose tiles can be exchanged."""
+    return json.dumps([document.get(field) for field in ENCODING], sort_keys=True)
+
+
+class Tiling:
+    """The tiles of one array."""
+
+    def __init__(self, metadata: ArrayV3Metadata) -> None:
+        self.metadata = metadata
+        self.tile_shape: tuple[int, ...] = metadata.chunk_grid.chunk_shape  # type: ignore[attr-defined]
+        self.grid = tuple(-(-size // max(1, tile)) for size, tile in zip(metadata.shape, self.tile_shape, strict=True))
+        self._depth = metadata.encode_chunk_key((0,) * len(self.grid)).count("/") + 1
+
+    def key(self, path: str, tile: Sequence[int]) -> str:
+        return layout.folder(path) + self.metadata.encode_chunk_key(tuple(tile))
+
+    def path_of(self, key: str) -> str:
+        """The path of the array that has this tile."""
+        return "/".join(key.split("/")[: -self._depth])
+
+    def tile_of(self, path: str, key: str) -> tuple[int, ...] | None:
+        """The coordinates in the grid, or None if the key is not that of a tile."""
+        words = key[len(layout.folder(path)) :].replace(".", "/").split("/")
+        words = words[len(words) - len(self.grid) :]
+        if len(words) != len(self.grid) or not all(word.isascii() and word.isdigit() for word in words):
+            return None
+        tile = tuple(map(int, words))
+        return tile if self.key(path, tile) == key else None
+
+    def tag(self, path: str, tile: Sequence[int]) -> int:
+        return placement.tag_of(path, tile, self.grid)

@@ -1,0 +1,217 @@
+"""Random operations on a dataset, each compared with numpy. The tests, tools/torture and tools/bench share them."""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Callable
+from typing import Any
+
+import numpy as np
+
+from tests.process.wire import ErrorReply, Reply
+
+TYPES = ("bool", "int8", "uint16", "int32", "int64", "uint64", "float16", "float32", "float64")
+REDUCERS = ("count", "sum", "min", "max", "mean", "var", "std")
+ARRAYS = 3
+SIZES_MAX = {1: 150, 2: 24, 3: 8}  # by the number of dimensions; the first may have more tiles than one step takes
+VERSIONS_KEPT = 20
+
+Box = tuple[slice, ...]
+
+
+class Difference(Exception):
+    """The node and numpy disagree."""
+
+
+class Model:
+    """One dataset. call: sends a command. With a Store, half of the reads and writes go through zarr."""
+
+    def __init__(self, name: str, call: Callable[..., Reply], store: Any = None) -> None:
+        self._name, self._send, self._store = name, call, store
+        self._rng, self._last = random.Random(), tuple[Any, ...]()
+        self._cells = dict[str, np.ndarray]()
+        self._fills = dict[str, Any]()
+        self._earlier = list[tuple[int, str, np.ndarray]]()
+
+    def run(self, seed: int, operations: int) -> None:
+        """Raises Difference."""
+        rng = self._rng = random.Random(seed)
+        weights = {self._set: 30, self._delete: 6, self._get: 25, self._list: 10, self._aggregate: 20}
+        weights |= {self._read_earlier: 6, self._replace: 2, self._prune: 1}
+        for _ in range(operations):
+            path = f"a{rng.randrange(ARRAYS)}"
+            (rng.choices(list(weights), list(weights.values()))[0] if path in self._cells else self._create)(path)
+
+    def check(self) -> None:
+        """Compares all cells."""
+        for path, cells in self._cells.items():
+            self._compare_get(path, ",".join(":" * cells.ndim), cells)
+
+    def _call(self, verb: str, path: str, *words: Any) -> Any:
+        self._last = (f"ARRAY.{verb}", f"{self._name}/{path}".rstrip("/"), *words)
+        reply = self._send(*self._last)
+        self._expect(not isinstance(reply, ErrorReply), reply, "no error")
+        return reply
+
+    def _expect(self, agrees: Any, got: Any, wanted: Any) -> None:
+        if not agrees:
+            raise Difference(f"{' '.join(map(str, self._last)):.300} gave {got!r:.500}, and numpy {wanted!r:.500}")
+
+    def _value(self, dtype: np.dtype) -> Any:
+        rng = self._rng
+        if dtype.kind == "b":
+            return np.bool_(rng.random() < 0.5)
+        if dtype.kind == "f":
+            return dtype.type(rng.choice((0.0, math.nan, rng.uniform(-1, 1), rng.uniform(999, 1001), rng.randrange(9))))
+        bounds = np.iinfo(dtype)
+        return dtype.type(rng.choice((0, 1, bounds.min, bounds.max, rng.randint(bounds.min, bounds.max))))
+
+    def _box(self, path: str) -> tuple[str, Box]:
+        rng, words, box = self._rng, [], []
+        for size in self._cells[path].shape:
+            start, stop = sorted((rng.randint(0, size), rng.randint(0, size)))
+            index = rng.randrange(size)
+            word, part = rng.choice(
+                (
+                    (f"{start}:{stop}", slice(start, stop)),
+                    (f"{start}:", slice(start, size)),
+                    (f":{index - size}", slice(0, index)),
+                    (":", slice(0, size)),
+                    (f"{index}", slice(index, index + 1)),
+                    (f"{index - size}", slice(index, index + 1)),
+                )
+            )
+            words.append(word)
+            box.append(part)
+        return ",".join(words), tuple(box)
+
+    def _by_zarr(self, path: str) -> Any:
+        """The array, if this operation is to go through zarr."""
+        if self._store is None or self._rng.random() < 0.5:
+            return None
+        import zarr
+
+        self._last = ("zarr", path)
+        return zarr.open_array(self._store, path=path)
+
+    def _create(self, path: str) -> None:
+        rng, dtype = self._rng, np.dtype(self._rng.choice(TYPES))
+        dimensions = rng.randint(1, 3)
+        shape = [rng.randint(1, SIZES_MAX[dimensions]) for _ in range(dimensions)]
+        tile = [1 if rng.random() < 0.03 else rng.randint(1 + size // 4, size + 2) for size in shape]
+        fill = self._fills[path] = self._value(dtype)
+        self._cells[path] = np.full(shape, fill, dtype)
+        if self._store is None or rng.random() < 0.4:
+            sizes = ("SHAPE", ",".join(map(str, shape)), "TILE", ",".join(map(str, tile)))
+            self._call("CREATE", path, dtype.name, *sizes, "FILL", _word(fill))
+            return
+        import zarr
+        from zarr import codecs
+
+        compressors = (codecs.ZstdCodec(), codecs.GzipCodec(), codecs.BloscCodec(), codecs.Crc32cCodec())
+        zarr.create_array(
+            self._store,
+            name=path,
+            shape=shape,
+            dtype=dtype,
+            fill_value=fill,
+            chunks=tuple(tile),
+            shards=rng.choice((None, None, tuple(2 * size for size in tile))),
+            filters=[codecs.TransposeCodec(order=rng.sample(range(dimensions), dimensions))] * rng.randrange(2),
+            serializer=codecs.BytesCodec(endian=rng.choice(("little", "big"))),
+            compressors=rng.choice(([], [compressors[3], compressors[0]], *([one] for one in compressors))),
+            chunk_key_encoding={"name": rng.choice(("default", "v2")), "separator": rng.choice("/.")},
+        )
+
+    def _replace(self, path: str) -> None:
+        self._call("DROP", path)
+        self._create(path)
+
+    def _prune(self, _: str) -> None:
+        self._call("KEEP", "", 0)
+        self._call("KEEP", "", 86_400)
+        self._earlier.clear()
+
+    def _changed(self, path: str, version: int) -> None:
+        self._earlier = [*self._earlier[-VERSIONS_KEPT:], (version, path, self._cells[path].copy())]
+
+    def _set(self, path: str) -> None:
+        cells, (selection, box) = self._cells[path], self._box(path)
+        count = 1 if self._rng.random() < 0.3 else max(1, cells[box].size)
+        new = np.array([self._value(cells.dtype) for _ in range(count)], cells.dtype)
+        cells[box] = new.reshape(cells[box].shape) if count > 1 else new[0]
+        if (array := self._by_zarr(path)) is not None:
+            array[box] = cells[box]
+        else:
+            self._changed(path, self._call("SET", path, selection, *map(_word, new)))
+
+    def _delete(self, path: str) -> None:
+        selection, box = self._box(path)
+        self._cells[path][box] = self._fills[path]
+        self._changed(path, self._call("DEL", path, selection))
+
+    def _compare_get(self, path: str, selection: str, wanted: np.ndarray, *options: Any) -> None:
+        got = _parsed(self._call("GET", path, selection, *options), wanted.dtype)
+        self._expect(_same(got, wanted.ravel()), got, wanted)
+
+    def _get(self, path: str) -> None:
+        selection, box = self._box(path)
+        wanted = self._cells[path][box]
+        if (array := self._by_zarr(path)) is not None:
+            self._expect(_same(got := array[box], wanted), got, wanted)
+        else:
+            self._compare_get(path, selection, wanted)
+
+    def _read_earlier(self, _: str) -> None:
+        if self._earlier:
+            version, path, cells = self._rng.choice(self._earlier)
+            self._compare_get(path, ",".join(":" * cells.ndim), cells, "VERSION", version)
+
+    def _list(self, path: str) -> None:
+        cells, fill, (selection, box) = self._cells[path], self._fills[path], self._box(path)
+        count = self._rng.choice((None, 1, 5))
+        differs = np.zeros(cells.shape, bool)
+        differs[box] = ~np.isnan(cells[box]) if np.isnan(fill) else cells[box] != fill
+        places, wanted = np.argwhere(differs)[:count].tolist(), cells[differs][:count]
+        rows = self._call("CELLS", path, selection, *(("COUNT", count) if count else ()))
+        found = _parsed([row[-1] for row in rows], cells.dtype)
+        self._expect([row[:-1] for row in rows] == places and _same(found, wanted), rows, (places, wanted))
+
+    def _aggregate(self, path: str) -> None:
+        rng, (selection, box) = self._rng, self._box(path)
+        cells, reducers = self._cells[path][box], rng.sample(REDUCERS, rng.randint(1, len(REDUCERS)))
+        by = rng.choice((None, rng.randrange(cells.ndim)))
+        reply = self._call("AGG", path, selection, *reducers, *(() if by is None else ("BY", by)))
+        rows, slices = ([reply], [cells]) if by is None else (reply, list(np.moveaxis(cells, by, 0)))
+        self._expect(len(rows) == len(slices), rows, len(slices))
+        for row, some in zip(rows, slices, strict=True):
+            for reducer, got in zip(reducers, row, strict=True):
+                self._expect(_reduces_to(reducer, np.ravel(some), got), (reducer, got), some)
+
+
+def _word(value: Any) -> str:
+    return str(int(value) if value.dtype.kind == "b" else value.item())
+
+
+def _parsed(words: list[bytes], dtype: np.dtype) -> np.ndarray:
+    return np.array([float(word) if dtype.kind == "f" else int(word) for word in words], dtype)
+
+
+def _same(got: np.ndarray, wanted: np.ndarray) -> bool:
+    return bool(np.array_equal(got, wanted, equal_nan=True))
+
+
+def _reduces_to(reducer: str, cells: np.ndarray, got: bytes) -> bool:
+    cells = cells[~np.isnan(cells)]
+    if reducer == "count":
+        return int(got) == len(cells)
+    if reducer == "sum" and cells.dtype.kind != "f":
+        return int(got) == sum(cells.tolist())
+    if not len(cells):
+        return float(got) == 0 if reducer == "sum" else got == b"nan"
+    if reducer in ("min", "max"):
+        return bool(_parsed([got], cells.dtype)[0] == getattr(cells, reducer)())
+    wide = cells.astype(np.float64)
+    scale = float(np.abs(wide).max()) ** (2 if reducer == "var" else 1) * (len(cells) if reducer == "sum" else 1)
+    return math.isclose(float(got), getattr(wide, reducer)(), rel_tol=1e-9, abs_tol=1e-13 * scale)
