@@ -59,6 +59,13 @@ groups:
         annotations:
           summary: '{{ $value }} moves of groups are blocked'
           runbook: docs/runbook.md#nodedbmovestuck
+      - alert: NodedbArchiveBehind
+        expr: 'nodedb_archive_lag_seconds > 300'
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'the archive lacks the latest writes'
+          runbook: docs/runbook.md#nodedbarchivebehind
       - alert: NodedbMovesUndone
         expr: 'nodedb_moves_undone_recently > 2'
         labels: { severity: warning }

@@ -454,6 +454,20 @@ class ReadsSection(Struct, frozen=True):
     ] = 0
 
 
+class MirrorSection(Struct, frozen=True):
+    """How this node serves the cluster's archive and its mirrors."""
+
+    port: Annotated[
+        int, Meta(ge=0, le=65_535), about("TCP port", "Opened when first needed. 0: [peers] port + 2.")
+    ] = 0
+    rate_bytes_per_s: Annotated[
+        int, Meta(ge=64 * 1024, le=1024 * GIB), about("bytes/s", "Rows and log that this node sends to all receivers.")
+    ] = 64 * MIB
+    log_bytes_max: Annotated[
+        int, Meta(ge=0, le=1 << 50), about("bytes", "Log kept for receivers that are behind. 0: a tenth of the disk.")
+    ] = 0
+
+
 class Config(Struct, frozen=True):
     """A node's configuration. Field names are the section names of the file."""
 
@@ -472,6 +486,7 @@ class Config(Struct, frozen=True):
     ring: RingSection = RingSection()
     placement: PlacementSection = PlacementSection()
     swim: SwimSection = SwimSection()
+    mirror: MirrorSection = MirrorSection()
     supervise: SuperviseSection = SuperviseSection()
     log: LogSection = LogSection()
 

@@ -26,7 +26,7 @@ WORLD_MODULES |= {"uvloop"}
 # Started by name: from the command line's table, or by the supervisor.
 ENTRIES = {"nodedb_node.__main__", "nodedb_node.control.__main__", "workers.__main__", "workers.redistribute"}
 ENTRIES |= {"nodedb_node.arrays"}  # imported by applications
-ENTRIES |= {"workers.check"}
+ENTRIES |= {"workers.check", "workers.fill", "nodedb_node.mirror.__main__"}
 ENTRIES |= {"nodedb_node.loadtest.__main__", "workers.search.__main__", "workers.sql.__main__"}
 
 # Functions above the limit: (file, name) -> lines. They may only shrink.

@@ -61,6 +61,7 @@ from workers.sidecar.memory import SidecarMemory
 if TYPE_CHECKING:
     from nodedb_node.transport.quic import Endpoint
     from workers.shard.member_lanes import MemberLanes
+    from workers.shard.mirror_requests import MirrorRequests
     from workers.shard.reconciler import Reconciler
 
 CLIENT_TURN_US = 5_000  # of slow commands of one connection, before the others are served
@@ -130,6 +131,7 @@ class Worker:
         self.members: MemberLanes | None = None
         self.reconciler: Reconciler | None = None
         self.http_clients: HttpClients | None = None
+        self._mirror_requests: MirrorRequests | None = None
         self._again = False
         self._draining = False
         self._leads_until_us = self._passed_us = self._lane_until_us = 0
@@ -281,6 +283,8 @@ class Worker:
                 self._task(self.documents.find_places(mail.request_id))
             case documents.CHECK:
                 self._task(self._check(mail))
+            case documents.MIRROR_REQUEST:
+                self._task(self._answer_mirror(mail))
             case documents.SPLITS:
                 self.splitter.follow(msgspec.msgpack.decode(mail.data, type=dict[int, int]))
             case documents.CLUSTER:
@@ -291,6 +295,14 @@ class Worker:
     async def _check(self, mail: Mail) -> None:
         checked = await self.checks.carry_out(msgspec.msgpack.decode(mail.data, type=Check | Resume))
         self.access.send(documents.CHECKED, mail.request_id, msgspec.msgpack.encode(checked))
+
+    async def _answer_mirror(self, mail: Mail) -> None:
+        if self._mirror_requests is None:
+            from workers.shard.mirror_requests import MirrorRequests
+
+            self._mirror_requests = MirrorRequests(self)
+        reply = await self._mirror_requests.answer(mail.data)
+        self.access.send(documents.MIRROR_REPLY, mail.request_id, msgspec.msgpack.encode(reply))
 
     def _on_cluster(self, cluster: Cluster) -> None:
         """Nodes came, went or moved."""

@@ -86,6 +86,8 @@ int nd_state_flush(nd_store *s, uint32_t vshard)
         rc = keep_page(&f, &key);
     }
     if (rc >= 0)
+        rc = keep_page(&f, &ND_FENCE_PAGE);
+    if (rc >= 0)
         rc = nd_store_flush(s, vshard);
     while (f.pages) {
         kept_page *k = f.pages;
@@ -112,6 +114,8 @@ static void cmd_nd_state_set(nd_cmd *c)
     }
     int64_t version = nd_state_get(c->store, (uint32_t)number, &p, &len);
     int rc = version < 0 ? (int)version : 0;
+    if (expected == -1 && version >= 0)
+        expected = version;
     if (version == expected)
         rc = nd_state_put(c->store, (uint32_t)number, (uint64_t)version + 1, c->argv[3].ptr, c->argv[3].len);
     if (rc < 0)

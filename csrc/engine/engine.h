@@ -209,7 +209,9 @@ struct nd_engine {
     node_place *others;
     uint32_t others_n;
     const nd_cmdrow *expire_row, *hexpire_row, *evict_row, *free_row, *time_row, *spread_row, *empty_row, *split_row;
-    bytes splits; /* nd_split of groups/split.h: applied, and not yet taken by Python */
+    const nd_cmdrow *mirror_row, *fence_row;
+    bool in_record; /* a record of groups/mirror.h runs, which a fence admits */
+    bytes splits;   /* nd_split of groups/split.h: applied, and not yet taken by Python */
     struct access_state *access;
     struct txn_state *txns;
     struct locks *locks;

@@ -17,6 +17,7 @@
 #include "groups/evict.h"
 #include "groups/forward.h"
 #include "groups/log_tail.h"
+#include "groups/mirror.h"
 #include "groups/noop_writes.h"
 #include "groups/split.h"
 #include "groups/state_hash.h"
@@ -60,6 +61,9 @@ static void count_time(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, u
 void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const entry_time *when,
          nd_reply *reply)
 {
+    const int fence = nd_store_fence(e->store, vshard);
+    if (__builtin_expect(fence != ND_FENCE_OPEN, 0) && fence_stops(e, fence, row, vshard, argv, reply))
+        return;
     nd_cmd c = {.store = e->store, /* all fields are named: else the whole is zeroed first, for each command */
                 .tab = e->tab,
                 .vshard = vshard,

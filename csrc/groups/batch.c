@@ -35,6 +35,7 @@
 #include "groups/follower_read.h"
 #include "groups/forward.h"
 #include "groups/log_tail.h"
+#include "groups/mirror.h"
 #include "groups/noop_writes.h"
 #include "groups/split.h"
 #include "groups/txn/txn.h"
@@ -330,6 +331,11 @@ void submit_led(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_ar
     if (__builtin_expect(e->colds->first != NULL, 0) && cold_fetch_follows(e, row, vshard, argv, argc, to))
         return;
     if (row->flags & ND_CMD_WRITE) {
+        const char *fenced = fence_check(e, row, vshard, argv);
+        if (fenced) {
+            deliver_text(e, to, fenced);
+            return;
+        }
         if (cold_fetch_may_lack(e, row, vshard, argv) && noop_lacks(e, row, vshard, argv, argc, to)) {
             cold_fetch_keep(e, row, vshard, argv, argc,
                             to); /* before the log has it: what its client sends next waits too */
@@ -664,7 +670,8 @@ bool proposes_for(nd_engine *e, uint32_t vshard)
 {
     const group *g = shared_group(e, vshard);
     bool claimed = e->locks->n && locks_bar(e, e->expire_row, vshard) != ND_VSHARD_NONE;
-    return !halted_text(e, vshard) && !claimed && (!g || (g->leads && g->lease_us));
+    return !halted_text(e, vshard) && !claimed && (!g || (g->leads && g->lease_us)) &&
+           nd_store_fence(e->store, vshard) == ND_FENCE_OPEN;
 }
 
 void free_orphans(nd_engine *e)

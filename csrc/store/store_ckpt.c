@@ -296,6 +296,7 @@ int nd_vs_bury(nd_store *s, nd_vs *v)
     v->hash = v->expiring = v->resident_expiring = v->answers = 0;
     v->numbered = (nd_numbered){0};
     v->life++;
+    v->fence = 0;
     nd_orphans_count(s, v, -v->orphans);
     v->cold_expire_min = INT64_MAX;
     if (v->job)

@@ -185,6 +185,8 @@ static void find_rows(nd_engine *e, nd_cmdtab *tab)
     e->spread_row = find_row(tab, "nd.spread");
     e->split_row = find_row(tab, "nd.split");
     e->empty_row = find_row(tab, "nd.empty");
+    e->mirror_row = find_row(tab, "nd.mirror");
+    e->fence_row = find_row(tab, "nd.fence");
     e->locks->claim_row = find_row(tab, "nd.claim");
     e->locks->slice_row = find_row(tab, "nd.slice");
     e->locks->glance_row = find_row(tab, "nd.glance");

@@ -211,12 +211,22 @@ static int make_wanted(nd_walprep *p, nd_wal_segment *seg, bool waiting)
     return make_from(p, p->cfg.dirfd, "next.tmp", true, seg, p->cfg.open_flags);
 }
 
+/* While the directory "kept" exists and the disk has room, a segment moves there for mirrors and the archive to read. */
+static bool keep_for_receivers(const nd_walprep *p, const char *name)
+{
+    char kept[NAME_BYTES + 8];
+    snprintf(kept, sizeof kept, "kept/%s", name);
+    return has_room(p, 4 * p->cfg.keep_free) && renameat(p->cfg.dirfd, name, p->cfg.dirfd, kept) == 0;
+}
+
 static int retire_one(nd_walprep *p, uint64_t number, uint32_t spares_max)
 {
     char name[NAME_BYTES], spare[NAME_BYTES];
     struct stat st;
     int dirfd = p->cfg.dirfd;
     segment_name(name, number);
+    if (keep_for_receivers(p, name))
+        return fsync(dirfd) != 0 ? -errno : 0;
     spare_name(spare, p->spares);
     bool keep = p->spares < spares_max && fstatat(dirfd, name, &st, AT_SYMLINK_NOFOLLOW) == 0 &&
                 (uint64_t)st.st_size == p->cfg.spare_bytes;

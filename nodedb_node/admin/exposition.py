@@ -58,6 +58,7 @@ def families(facts: NodeFacts, loops: tuple[LoopMetrics, ...]) -> Iterator[Metri
     yield from _node(facts)
     yield from _placement(facts)
     yield from _liveness(facts)
+    yield from _mirroring(facts)
     yield from _peers(facts.peers)
     for metric in registry.PROCESS_METRICS:
         yield _simple(metric, _process_samples(metric, facts.processes))
@@ -121,6 +122,11 @@ def _liveness(facts: NodeFacts) -> Iterator[Metric]:
     yield _simple(registry.NODES, (([state.name.lower()], states.count(state)) for state in Liveness))
     yield _simple(registry.NODES_INDIRECT, [([], sum(member.indirect for member in facts.members.values()))])
     yield _simple(registry.SWIM_REFUSALS, (([why.value], facts.datagram_refusals.get(why, 0)) for why in Refusal))
+
+
+def _mirroring(facts: NodeFacts) -> Iterator[Metric]:
+    yield _simple(registry.ARCHIVE_LAG, [([], facts.mirroring.archive.lag_ms / 1000)])
+    yield _simple(registry.KEPT_LOG, [([], facts.kept_log_bytes)])
 
 
 def _without_spare(facts: NodeFacts) -> int:

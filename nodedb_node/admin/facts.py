@@ -16,6 +16,7 @@ from msgspec import Struct
 from nodedb_node.ids import Process
 from nodedb_node.membership.cluster import Cluster
 from nodedb_node.membership.swim.messages import State as Liveness
+from nodedb_node.mirror.state import Status
 from nodedb_node.native.metrics import Block, CommandRow
 from nodedb_node.placement.overview import VShardRow
 from nodedb_node.placement.tracker import Progress
@@ -149,6 +150,8 @@ class NodeFacts(Struct, frozen=True, kw_only=True):
     moves: tuple[Progress, ...] = ()  # of the whole cluster; only with `usage`
     busiest: tuple[VShardRow, ...] = ()  # likewise
     subsystems: tuple[Health, ...] = ()
+    mirroring: Status = Status()
+    kept_log_bytes: int = 0  # for the archive and mirrors
 
     @property
     def uptime_seconds(self) -> float:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from nodedb_node.mirror.state import ArchiveStatus, Status
 from nodedb_node.routing.partition import VSHARDS
 
 
@@ -184,12 +185,31 @@ class Resume(Struct, frozen=True, tag="resume groups"):
     """Groups that were halted because of a damaged key serve again, on all nodes."""
 
 
+class StartArchive(Struct, frozen=True, tag="start archive"):
+    """The cluster archives to this URL, so that a restore can reach back `keep_s` seconds."""
+
+    url: str
+    keep_s: int
+
+
+class StopArchive(Struct, frozen=True, tag="stop archive"):
+    """The answer is the archive's last status."""
+
+
+class AskStatus(Struct, frozen=True, tag="mirror status"):
+    """Asks the node that leads group 0 for the status of the archive and the mirrors."""
+
+
 class Done(Struct, frozen=True):
     """The cluster has decided so."""
 
 
+MirrorOrder = StartArchive | StopArchive | AskStatus
+ANSWERS: dict[type[Struct], type[Struct]] = {StopArchive: ArchiveStatus, AskStatus: Status}  # of the others: Done
+
 AnyOrder = (
-    CreateToken
+    MirrorOrder
+    | CreateToken
     | ListTokens
     | RevokeToken
     | Drain

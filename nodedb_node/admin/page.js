@@ -113,6 +113,10 @@
     if (now.limited_by.name !== "none") found.push([`Limited by ${now.limited_by.name}: ${now.limited_by.detail}`, false]);
     if (now.peers.insecure) found.push(["Peers are not authenticated: anyone can act as a node.", false]);
     for (const one of now.subsystems) if (one.state !== "ok") found.push([`Subsystem ${one.name} is ${one.state}: ${one.detail}`, one.state === "failed"]);
+    if (now.archive.state !== "off") {
+      const reach = now.archive.until_ms ? `, complete up to ${Math.round(now.archive.lag_ms / 1000)} s ago` : "";
+      found.push([`The archive at ${now.archive.url} is ${now.archive.state}${reach}. ${now.archive.problem}`, now.archive.state === "failing"]);
+    }
     if (now.paused) found.push(["Balancing is paused: nodedb-node placement resume starts it again.", false]);
     for (const move of now.moves) if (move.blocked) found.push([`The move of group ${move.group} is blocked: ${move.blocked}`, true]);
     const shown = children(byId("notes"), found.length, () => made("p"));

@@ -26,6 +26,7 @@ from nodedb_node.admin.facts import (
 )
 from nodedb_node.host.boot import Boot
 from nodedb_node.ids import CONTROL, Process, process_name
+from nodedb_node.mirror.state import Status
 from nodedb_node.placement.overview import VShardRow
 from nodedb_node.placement.tracker import Progress
 from nodedb_node.routing.partition import VSHARDS, groups_of_worker
@@ -57,6 +58,7 @@ class Sources:
         self.datagram_refusals: Mapping[str, int] = {}
         self.placement: Callable[[], tuple[tuple[Progress, ...], tuple[VShardRow, ...]]] = lambda: ((), ())
         self.subsystems: Callable[[], tuple[Health, ...]] = tuple
+        self.mirroring: Callable[[], tuple[Status, int]] = lambda: (Status(), 0)
         self.peers = PeerFacts()
         self.admin_refusals = 0
 
@@ -64,6 +66,7 @@ class Sources:
         """Everything now; what processes use only with `usage`."""
         boot, now_us = self._boot, boottime_us()
         config = boot.config
+        mirroring, kept_log_bytes = self.mirroring()
         moves, busiest = self.placement() if usage else ((), ())
         workers = tuple(self._process(Process(worker + 1), now_us, usage) for worker in range(boot.workers))
         splits = {group: row.start for one in workers for group, row in one.counters.groups.items() if row.start}
@@ -102,6 +105,8 @@ class Sources:
             moves=moves,
             busiest=busiest,
             subsystems=self.subsystems(),
+            mirroring=mirroring,
+            kept_log_bytes=kept_log_bytes,
         )
 
     def holdings(self, states: Mapping[int, WorkerState], data_bytes: int) -> Holdings:

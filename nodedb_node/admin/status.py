@@ -21,6 +21,7 @@ from nodedb_node.ids import NodeId
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import node_of
 from nodedb_node.membership.swim.messages import State as Liveness
+from nodedb_node.mirror.state import ArchiveStatus
 from nodedb_node.multiraft.messages import REASON_TEXT, Reason
 from nodedb_node.native.metrics import GraphRow, Histogram, IndexRow
 from nodedb_node.placement.overview import VShardRow
@@ -247,6 +248,7 @@ class Document(Struct, frozen=True, kw_only=True):
     splits: dict[int, int] = {}  # the first vShard of each of `groups` that a split makes, by group number
     moves: tuple[Progress, ...] = ()  # of the whole cluster
     busiest: tuple[VShardRow, ...] = ()  # likewise
+    archive: ArchiveStatus = ArchiveStatus()
 
 
 def document(now: NodeFacts, earlier: NodeFacts | None, loops: Iterable[LoopMetrics] = ()) -> Document:
@@ -308,6 +310,7 @@ def document(now: NodeFacts, earlier: NodeFacts | None, loops: Iterable[LoopMetr
         pinned=now.cluster.pinned if now.cluster else (),
         moves=now.moves,
         busiest=now.busiest,
+        archive=now.mirroring.archive,
     )
 
 

@@ -33,6 +33,9 @@ class Progress:
             rate = bytes_text(int(done / (now - self._began)))
             self.tell(f"{bytes_text(done)} of about {bytes_text(expected)}, {rate}/s")
 
+    def objects(self, done: int, expected: int) -> None:
+        self.tell(f"read {done} of at most {expected} objects")
+
     def tell(self, line: str) -> None:
         """Writes another line there."""
         if sys.stderr.isatty():

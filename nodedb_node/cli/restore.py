@@ -1,12 +1,18 @@
-"""nodedb-node restore DIR|-: a data directory from a backup. World file: standard input."""
+"""nodedb-node restore DIR|-|URL: a data directory from a backup or an archive. World file: standard input."""
 
 from __future__ import annotations
 
+import os
+import re
+import secrets
 import sys
 from collections.abc import Iterator
 from functools import partial
+from pathlib import Path
 
 import click
+import msgspec
+from msgspec.structs import replace
 
 from nodedb_node.backup.members import Head
 from nodedb_node.backup.restore import restore
@@ -15,25 +21,35 @@ from nodedb_node.cli.load import load_config
 from nodedb_node.cli.start import flags
 from nodedb_node.config import Config
 from nodedb_node.errors import Exit, StartError
-from nodedb_node.host.datadir import cluster_of, identity_of, layout_of
+from nodedb_node.host.datadir import cluster_of, identity_of, layout_of, replace_file
+from nodedb_node.metadata.catalog import Catalog
 from nodedb_node.supervisor.alone import go_alone
 
 
 @click.command("restore")
-@click.argument("source", metavar="DIR|-")
+@click.argument("source", metavar="DIR|-|URL")
 @click.option(
     "--config", "config_file", metavar="FILE", help="The node's TOML configuration file (or set $NODEDB_CONFIG)."
 )
 @click.option("--data-dir", metavar="DIR", help="The new data directory (default ./nodedb-data).")
-def command(source: str, config_file: str | None, data_dir: str | None) -> int:
-    """Create a data directory from the backup in DIR, or from a tar stream on standard input.
+@click.option("--at", metavar="TIME", help="Of an archive: the moment, such as 2026-12-25T14:03:00.250Z.")
+@click.option("--before", metavar="COMMAND", help="Of an archive: stop ahead of the last such write, such as FLUSHALL.")
+def command(source: str, config_file: str | None, data_dir: str | None, at: str | None, before: str | None) -> int:
+    """Create a data directory from the backup in DIR, from a tar stream on standard input, or from the archive at URL.
 
     The directory appears only after every byte has been verified. It can be started with a different number of workers.
-    A cluster node's backup becomes a one-node cluster, which new nodes can join."""
+    A cluster node's backup becomes a one-node cluster, which new nodes can join. An archive becomes a new single node,
+    as of its end unless --at or --before is given."""
     config = load_config(config_file, flags({"data_dir": data_dir}))
     path = config.node.data_dir
-
+    is_archive = re.match(r"[a-z][a-z0-9]*://", source) and not os.path.isdir(source)
+    if (at is not None and before is not None) or ((at is not None or before is not None) and not is_archive):
+        raise StartError(Exit.USAGE, "give one of --at and --before, and an archive's URL such as file:///backups")
     try:
+        if is_archive:
+            from nodedb_node.cli.restore_archive import restore_archive
+
+            return restore_archive(config, source, at, before)
         head, _ = restore(opened(source), path, partial(leave_others, config))
     except OSError as error:
         line = f"nothing was restored: {error.strerror or error} ({error.filename or path})"
@@ -43,10 +59,17 @@ def command(source: str, config_file: str | None, data_dir: str | None) -> int:
 
 
 def leave_others(config: Config, directory: str, head: Head) -> None:
-    """Makes the restored directory of a cluster's node a cluster of its own."""
-    cluster = cluster_of(directory, identity_of(directory), layout_of(directory))
+    """Makes the restored directory a cluster of its own, with its own folder for samples in object storage."""
+    node = identity_of(directory)
+    cluster = cluster_of(directory, node, layout_of(directory))
+    inherited = (cluster.folders if cluster else ()) or node.folders or (node.cluster_id[:16],)
+    folders = (*inherited, secrets.token_hex(8))
+    replace_file(directory, "node.json", msgspec.json.encode(replace(node, folders=folders)))
     if cluster is not None:
-        go_alone(config, directory, cluster, head.places)
+        go_alone(config, directory, replace(cluster, folders=folders), head.places)
+    else:
+        with Catalog.open(Path(directory) / "catalog") as catalog:
+            catalog.put_documents({})  # it was copied after the rows, and may know later versions
 
 
 def opened(source: str) -> Iterator[Member]:

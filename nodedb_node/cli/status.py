@@ -30,6 +30,7 @@ from nodedb_node.config import Config
 from nodedb_node.errors import UNREADABLE, Exit, StartError
 from nodedb_node.host.datadir import holder
 from nodedb_node.host.pinplan import core_list
+from nodedb_node.mirror.texts import archive_line
 from nodedb_node.transport.lane import LaneStatus
 
 ANSWER_SECONDS = 5
@@ -211,6 +212,8 @@ def lines(document: Document) -> Iterator[str]:
     yield f"limited by: {document.limited_by.name}" + (
         f" ({document.limited_by.detail})" if document.limited_by.name != "none" else ""
     )
+    if document.archive.state != "off":
+        yield archive_line(document.archive)
     if document.subsystems:
         ailing = [f"{one.name} {one.state} ({one.detail})" for one in document.subsystems if one.state != "ok"]
         yield f"subsystems: {'; '.join(ailing) or 'all ok'}"

@@ -52,6 +52,10 @@ class SharedDocuments:
         """Worker 0 has told what its replica holds."""
         return number in self._held
 
+    def version(self, number: int) -> int:
+        """That of what `read` gives; -1 while it is not known."""
+        return self._held[number].version if number in self._held else -1
+
     def read(self, number: int, kind: type[T]) -> T | None:
         """None: there is none yet."""
         held = self._held.get(number)

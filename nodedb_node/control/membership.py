@@ -98,7 +98,8 @@ class Membership:
         boot = self._boot
         if self.cluster is None:
             me = here(boot, 1, was_alone=True)
-            return Cluster(boot.cluster_id, boot.groups, boot.workers, (me,), numbers=1, level=levels.OWN)
+            cluster = Cluster(boot.cluster_id, boot.groups, boot.workers, (me,), numbers=1, level=levels.OWN)
+            return replace(cluster, folders=boot.node_folders)
         known = self.cluster.node(boot.node_number)
         return replace(self.cluster, nodes=(here(boot, known.number, known.was_alone),))
 

@@ -21,6 +21,7 @@ from nodedb_node.admin.orders import (
     FinishUpgrade,
     Gather,
     ListTokens,
+    MirrorOrder,
     MoveGroup,
     MoveVShard,
     Moving,
@@ -38,6 +39,7 @@ from nodedb_node.admin.orders import (
 )
 from nodedb_node.control.joinserver import JoinServer
 from nodedb_node.control.membership import Membership, wall_s
+from nodedb_node.control.mirroring import Mirroring
 from nodedb_node.control.splitting import Splits
 from nodedb_node.host.boot import Boot
 from nodedb_node.ids import CONTROL
@@ -64,13 +66,16 @@ class Orders:
         levels: Callable[[], Awaitable[Mapping[int, int]]],
         balancer: Callable[[], Balancer | None],
         splitting: Splits,
+        mirroring: Mirroring,
     ) -> None:
         """levels: of each node that answers, by its number. balancer: None while the node is alone."""
-        self._balancer, self._splitting = balancer, splitting
+        self._balancer, self._splitting, self._mirroring = balancer, splitting, mirroring
         self._boot, self._membership, self._joining, self._levels = boot, membership, joining, levels
 
     async def carry_out(self, order: AnyOrder) -> Struct:
         """The answer; raises Refused."""
+        if isinstance(order, MirrorOrder):
+            return await self._mirroring.carry_out(order)
         match order:
             case CreateToken():
                 return await self._create(order)

@@ -32,6 +32,7 @@ from nodedb_node.control.joinserver import JoinServer
 from nodedb_node.control.leaders import Leaders
 from nodedb_node.control.membership import Membership, places_of
 from nodedb_node.control.memory import Memory
+from nodedb_node.control.mirroring import Mirroring
 from nodedb_node.control.orders import Orders
 from nodedb_node.control.peersecurity import PeerSecurity, wall_s
 from nodedb_node.control.server import AdminServer
@@ -92,6 +93,8 @@ class Control:
         self._following = self._loops.add("cluster")
         self._renewing = self._loops.add("credentials")
         self._placing = self._loops.add("placement")
+        self._mirroring = Mirroring(boot, users, lambda: self._sources.cluster, self._loops.add("mirror"))
+        self._sources.mirroring = self._mirroring.facts
         self._has_peers = asyncio.Event()
         self._samples: list[NodeFacts] = []
         self._lines = LineRate()
@@ -126,6 +129,7 @@ class Control:
             Subsystem("http", ("membership",), start=self._start_http, stop=lambda: self._server.stop()),
             Subsystem("heartbeat", ("http",), run=self._tick, loop=self._sampling),
             Subsystem("cluster", ("membership",), run=self._follow_cluster, loop=self._following),
+            Subsystem("mirror", ("membership",), run=self._mirroring.run, loop=self._mirroring.loop),
             Subsystem("placement", ("membership",), run=self._place, loop=self._placing),
         ]
 
@@ -358,7 +362,13 @@ class Control:
             document=self._document,
             loops=self._loops.all,
             order=Orders(
-                self._boot, self._membership, self._joining, self._levels, lambda: self._balancer, self._splitting
+                self._boot,
+                self._membership,
+                self._joining,
+                self._levels,
+                lambda: self._balancer,
+                self._splitting,
+                self._mirroring,
             ).carry_out,
             enter=door.enter,
             connect=door.connect,

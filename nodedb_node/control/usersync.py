@@ -52,12 +52,14 @@ class UserSync:
         self._denials = Denials()
         self._sharing = False  # control's own replacement is under way
         self._own: dict[bytes, bytes] = {}  # brought in by the configuration, and not yet in the shared document
-        self._catalog = catalog
+        self._catalog, self._shared_memory = catalog, memory.shared
         self.documents = SharedDocuments(boot.cluster_id, self._tell_worker_0, catalog.documents(), self._keep)
         self.documents.watch(documents.USERS, self._share)
         self.cluster = boot.cluster
         self.lead: Callable[[documents.Lead, Callable[[str], None]], None]  # and says why not
         self._alive: set[int] = set()
+        self._mirror_requests: dict[int, tuple[int, Callable[[bytes | None], None]]] = {}  # with the process asked
+        self._mirror_request = 0
         self.worker_states: dict[int, WorkerState] = {}  # by process, of the workers that run
         self._rings = NativeRingSet(memory.shared, CONTROL, boot.bell_fds, boot.config.ring.overflow_bytes)
         self.bell = self._rings.bell
@@ -85,6 +87,8 @@ class UserSync:
         alive = state in (shm.STARTING, shm.READY)
         if another or not alive:
             self.worker_states.pop(worker, None)
+            for request in [request for request, (asked, _) in self._mirror_requests.items() if asked == worker]:
+                self._mirror_requests.pop(request)[1](None)
         if alive and (another or worker not in self._alive):
             self._alive.add(worker)
             self._send(self._book.came(worker))
@@ -107,6 +111,9 @@ class UserSync:
                 self._read_log(worker, message)
             case documents.WORKER_STATE:
                 self.worker_states[worker] = _decoded(message.data, WorkerState)
+            case documents.MIRROR_REPLY:
+                if asked := self._mirror_requests.pop(message.request_id, None):
+                    asked[1](bytes(message.data))
             case documents.LEAD:
                 self.lead(_decoded(message.data, documents.Lead), partial(self._led, worker, message.request_id))
             case _:
@@ -189,6 +196,21 @@ class UserSync:
         for worker in sorted(self._alive):
             self._push(worker, documents.SPLITS, 0, msgspec.msgpack.encode(wanted))
         self._rings.publish()
+
+    @property
+    def records(self) -> dict[bytes, bytes]:
+        """Each user's record by name."""
+        return self._book.users
+
+    def ask_for_mirror(self, worker: int, request: bytes, ended: Callable[[bytes | None], None]) -> None:
+        """Passes on a request of the mirror process. `ended` gets the reply, or None if the worker does not serve."""
+        self._mirror_request = self._mirror_request % 0x7FFFFFFF + 1
+        serves = self._shared_memory.info(worker + 1).state == shm.READY
+        if serves and self._push(worker + 1, documents.MIRROR_REQUEST, self._mirror_request, request):
+            self._mirror_requests[self._mirror_request] = worker + 1, ended
+            self._rings.publish()
+        else:
+            ended(None)
 
     def _read_log(self, worker: int, message: Message) -> None:
         asked = _decoded(message.data, messages.ReadLog)

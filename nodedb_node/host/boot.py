@@ -68,6 +68,15 @@ class Boot(Struct, frozen=True, kw_only=True):
     places: list[int] = []  # there: by vShard the last log entry that counts; [] = all do
     repairs: bool = False  # of workers.check alone
     forsakes_others: bool = False  # there: what is durable here is all there is, and no other node has a say any more
+    commands_fd: int = -1  # of workers.fill alone
+    link_fd: int = -1  # of the mirror process alone: its stream to control
+    node_folders: tuple[str, ...] = ()  # as node.json has them
+
+    @property
+    def folders(self) -> tuple[str, ...]:
+        """The folders in object storage of the clusters that this one was restored or copied from, and at last its own.
+        A restored backup has the ids of its original, so only this last name tells the two apart."""
+        return (self.cluster.folders if self.cluster else ()) or self.node_folders or (self.cluster_id[:16],)
 
     @property
     def life(self) -> int:

@@ -21,7 +21,7 @@ BOOT_BYTES_MAX = 1 << 20
 LOWEST = 19  # niceness
 
 
-def enter(argv: list[str]) -> Boot:
+def enter(argv: list[str], name: str = "") -> Boot:
     """Read the Boot of `python -m MODULE --boot-fd N`, tie this process to the supervisor, set up its log, pin it."""
     if len(argv) != 3 or argv[1] != "--boot-fd" or not argv[2].isdecimal():
         raise SystemExit("this module is started by nodedb-node, not by hand")
@@ -31,7 +31,7 @@ def enter(argv: list[str]) -> Boot:
     if boot.shm_fd >= 0:  # nodes may have come and gone since the supervisor looked
         boot = msgspec.structs.replace(boot, cluster=current_cluster(boot.data_dir))
     pin.die_with_parent(boot.supervisor_pid)
-    name = process_name(Process(boot.process))
+    name = name or process_name(Process(boot.process))
     pin.set_name(f"nodedb-{name}")
     log.setup(name, boot.config.log.level, boot.config.log.format)
     for fd in inherited(boot):
@@ -42,7 +42,7 @@ def enter(argv: list[str]) -> Boot:
 
 def inherited(boot: Boot) -> list[int]:
     """Descriptors that the Boot names; a process that runs before the others has none."""
-    several = (*boot.bell_fds, *boot.board_fds, *boot.door_fds)
+    several = (boot.commands_fd, boot.link_fd, *boot.bell_fds, *boot.board_fds, *boot.door_fds)
     return [fd for fd in (boot.shm_fd, boot.status_fd, boot.lane_fd, *several) if fd >= 0]
 
 

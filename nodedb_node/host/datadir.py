@@ -34,13 +34,14 @@ GROUPS_MAX = 1024
 T = TypeVar("T")
 
 
-class NodeFile(Struct, frozen=True):
+class NodeFile(Struct, frozen=True, omit_defaults=True):
     """node.json: who this node is."""
 
     format: int
     node_id: str
     cluster_id: str
     generation: int  # starts of the node
+    folders: tuple[str, ...] = ()  # see Boot.folders
 
 
 class LayoutFile(Struct, frozen=True):

@@ -118,6 +118,8 @@ class Cluster(Struct, frozen=True):
     pinned: tuple[int, ...] = ()  # groups that the planner moves only for a repair
     paused: bool = False  # the planner begins no steps for count and load
     splits: tuple[int, ...] = ()  # the first vShard of each group from number `groups` on; some may be pending
+    folders: tuple[str, ...] = ()  # see Boot.folders
+    recoveries: int = 0  # how often one node went on alone, which may have cut the logs
 
     @property
     def count(self) -> int:

@@ -349,6 +349,10 @@ class Engine:
         found = {records[i].group for i in range(n)} if n else set()
         return {group: at for group in found if (at := lib.nd_engine_stopped_at(self.handle, group))}
 
+    def is_closed(self, group: int) -> bool:
+        """The group is led here with a lease, so it has applied every write that was acknowledged."""
+        return bool(lib.nd_engine_is_closed(self.handle, group))
+
     def stamp(self) -> int:
         return int(lib.nd_engine_stamp(self.handle))
 

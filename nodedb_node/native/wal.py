@@ -192,6 +192,22 @@ def append_check(view: Any, off: int, segment_id: int) -> Append | None:
     return _append(at) if lib.nd_wal_append_check(_pointer(view), len(view), off, segment_id, at) == 1 else None
 
 
+def claimed_bytes(view: Any, off: int, segment_id: int) -> int:
+    """The size that the append at off says it has, unchecked but bounded; 0 if none of this segment begins there."""
+    if len(view) - off < ALIGN or append_head(view, off).segment_id != segment_id:
+        return 0
+    return min(APPEND_BYTES_MAX, int.from_bytes(view[off + 32 : off + 40], "little")) + ALIGN
+
+
+def window_append(window: bytes, base: int, off: int, segment_id: int) -> tuple[int, list[Record]] | None:
+    """The size and the records of the valid append at off, or None. The window has the segment's bytes from base on."""
+    at, segment = ffi.new("nd_wal_append *"), _pointer(window) - base
+    if lib.nd_wal_append_check(segment, base + len(window), off, segment_id, at) != 1:
+        return None
+    array = ffi.new("nd_wal_rec[]", max(1, at.records))
+    return at.bytes, [record_of(array[i]) for i in range(lib.nd_wal_append_raw(segment, at, array, at.records))]
+
+
 def append_head(view: Any, off: int) -> Head:
     """The header at off, unchecked: perhaps zeros, or of an earlier use of the file."""
     return Head(*HEAD.unpack_from(view, off))

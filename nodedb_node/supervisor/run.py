@@ -39,6 +39,7 @@ MODULES = {
     "worker": "workers",
     "redistribute": "workers.redistribute",
     "check": "workers.check",
+    "fill": "workers.fill",
 }
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 # Large buffers go back to the system as soon as they are free. By itself malloc learns to keep them, up to 32 MiB each.
@@ -191,6 +192,11 @@ def is_loopback(host: str) -> bool:
     return host.startswith("127.") or host in ("::1", "localhost")
 
 
+def planned_workers(config: Config) -> int:
+    """How many workers a new directory gets on this machine."""
+    return _plan(config.cpu).workers
+
+
 def _plan(cpu: CpuSection) -> pinplan.Plan:
     try:
         return pinplan.plan(pinplan.machine(read_text, os.sched_getaffinity(0)), cpu)
@@ -242,6 +248,7 @@ class Supervisor:
             status_fd=self.status_write,
             config=config,
             cluster=data.cluster,
+            node_folders=data.node.folders,
         )
 
     def run(self) -> int:

@@ -45,6 +45,7 @@ ALERTS = (
     Alert("NodedbNodeDead", '{nodes}{{state="dead"}} > 0', 2, "warning", "{{ $value }} nodes of the cluster are down"),
     Alert("NodedbLinkCut", "{nodes_indirect} > 0", 10, "warning", "{{ $value }} living nodes cannot be reached"),
     Alert("NodedbMoveStuck", "{moves_blocked} > 0", 5, "warning", "{{ $value }} moves of groups are blocked"),
+    Alert("NodedbArchiveBehind", "{archive_lag_seconds} > 300", 5, "warning", "the archive lacks the latest writes"),
     Alert("NodedbMovesUndone", "{moves_undone_recently} > 2", 0, "warning", "moves of groups keep being undone"),
     Alert(
         "NodedbProcessRestarts", "increase({process_restarts}[30m]) > 2", 0, "warning",

@@ -79,9 +79,14 @@ def pack(parts: Iterable[Due]) -> tuple[bytes, list[int]]:
     return b"".join(pieces), offsets
 
 
-def folder(cluster_id: str, vshard: int) -> str:
+def folder(owner: str, vshard: int) -> str:
     """Where the objects of a vShard are: several clusters may share a bucket."""
-    return f"{cluster_id[:16]}/{vshard:04}"
+    return f"{owner[:16]}/{vshard:04}"
+
+
+def copy_in(owner: str, name: str) -> str:
+    """The name of this owner's copy of an object, which another cluster may have written."""
+    return f"{owner[:16]}/{name.partition('/')[2]}"
 
 
 def name_of(folder: str, day: str, data: bytes) -> str:

@@ -20,6 +20,7 @@ from nodedb_node.native.engine import Engine
 from nodedb_node.routing.partition import vshards_of_worker
 from workers.cold import records
 from workers.cold.cleanup import tidy
+from workers.cold.inherited import adopt, fetch_inherited
 from workers.cold.records import Due, Want
 from workers.cold.storage import Storage
 from workers.cold.wire import Fetch, Put
@@ -145,10 +146,13 @@ class Cold:
 
     async def _download(self, name: str, wants: list[Want]) -> dict[int, bytes]:
         asked = Fetch(name, [want.offset for want in wants], [want.size for want in wants])
-        found = dict(zip((want.hash for want in wants), await self._storage.call(asked, list[bytes]), strict=True))
+        found = dict(zip((want.hash for want in wants), await self._fetch_any(asked), strict=True))
         if not all(self._engine.fetched(part, mark) for mark, part in found.items()):
             raise Refused(DAMAGED.format(name=name))
         return found
+
+    async def _fetch_any(self, asked: Fetch) -> list[bytes]:
+        return await fetch_inherited(self._storage, self._host.boot.folders, asked)
 
     async def _run(self, vshard: int, argv: list[bytes]) -> bytes:
         return await self._call(int(self._host.boot.worker), vshard, argv)
@@ -207,7 +211,7 @@ class Cold:
     async def _store(self, vshard: int, parts: list[Due]) -> int:
         """How many have left."""
         data, offsets = records.pack(parts)
-        folder = records.folder(self._host.boot.cluster_id, vshard)
+        folder = records.folder(self._host.boot.folders[-1], vshard)
         name = records.name_of(folder, time.strftime("%Y%m%d", time.gmtime()), data)
         await self._storage.call(Put(name, data), None)
         commands = [records.cool(part, name, offset) for part, offset in zip(parts, offsets, strict=True)]
@@ -224,7 +228,7 @@ class Cold:
     # ---- what nobody needs ----
 
     async def _tidy(self, vshard: int) -> None:
-        folder = records.folder(self._host.boot.cluster_id, vshard)
+        folder = records.folder(self._host.boot.folders[-1], vshard)
 
         async def needed() -> set[str] | None:
             found, cursor, more = set[str](), 0, True
@@ -238,6 +242,13 @@ class Cold:
                 await asyncio.sleep(0)
             return found
 
-        gone = await tidy(self._storage, folder, needed, int(time.time()), self._keep_s)
+        async def needed_here() -> set[str] | None:
+            named = await needed()
+            return None if named is None else {records.copy_in(owners[-1], name) for name in named}
+
+        owners = self._host.boot.folders
+        if len(owners) > 1 and (named := await needed()):
+            await adopt(self._storage, owners, folder, named)
+        gone = await tidy(self._storage, folder, needed_here, int(time.time()), self._keep_s)
         if gone:
             log.info("old samples that no series has any more are deleted", vshard=vshard, objects=len(gone))

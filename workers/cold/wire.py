@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+GONE = "ERR the object {name} is not in storage any more: check [series] cold_url, or restore the object"
+
 
 class Open(Struct, frozen=True, tag="open"):
     """Where objects are. Answer: null."""

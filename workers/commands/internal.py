@@ -83,6 +83,12 @@ ROWS = (
         function="nd_time", more_flags=Flag.INTERNAL, level=6),
     row("nd.split", 980, 2, "write", "1.0.0", "Gives the upper vShards of a group to a new group.",
         function="nd_split", more_flags=Flag.INTERNAL, level=8),
+    row("nd.mirror", 950, 4, "write denyoom", "1.0.0", "Runs commands that another cluster has logged.",
+        function="nd_mirror", keys="RW", more_flags=Flag.INTERNAL),
+    row("nd.mirror.rows", 951, 2, "write", "1.0.0", "Stores rows that were copied from another cluster.",
+        function="nd_mirror_rows", more_flags=Flag.INTERNAL),
+    row("nd.fence", 952, 3, "write", "1.0.0", "Fences a vShard of a mirror against other writes, or opens it.",
+        function="nd_mirror", keys="RW", more_flags=Flag.INTERNAL),
     row("nd.ask", 58, 2, "readonly", "1.0.0", "What a worker's Python asks another's.",
         more_flags=Flag.INTERNAL | Flag.PYTHON),
 )

@@ -17,7 +17,7 @@ from nodedb_node.membership.documents import Document, Replace, Replaced
 from nodedb_node.native.store import Store
 from workers.shard.backup_barrier import find_places
 
-NUMBERS = (documents.MEMBERS, documents.USERS, documents.SECURITY)
+NUMBERS = (documents.MEMBERS, documents.USERS, documents.SECURITY, documents.MIRRORS)
 APPLIED_S = 2.0  # from the leader's answer until the replica here has the document too
 
 

@@ -1,4 +1,5 @@
 /* distributed.c: see distributed.h. */
+#include "groups/mirror.h"
 #include "groups/scripts/distributed.h"
 
 #include "base/clock.h"
@@ -380,6 +381,8 @@ static const char *take_effects(nd_engine *e, dist_txn *s, size_t *size)
             s->parts[i].commands.len = 0;
         *size += s->parts[i].commands.len ? PART_HEADER + s->parts[i].commands.len : 0;
     }
+    if (*size && s->fenced)
+        return FENCE_READONLY;
     return *size > TXN_BYTES_MAX ? DIST_TXN_TOO_LARGE : NULL;
 }
 

@@ -456,10 +456,11 @@ static bool is_retryable(const uint8_t *p, size_t n)
 static enum nd_answer on_claim_reply(dist_txn *s, participant *p, const uint8_t *reply, size_t n)
 {
     const enum lock_reply status = reply[0];
-    if (status != LOCK_HELD && status != LOCK_WATCH_CHANGED && status != LOCK_OVER)
+    if (status != LOCK_HELD && status != LOCK_FENCED && status != LOCK_WATCH_CHANGED && status != LOCK_OVER)
         return ND_LATER;
     if (status == LOCK_WATCH_CHANGED)
         s->conflict = CONFLICT_WATCH;
+    s->fenced |= status == LOCK_FENCED;
     ND_ASSERT(n >= CLAIM_BYTES);
     p->now_ms = (int64_t)get64(reply + 1);
     p->version = get64(reply + 9);

@@ -1,5 +1,6 @@
 /* encoding.c: transactions in the form in which workers hand them on, as the arguments of a command: made, read and checked (txn.h). */
 #include "groups/follower_read.h"
+#include "groups/mirror.h"
 #include "groups/scripts/speculate.h"
 #include "groups/txn/coordinator.h"
 #include "groups/txn/locks.h"
@@ -92,7 +93,7 @@ static bool commands_are_whole(nd_engine *e, const nd_arg *commands, uint32_t n,
         uint32_t argc = decode_args(e, commands->ptr, commands->len, &at);
         const bool script = row && row == e->script->call_row;
         const bool own = row && row->flags & (ND_CMD_INTERNAL | ND_CMD_PYTHON) && !(row->flags & ND_CMD_SIDECAR) &&
-                         row != e->empty_row && row != e->locks->place_row;
+                         row != e->empty_row && row != e->locks->place_row && !is_of_mirror(e, row);
         if (!argc || !row || !nd_cmdrow_arity_fits(row, argc) || (script ? !call_is_whole(e->argv, argc) : own))
             return false;
         bool splits = row->flags & ND_CMD_SPLIT && nd_cmdrow_parts(row, argc);

@@ -6,6 +6,7 @@
 #include "clients/clients.h"
 #include "groups/apply.h"
 #include "groups/changes.h"
+#include "groups/mirror.h"
 #include "groups/scripts/speculate.h"
 #include "groups/txn/coordinator.h"
 #include "groups/txn/locks.h"
@@ -28,6 +29,10 @@ void txn_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg
 {
     if (__builtin_expect((row->flags & ND_CMD_TXN) != 0, 0)) {
         locks_apply(e, row, vshard, argv, argc, when, reply);
+        return;
+    }
+    if (__builtin_expect(is_of_mirror(e, row), 0)) {
+        mirror_apply(e, row, vshard, argv, reply);
         return;
     }
     note_change(e, row, vshard);

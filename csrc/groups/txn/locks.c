@@ -3,6 +3,7 @@
  * Answers, to whom the first byte says what follows (little-endian):
  *
  *   h   the claim is held; i64 time by which it judges expiry, u64 version of the vShard for copies (scripts/key_cache.h); results of the commands that only read, each u32 length and the reply
+ *   f   as h, but the vShard is fenced (mirror.h)
  *   w   the claim is held, and a watched key has changed; i64 time, u64 version
  *   o   the transaction's claim is not open, and cannot be any more
  *   b   an earlier claim is open still: ask again
@@ -503,7 +504,8 @@ static void apply_claim(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint3
     const txn_ask watched = {.watches = watches};
     const bool holds = is_open && watches_hold(e, &watched, held.now_ms), busy = nd_tx_cmp(&held.last, &tx) < 0;
     reply->len = 0;
-    const uint8_t status = busy ? LOCK_BUSY : !is_open ? LOCK_OVER : holds ? LOCK_HELD : LOCK_WATCH_CHANGED;
+    const uint8_t granted = nd_store_fence(e->store, vshard) > 0 ? LOCK_FENCED : LOCK_HELD;
+    const uint8_t status = busy ? LOCK_BUSY : !is_open ? LOCK_OVER : holds ? granted : LOCK_WATCH_CHANGED;
     nd_reply_raw(reply, &status, 1);
     nd_reply_raw(reply, (uint64_t[2]){(uint64_t)held.now_ms, version(e, vshard)}, 16);
     e->place = vshard_group(e, vshard)->applied + 1; /* that of this entry */

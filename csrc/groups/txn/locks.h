@@ -20,6 +20,7 @@ struct deferred_cmd;
 /* The first byte of a reply to nd.claim or nd.slice. The values travel between nodes and must not change. */
 enum lock_reply {
     LOCK_HELD = 'h',          /* claim: the vShard is locked, and the results of the reads follow */
+    LOCK_FENCED = 'f',        /* claim: as LOCK_HELD, but the vShard is a mirror's and refuses writes */
     LOCK_WATCH_CHANGED = 'w', /* claim: the vShard is locked, but a watched key has changed */
     LOCK_BUSY = 'b',          /* claim: an earlier transaction still holds the lock; ask again */
     LOCK_OVER = 'o',          /* both: this transaction's lock was already released, or can no longer be taken */

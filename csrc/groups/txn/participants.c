@@ -3,6 +3,7 @@
 
 #include "base/slot.h"
 #include "groups/apply.h"
+#include "groups/mirror.h"
 #include "groups/scripts/distributed.h"
 #include "groups/txn/locks.h"
 
@@ -355,6 +356,8 @@ void dist_txn_try(nd_engine *e, dist_txn *s)
         size += s->parts[i].commands.len ? PART_HEADER + s->parts[i].commands.len : 0;
     if (size > TXN_BYTES_MAX)
         dist_txn_tell(e, s, DIST_TXN_TOO_LARGE);
+    else if (size && s->fenced)
+        dist_txn_tell(e, s, FENCE_READONLY);
     else if (size == 0)
         dist_txn_tell_reply(e, s);
 }

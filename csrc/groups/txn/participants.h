@@ -71,6 +71,7 @@ typedef struct dist_txn {
     enum dist_txn_conflict conflict;
     bool writes;
     bool needs_space; /* a command is refused when memory or disk is full */
+    bool fenced;      /* a participant refuses writes, which commands that run here cannot notice */
     bool answered;    /* the client has its reply, which may happen in any phase */
     uint16_t tries;
     uint32_t n, cap, left; /* parts, and answers that are awaited of them */

@@ -1,0 +1,195 @@
+/* mirror.c: see mirror.h. */
+#include "groups/mirror.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "commands/cmd_check.h"
+#include "commands/series/cold.h"
+#include "groups/apply.h"
+#include "groups/changes.h"
+#include "groups/txn/locks.h"
+#include "groups/txn/txn.h"
+
+#define RECORD_HEAD 42
+#define IN_SLICE 0x80000000u
+
+bool nd_engine_is_closed(nd_engine *e, uint32_t number)
+{
+    const group *g = &e->groups[number];
+    return g->mine && !g->halted && (!g->shared || is_leased(g));
+}
+
+static bool is_word(const nd_arg *arg, const char *word)
+{
+    return arg->len == strlen(word) && memcmp(arg->ptr, word, arg->len) == 0;
+}
+
+/* Functions, indexes and tables come from the source. The other documents are the mirror's own. */
+static bool is_mirrored_document(const nd_arg *number) { return is_word(number, "3") || is_word(number, "4"); }
+
+const char *fence_refusal(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv)
+{
+    if (e->in_record || row->flags & ND_CMD_TXN || is_of_mirror(e, row) || row == e->locks->place_row)
+        return NULL;
+    if (row == e->locks->state_row)
+        return is_mirrored_document(&argv[1]) ? FENCE_READONLY : NULL;
+    if (row->flags & ND_CMD_WRITE)
+        return row == e->time_row || row == e->split_row || row->fn == cmd_nd_resume ? NULL : FENCE_READONLY;
+    return row->flags & ND_CMD_READ && nd_store_fence(e->store, vshard) == ND_FENCE_LOADING ? FENCE_LOADING : NULL;
+}
+
+bool fence_stops(nd_engine *e, int fence, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, nd_reply *reply)
+{
+    if (fence < 0) {
+        e->fatal = e->fatal ? e->fatal : fence;
+        return true;
+    }
+    const char *error = fence_refusal(e, row, vshard, argv);
+    if (error) {
+        e->lacks = LACKS_NOTHING;
+        nd_reply_error(reply, error);
+    }
+    return error != NULL;
+}
+
+/* The command of the record at `at`, with its arguments in e->argv; NULL: these bytes are no record that can run here. */
+static const nd_cmdrow *record_command(nd_engine *e, const nd_arg *records, size_t at, uint32_t *argc)
+{
+    const uint8_t *p = records->ptr + at;
+    const size_t left = records->len - at, size = left >= RECORD_HEAD ? get32(p) : 0;
+    if (size < RECORD_HEAD + COMMAND_HEADER || size > left || get16(p + 40) > ND_APPLY_LEVEL)
+        return NULL;
+    const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(p + RECORD_HEAD));
+    size_t end = RECORD_HEAD + 4;
+    uint32_t begin;
+    *argc = decode_args(e, p, size, &end);
+    if (!row || !row->fn || !*argc || end != size || row->flags & ND_CMD_TXN || is_of_mirror(e, row))
+        return NULL;
+    const nd_cmdrow *inner = nd_cmdtab_inner(e->tab, row, e->argv, *argc, &begin);
+    return inner && inner->fn && nd_cmdrow_arity_fits(inner, *argc - begin) ? row : NULL;
+}
+
+static bool records_are_whole(nd_engine *e, const nd_arg *records)
+{
+    uint32_t argc;
+    for (size_t at = 0; at < records->len; at += get32(records->ptr + at))
+        if (!record_command(e, records, at, &argc))
+            return false;
+    return true;
+}
+
+static void run_records(nd_engine *e, uint32_t vshard, const nd_arg *records, bool discard)
+{
+    const uint32_t level = e->entry_level;
+    group *g = vshard_group(e, vshard);
+    nd_reply unheard;
+    nd_reply_init(&unheard);
+    unheard.discard = discard; /* keyspace events are told by what a command replies */
+    e->in_record = true;
+    for (size_t at = 0; at < records->len && !e->fatal; at += get32(records->ptr + at)) {
+        const uint8_t *p = records->ptr + at;
+        uint32_t argc;
+        const nd_cmdrow *row = record_command(e, records, at, &argc);
+        const uint32_t number = get32(p + 36);
+        const uint64_t stamp = get64(p + 12), seed = get64(p + 28);
+        if (!(row->flags & ND_CMD_WRITE))
+            continue;
+        const entry_time when = {stamp, (int64_t)get64(p + 20),
+                                 number & IN_SLICE ? nd_mix64(seed + (number - IN_SLICE)) : command_seed(seed, number)};
+        e->command = number;
+        e->entry_level = get16(p + 40);
+        unheard.len = 0;
+        txn_write(e, row, vshard, e->argv, argc, &when, &unheard);
+        /* Stamps name the pages of collections, so those after a promotion must differ from the source's. */
+        g->stamp = stamp > g->stamp ? stamp : g->stamp;
+    }
+    e->in_record = false;
+    e->entry_level = level;
+    e->lacks = LACKS_NOTHING;
+    nd_reply_free(&unheard);
+}
+
+/* Moves the contents of the staged pages into `all`. */
+static void take_staged(nd_engine *e, uint32_t vshard, uint32_t staged, bytes *all)
+{
+    int rc = 1;
+    for (uint32_t i = 0; i < staged && rc == 1; i++) {
+        char text[24];
+        const nd_arg name = {(const uint8_t *)text, (uint32_t)snprintf(text, sizeof text, "staged/%u", i)};
+        nd_row page;
+        rc = nd_store_find(e->store, vshard, ND_TYPE_PAGE, &name, &(nd_spot){0}, &page);
+        if (rc == 1) {
+            bytes_add(all, page.val, page.len);
+            rc = nd_store_page_del(e->store, vshard, &name);
+        }
+    }
+    if (rc < 0)
+        e->fatal = rc;
+}
+
+static void records_apply(nd_engine *e, uint32_t vshard, const nd_arg *argv, nd_reply *reply)
+{
+    nd_arg records = argv[3]; /* argv may be the engine's own */
+    const uint32_t staged = argv[2].len == 4 ? get32(argv[2].ptr) : 0;
+    bytes all = {0};
+    if (staged) {
+        take_staged(e, vshard, staged, &all);
+        bytes_add(&all, records.ptr, records.len);
+        records = bytes_view(&all);
+    }
+    if (records_are_whole(e, &records)) {
+        run_records(e, vshard, &records, reply->discard);
+        nd_reply_int(reply, 1);
+    } else {
+        nd_reply_error(reply, "ERR a record of the source cannot be run by this version");
+    }
+    free(all.p);
+}
+
+/* close  fences an open vShard.
+ * take   gives a fenced vShard this token.
+ * load   refuses reads too; `ready` admits them again, and `open` lifts the fence. These three need the fence's token.
+ * The reply is 1 if it was done, else 0. */
+static void fence_apply(nd_engine *e, uint32_t vshard, uint64_t token, bool holds, const nd_arg *how, nd_reply *reply)
+{
+    const int before = nd_store_fence(e->store, vshard);
+    int after = -1;
+    if (before == ND_FENCE_OPEN)
+        after = is_word(how, "close") ? ND_FENCE_CLOSED : -1;
+    else if (is_word(how, "take"))
+        after = before;
+    else if (holds && is_word(how, "load"))
+        after = ND_FENCE_LOADING;
+    else if (holds && is_word(how, "ready"))
+        after = ND_FENCE_CLOSED;
+    else if (holds && is_word(how, "open"))
+        after = ND_FENCE_OPEN;
+    const int rc = after < 0 ? 0 : nd_store_fence_set(e->store, vshard, after, token);
+    if (rc < 0)
+        e->fatal = rc;
+    if (after >= 0 && after != before) {
+        e->locks->changes[vshard]++;
+        e->locks->foreign[vshard]++;
+        if (before == ND_FENCE_LOADING || after == ND_FENCE_LOADING)
+            vshard_changed(e, vshard, CHANGE_INSTALLED);
+    }
+    if (after == ND_FENCE_OPEN)
+        e->owes = true; /* the source's rules of series may have left buckets to send */
+    nd_reply_int(reply, after >= 0);
+}
+
+void mirror_apply(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, nd_reply *reply)
+{
+    uint64_t held = 0;
+    const uint64_t token = argv[1].len == 8 ? get64(argv[1].ptr) : 0;
+    const int rc = nd_store_fence_token(e->store, vshard, &held);
+    if (rc < 0)
+        e->fatal = rc;
+    else if (row == e->fence_row)
+        fence_apply(e, vshard, token, held == token, &argv[2], reply);
+    else if (held == token)
+        records_apply(e, vshard, argv, reply);
+    else
+        nd_reply_int(reply, 0);
+}

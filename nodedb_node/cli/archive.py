@@ -1,0 +1,135 @@
+"""nodedb-node archive: the continuous backup of a cluster. World file: HTTP requests, storage and the terminal."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from importlib.util import find_spec
+from typing import TYPE_CHECKING
+
+import click
+import msgspec
+
+from nodedb_node.admin import orders
+from nodedb_node.cli.ask import Asked, asks_a_node
+from nodedb_node.cli.backup import Progress
+from nodedb_node.cli.status import bytes_text, printable
+from nodedb_node.config import STORAGE
+from nodedb_node.errors import Exit, StartError
+from nodedb_node.host import extras
+from nodedb_node.membership.rules import Refused
+from nodedb_node.mirror.layout import Damaged
+from nodedb_node.mirror.state import ArchiveStatus, Status
+from nodedb_node.mirror.texts import archive_line, time_text
+from nodedb_node.routing.partition import VSHARDS
+
+if TYPE_CHECKING:
+    from nodedb_node.mirror.shelf import Shelf
+
+UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
+LOOK_S = 0.1
+FAILING_S = 10.0
+
+
+@click.group("archive")
+def command() -> None:
+    """Keep a continuous backup in a folder or bucket, from which `restore` brings back any moment."""
+
+
+def seconds(text: str) -> int:
+    match = re.fullmatch(r"([1-9]\d{0,9})([smhd])", text)
+    if match is None:
+        raise StartError(Exit.USAGE, f"--keep {text}: expected a number with s, m, h or d, such as 7d")
+    return int(match[1]) * UNITS[match[2]]
+
+
+def check_url(url: str) -> None:
+    if not STORAGE.fullmatch(url):
+        raise StartError(Exit.USAGE, f"{url}: expected file:///directory or s3://bucket/prefix")
+
+
+@contextmanager
+def opened(url: str) -> Iterator[Shelf]:
+    """An archive for reading. Within the block, its refusals become the command's error."""
+    check_url(url)
+    if find_spec("obstore") is None:
+        raise StartError(Exit.CONFIG, f"an archive needs the package obstore: {extras.STORAGE.advice}")
+    from nodedb_node.mirror.shelf import Shelf
+
+    try:
+        yield Shelf(url, create=False)
+    except Refused as error:
+        raise StartError(Exit.DATA if isinstance(error, Damaged) else Exit.NO_INPUT, str(error)) from error
+
+
+@command.command("start")
+@click.argument("url")
+@click.option("--keep", default="7d", show_default=True, metavar="TIME", help="How far back a restore can reach.")
+@asks_a_node
+def start(url: str, keep: str, **where: str | None) -> int:
+    """Archive the cluster to URL: s3://bucket/prefix, or a file:///directory that all nodes share.
+
+    The command returns when the first copy is complete. If you interrupt it, the cluster goes on."""
+    check_url(url)
+    asked, progress, good_s = Asked(**where), Progress(), time.monotonic()
+    asked.order(orders.StartArchive(url.rstrip("/"), seconds(keep)), orders.Done)
+    found = asked.order(orders.AskStatus(), Status).archive
+    try:
+        while not found.until_ms >= found.from_ms > 0:
+            good_s = time.monotonic() if found.state in ("copying", "following") else good_s
+            if time.monotonic() > good_s + FAILING_S:
+                line = f"the archive is {found.state}: {printable(found.problem)}"
+                raise StartError(Exit.TEMPORARY, f"{line}; the cluster keeps trying until nodedb-node archive stop")
+            progress.tell(f"copied {found.copied_vshards} of {VSHARDS} vShards")
+            time.sleep(LOOK_S)
+            found = asked.order(orders.AskStatus(), Status).archive
+    finally:
+        progress.end()
+    click.echo(printable(archive_line(found)))
+    return Exit.OK.value
+
+
+@command.command("stop")
+@asks_a_node
+def stop(**where: str | None) -> int:
+    """Write what was acknowledged so far, and stop. The objects stay."""
+    last = Asked(**where).order(orders.StopArchive(), ArchiveStatus)
+    reach = f"it ends at {time_text(last.until_ms)}" if last.until_ms else "its first copy was not complete"
+    click.echo(printable(f"stopped the archive at {last.url}: {reach}"))
+    return Exit.OK.value
+
+
+@command.command("status")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@asks_a_node
+def status(as_json: bool, **where: str | None) -> int:
+    """Show which times a restore can reach."""
+    found = Asked(**where).order(orders.AskStatus(), Status).archive
+    click.echo(msgspec.json.encode(found) if as_json else printable(archive_line(found)))
+    return Exit.OK.value
+
+
+@command.command("list")
+@click.argument("url")
+@click.option("--command", "name", metavar="NAME", help="List the times of this write command, such as FLUSHALL.")
+def list_(url: str, name: str | None) -> int:
+    """Show what the archive at URL holds. This needs no node."""
+    progress = Progress()
+    with opened(url) as shelf:
+        from nodedb_node.mirror import replay
+
+        for history in replay.usable(shelf):
+            if name is not None:
+                found = replay.occurrences(shelf, history, name.upper(), progress.objects)
+                progress.end()
+                for one in found:
+                    click.echo(f"{time_text(one.time_ms)}  {printable(name.upper())}")
+                continue
+            click.echo(f"from {time_text(history.from_ms)} to {time_text(history.head.until_ms)}")
+            for _, base in history.bases:
+                click.echo(f"  base of {time_text(base.ready_ms)}, {bytes_text(base.size)}")
+            for line in history.damage:
+                click.echo(f"  {line}")
+    return Exit.OK.value

@@ -1,0 +1,62 @@
+"""nodedb-node restore URL: a data directory from an archive. World file: storage and the terminal."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+import click
+
+from nodedb_node.backup.targets import refuse_taken
+from nodedb_node.cli.archive import opened
+from nodedb_node.cli.backup import Progress
+from nodedb_node.config import Config
+from nodedb_node.errors import Exit, StartError
+from nodedb_node.membership.rules import Refused
+from nodedb_node.mirror import records
+from nodedb_node.mirror.fill import fill
+from nodedb_node.mirror.layout import Damaged
+from nodedb_node.mirror.texts import parse_time, time_text
+
+if TYPE_CHECKING:
+    from nodedb_node.mirror.replay import Replay
+
+
+def restore_archive(config: Config, url: str, at: str | None, before: str | None) -> int:
+    """If an object of the newest base is damaged, an older base may still lead to the moment."""
+    try:
+        at_ms = None if at is None else parse_time(at)
+    except Refused as error:
+        raise StartError(Exit.USAGE, f"--at: {error}") from error
+    path, progress = config.node.data_dir, Progress()
+    refuse_taken(path)
+    with opened(url) as shelf:
+        from nodedb_node.mirror import replay
+
+        try:
+            plans = replay.plan(shelf, at_ms, None if before is None else before.upper(), progress.objects)
+            for planned in plans:
+                one = replay.Replay(shelf, planned)
+                try:
+                    _fill(config, one, replay.owner_of(shelf).folders, progress)
+                    break
+                except Damaged as error:
+                    if planned is plans[-1] or planned.folder not in str(error):
+                        raise Damaged(f"nothing was restored: {error}") from error
+                    click.echo(f"{error}; using an older base", err=True)
+        finally:
+            progress.end()
+    moment = f"as of {time_text(one.reached_ms)}"
+    if before is not None:
+        moment = f"from before the {before.upper()} of {time_text(one.reached_ms)}"
+    click.echo(f"restored the data {moment} to {path}; next: nodedb-node start --data-dir {path}", err=True)
+    return Exit.OK.value
+
+
+def _fill(config: Config, replay: Replay, folders: tuple[str, ...], progress: Progress) -> None:
+    def commands(_: str) -> Iterator[bytes]:
+        for batch in replay.batches(progress.objects):
+            for vshard, some in records.by_vshard(batch).items():
+                yield records.run_command(vshard, 0, some)
+
+    fill(config, commands, lambda: replay.users, folders)

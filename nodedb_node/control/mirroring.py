@@ -1,0 +1,190 @@
+"""Runs the mirror process while the cluster has an archive or mirrors, and connects it to the workers.
+
+Invariant: a cluster that uses neither has no such process and keeps no log segments. Control itself bounds the kept
+segments, so a mirror process that hangs cannot fill the disk. World file: it starts a process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import socket
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from nodedb_node import log
+from nodedb_node.admin import orders
+from nodedb_node.admin.loops import LoopMetrics
+from nodedb_node.control.usersync import UserSync
+from nodedb_node.errors import StartError
+from nodedb_node.host.boot import Boot
+from nodedb_node.membership import documents, levels
+from nodedb_node.membership.cluster import Cluster
+from nodedb_node.membership.rules import Refused
+from nodedb_node.mirror import retention, wire
+from nodedb_node.mirror.link import READ_BYTES, Link
+from nodedb_node.mirror.state import State, Status, aged
+from nodedb_node.supervisor.run import spawn
+
+LOOK_S = 1.0
+STATUS_S = 3.0
+IDLE_S = 5.0  # after the last order, until a process that has no other use ends
+
+
+class Mirroring:
+    """`status` is at most a second old while the node that leads group 0 answers."""
+
+    def __init__(self, boot: Boot, users: UserSync, cluster: Callable[[], Cluster | None], loop: LoopMetrics) -> None:
+        self._boot, self._users, self._cluster, self.loop = boot, users, cluster, loop
+        self._logs, self._owner = retention.logs_of(boot), boot.folders[-1]
+        self._link: Link | None = None
+        self._pid = 0
+        self._starting = asyncio.Lock()
+        self._orders, self._ordered_s = 0, -IDLE_S
+        self._keeps: bool | None = None
+        self._state = State()
+        self._status, self._status_s = Status(), time.monotonic()
+        self._changed = asyncio.Event()
+        self._kept_bytes = 0
+        users.documents.watch(documents.MIRRORS, self._on_document)
+        self._on_document()
+
+    def _on_document(self) -> None:
+        """Segments are kept from now on, before any receiver hears of the same document."""
+        self._state = self._users.documents.read(documents.MIRRORS, State) or State()
+        if self._state.has_receivers(self._owner):
+            with suppress(OSError):  # a full disk; the next look tries again
+                retention.begin(self._logs)
+        self._changed.set()
+
+    @property
+    def _is_needed(self) -> bool:
+        is_asked = self._orders or time.monotonic() < self._ordered_s + IDLE_S
+        return bool(is_asked or self._state.is_active(self._owner))
+
+    async def run(self) -> None:
+        while True:
+            self._changed.clear()
+            began = time.perf_counter()
+            try:
+                await self._look()
+            except (OSError, StartError) as error:
+                self.loop.failed(error)
+                log.error("the mirror process or its log segments cannot be seen to; will retry", why=error)
+            self.loop.ran(time.perf_counter() - began)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LOOK_S if self._link or self._is_needed else None):
+                    await self._changed.wait()
+
+    async def _look(self) -> None:
+        config, keeps = self._boot.config, self._state.has_receivers(self._owner)
+        if keeps:
+            retention.begin(self._logs)
+            limits = config.mirror.log_bytes_max, config.wal.floor_bytes
+            self._kept_bytes = await asyncio.to_thread(retention.bound, self._logs, *limits)
+        elif self._keeps is not False and self._users.documents.known(documents.MIRRORS):
+            await asyncio.to_thread(retention.end, self._logs)
+            self._kept_bytes = 0
+        self._keeps = keeps if self._users.documents.known(documents.MIRRORS) else None
+        if self._is_needed:
+            await self._process()
+            await self._ask_status()
+        else:
+            await self.stop()
+
+    # ---- the process ----
+
+    async def _process(self) -> Link:
+        async with self._starting:
+            if self._link is not None and self._link.ended.done():
+                log.error("the mirror process has ended, and is started again", pid=self._pid)
+                await self.stop()
+            if self._link is None:
+                own, other = socket.socketpair()
+                with other:
+                    self._pid = spawn("nodedb_node.mirror", self._boot_of(other.fileno()), "boot-mirror")
+                reader, writer = await asyncio.open_unix_connection(sock=own, limit=READ_BYTES)
+                self._link = Link(reader, writer, self._answer)
+            return self._link
+
+    def _boot_of(self, link_fd: int) -> Boot:
+        """It inherits none of control's descriptors, and runs on any core of the node."""
+        boot = self._boot
+        cores = sorted({core for some in (*boot.pins, *boot.spares) for core in some})
+        nothing: dict[str, Any] = {"shm_fd": -1, "status_fd": -1, "lane_fd": -1, "bell_fds": [], "board_fds": []}
+        return replace(
+            boot, **nothing, door_fds=[], link_fd=link_fd, supervisor_pid=os.getpid(), pins=[cores], memory_nodes=[-1]
+        )
+
+    async def stop(self) -> None:
+        """The process holds nothing that a kill could lose."""
+        if self._link is not None:
+            link, pid, self._link = self._link, self._pid, None
+            link.close()
+            os.kill(pid, signal.SIGKILL)
+            await asyncio.to_thread(os.waitpid, pid, 0)
+
+    async def _answer(self, body: bytes) -> msgspec.Raw | wire.View:
+        request = msgspec.msgpack.decode(body, type=wire.ToControl)
+        if isinstance(request, wire.AskWorker):
+            ended: asyncio.Future[bytes | None] = asyncio.get_running_loop().create_future()
+            self._users.ask_for_mirror(request.worker, request.request, partial(_end, ended))
+            if (reply := await ended) is None:
+                raise Refused(f"worker {request.worker} of this node is not running: try again in a moment")
+            return msgspec.Raw(reply)
+        cluster, shared = self._cluster(), self._users.documents
+        return wire.View(
+            version=shared.version(documents.MIRRORS),
+            state=self._state,
+            hosts={node.node_id: node.host for node in cluster.nodes} if cluster else {},
+            level=cluster.level if cluster else levels.OWN,
+            recoveries=cluster.recoveries if cluster else 0,
+            users=self._users.records,
+        )
+
+    # ---- operators ----
+
+    @property
+    def status(self) -> Status:
+        return aged(
+            self._state, self._owner, self._status, time.monotonic() - self._status_s, time.time_ns() // 1_000_000
+        )
+
+    def facts(self) -> tuple[Status, int]:
+        """The status, and the bytes of log that this node keeps for receivers."""
+        return self.status, self._kept_bytes
+
+    async def _ask_status(self) -> None:
+        if self._link is not None:
+            with suppress(Refused, TimeoutError):  # the last one ages meanwhile
+                async with asyncio.timeout(STATUS_S):
+                    self._status = await self._link.call(orders.AskStatus(), Status)
+                    self._status_s = time.monotonic()
+
+    async def carry_out(self, order: orders.MirrorOrder) -> Struct:
+        """Raises Refused."""
+        if isinstance(order, orders.AskStatus):
+            await self._ask_status()
+            return self.status
+        self._orders += 1
+        try:
+            answer: Struct = await (await self._process()).call(order, orders.ANSWERS.get(type(order), orders.Done))
+            return answer
+        except StartError as error:
+            raise Refused(str(error)) from error
+        finally:
+            self._orders, self._ordered_s = self._orders - 1, time.monotonic()
+            self._changed.set()
+
+
+def _end(ended: asyncio.Future[bytes | None], reply: bytes | None) -> None:
+    if not ended.done():
+        ended.set_result(reply)

@@ -1,0 +1,17 @@
+"""`python -m nodedb_node.mirror --boot-fd N`: the mirror process, which control starts and which ends with it."""
+
+import os
+import sys
+
+import uvloop
+
+from nodedb_node.host import child
+from nodedb_node.mirror.process import Process
+
+NICENESS = 5  # with the lowest priority, a busy machine would leave its mirrors behind for good
+
+if __name__ == "__main__":
+    boot = child.enter(sys.argv, "mirror")
+    os.nice(NICENESS)
+    uvloop.run(Process(boot).main())
+    os._exit(0)  # a thread may still wait for storage

@@ -1,0 +1,121 @@
+"""Starts and stops the archive, and keeps its writer running on the node that leads group 0. World file: tasks."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from importlib.util import find_spec
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from nodedb_node import log
+from nodedb_node.config import STORAGE
+from nodedb_node.host import extras
+from nodedb_node.membership.rules import Refused
+from nodedb_node.mirror import layout
+from nodedb_node.mirror.source import Source
+from nodedb_node.mirror.state import Archive, ArchiveStatus, State
+
+if TYPE_CHECKING:
+    from nodedb_node.mirror.archiver import Archiver
+
+RETRY_S = 2.0
+LAST_WRITE_S = 15.0
+LOOK_S = 0.02
+KEEP_S_MAX = 100 * 366 * 86_400
+NO_LIBRARY = f"an archive needs the package obstore on every node: {extras.STORAGE.advice}"
+
+
+class Archiving:
+    """The archive, as one mirror process sees to it."""
+
+    def __init__(self, source: Source) -> None:
+        self._source, self._node = source, source.node
+        self._writer: Archiver | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._settings: tuple[str, int] | None = None
+
+    @property
+    def _archive(self) -> Archive | None:
+        return self._node.state.archive_of(self._node.owner)
+
+    def status(self) -> ArchiveStatus:
+        archive = self._archive
+        if archive is None:
+            return ArchiveStatus()
+        if self._writer is not None:
+            return self._writer.status()
+        return ArchiveStatus(state="failing", url=archive.url, problem=NO_LIBRARY)
+
+    def look(self, leads: bool, may_go_on: bool) -> None:
+        """leads: a writer may begin here. may_go_on: one that runs need not end yet."""
+        archive = self._archive
+        settings = (archive.url, archive.keep_s) if archive is not None and may_go_on else None
+        if self._task is not None and settings != self._settings:
+            self._task.cancel()
+            self._task = self._writer = None
+        if archive is not None and leads and (self._task is None or self._task.done()) and find_spec("obstore"):
+            from nodedb_node.mirror.archiver import Archiver
+
+            self._writer = Archiver(self._source, archive, self._writer.status() if self._writer else ArchiveStatus())
+            self._task, self._settings = asyncio.create_task(self._run(self._writer)), settings
+
+    async def _run(self, writer: Archiver) -> None:
+        try:
+            await writer.run()
+        except Refused as error:
+            if writer.status().problem != str(error):
+                log.warning("the archive cannot be written; will retry", why=error)
+            writer.fail(str(error))
+        except Exception as error:  # noqa: BLE001 - it is shown, and the next run may go well
+            log.exception("the archive cannot be written; will retry", error=error)
+            writer.fail(repr(error))
+        await asyncio.sleep(RETRY_S)
+
+    async def start(self, url: str, keep_s: int) -> None:
+        """With the URL of the running archive, this only changes how long it keeps."""
+        series = self._node.boot.config.series
+        if not STORAGE.fullmatch(url) or not 1 <= keep_s <= KEEP_S_MAX:
+            raise Refused("an archive is at file:///directory or s3://bucket/prefix, and keeps from 1s to 100 years")
+        if series.cold_url and series.cold_keep_s < keep_s:
+            line = f"old samples are deleted after {series.cold_keep_s} s, so a restore could lack them"
+            raise Refused(f"{line}: raise [series] cold_keep_s to {keep_s}, or use a shorter --keep")
+        if find_spec("obstore") is None:
+            raise Refused(NO_LIBRARY)
+
+        def decide(state: State) -> State:
+            running = state.archive_of(self._node.owner)
+            if running is not None and running.url != url:
+                raise Refused(f"the cluster already archives to {running.url}: run nodedb-node archive stop first")
+            new = Archive(url, keep_s, self._node.owner, time.time_ns() // 1_000_000)
+            return replace(state, archive=replace(running, keep_s=keep_s) if running else new)
+
+        decide(await self._node.change())
+        await asyncio.to_thread(self._claim, url)
+        await self._node.change(decide)
+
+    def _claim(self, url: str) -> None:
+        from nodedb_node.mirror.shelf import Shelf
+
+        shelf = Shelf(url, create=True)
+        found = shelf.find(layout.OWNER, layout.Owner)
+        if found is not None and found.folders[-1] != self._node.owner:
+            raise Refused(f"{url} holds the archive of another cluster: choose an empty folder")
+        shelf.write(layout.OWNER, layout.Owner(self._node.boot.folders), new=found is None)
+
+    async def stop(self) -> ArchiveStatus:
+        """Writes what was acknowledged so far, if that can be done soon. Returns the last status."""
+        await self._node.change()
+        if self._archive is None:
+            raise Refused("this cluster has no archive: see nodedb-node archive start --help")
+        began_s = time.monotonic()
+        while (writer := self._writer) is not None and time.monotonic() < began_s + LAST_WRITE_S:
+            writer.wanted_s = began_s
+            if writer.written_s >= began_s or writer.status().state == "failing":
+                break
+            await asyncio.sleep(LOOK_S)
+        last = self.status()
+        await self._node.change(lambda state: replace(state, archive=None))
+        self.look(False, False)
+        return replace(last, state="off")

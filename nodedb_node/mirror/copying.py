@@ -1,0 +1,93 @@
+"""Turns the copy of a vShard into records, and its claims and orders into the merge's bookmark. Pure.
+
+The pages that describe the source cluster and its transactions never reach a mirror's rows.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+
+from msgspec import Struct
+
+from nodedb_node.mirror import records
+from nodedb_node.mirror.merge import Bookmark, Claim, vshards_of_order
+from nodedb_node.mirror.records import PAGE, ROW, Id, Record, Tx
+
+CLAIM = struct.Struct("<QQqQ")  # csrc/commands/claim.h
+ORDER_NAME = struct.Struct("<6xQQI")
+STATE, ORDER = b"state/", b"order/"
+VERSION_BYTES = 8
+
+
+class Piece(Struct, frozen=True, array_like=True):
+    """Some rows of a vShard as of the entry at `index`. The vShard's last piece has none."""
+
+    vshard: int
+    index: int
+    rows: bytes = b""
+
+
+class Copier:
+    """Takes the pieces of vShards in ascending order. `mark.copied` grows with each vShard that is complete."""
+
+    def __init__(self, mark: Bookmark) -> None:
+        self._mark = mark
+        self.begun = False  # some pieces of the next vShard were taken
+        self._orders: dict[Tx, dict[int, bytes]] = {}
+        self._documents: dict[int, bytes] = {}
+
+    def begin_again(self) -> None:
+        """The next piece is the first one of its vShard."""
+        self.begun, self._orders, self._documents = False, {}, {}
+
+    def take(self, piece: Piece) -> Iterator[Record]:
+        vshard = piece.vshard
+        assert vshard == len(self._mark.copied)
+        if not self.begun:
+            self.begun = True
+            self._mark.claims.pop(vshard, None)
+            yield records.own_record(Id.FLUSH, vshard)
+        if piece.rows:
+            yield records.own_record(Id.MIRROR_ROWS, vshard, self._data_rows(vshard, piece.rows))
+            return
+        if vshard == 0:
+            yield from self._end_first()
+        self._mark.copied.append(piece.index)
+        self.begin_again()
+
+    def _end_first(self) -> Iterator[Record]:
+        for tx, parts in self._orders.items():
+            self._mark.orders[tx] = vshards_of_order(b"".join(part for _, part in sorted(parts.items())))
+        for number, empty in records.DATA_DOCUMENTS.items():
+            page = self._documents.get(number, bytes(VERSION_BYTES) + empty)
+            self._mark.versions[number] = int.from_bytes(page[:VERSION_BYTES], "little")
+            yield records.document_record(number, page[VERSION_BYTES:])
+
+    def _data_rows(self, vshard: int, rows: bytes) -> bytes:
+        kept, begin, at, size, head = [], 0, 0, len(rows), ROW.unpack_from
+        while at < size:
+            key_bytes, value_bytes, kind = head(rows, at)
+            value = at + ROW.size + key_bytes
+            end = value + value_bytes
+            if kind == PAGE and self._take_page(vshard, rows[at + ROW.size : value], rows[value:end]):
+                kept.append(rows[begin:at])
+                begin = end
+            at = end
+        return b"".join([*kept, rows[begin:]])
+
+    def _take_page(self, vshard: int, name: bytes, value: bytes) -> bool:
+        """False: the page is data."""
+        if name == b"claim":
+            epoch, count, time_ms, is_open = CLAIM.unpack(value)
+            self._mark.claims[vshard] = Claim((epoch, count), time_ms if is_open else 0)
+        elif name == b"fence":
+            self._mark.fenced.add(vshard)
+        elif vshard == 0 and name.startswith(ORDER) and len(name) == ORDER_NAME.size:
+            epoch, count, number = ORDER_NAME.unpack(name)
+            self._orders.setdefault((epoch, count), {})[number] = value
+        elif vshard == 0 and name.startswith(STATE) and len(name) == len(STATE) + 1:
+            self._documents[name[-1] - ord("0")] = value
+        else:
+            return vshard == 0 and name == b"orders"
+        return True

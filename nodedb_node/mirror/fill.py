@@ -1,0 +1,76 @@
+"""Makes a new data directory whose rows are the result of some internal commands. World file.
+
+Invariant: the directory gets its name only when all commands are applied and synced. A failure leaves nothing behind.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from nodedb_node.backup.targets import publish, refuse_taken
+from nodedb_node.config import Config
+from nodedb_node.errors import Exit, StartError
+from nodedb_node.host.datadir import DataDir, open_data_dir, replace_file
+from nodedb_node.metadata.catalog import Catalog
+from nodedb_node.mirror.records import LENGTH
+from nodedb_node.supervisor.run import planned_workers, run_offline
+
+
+def fill(
+    config: Config,
+    commands: Callable[[str], Iterable[bytes]],
+    users: Callable[[], Mapping[bytes, bytes]],
+    folders: tuple[str, ...],
+) -> None:
+    """commands: gets the new cluster's id. users: is asked after the last command. folders: where the samples in object
+    storage are that the rows name."""
+    path = os.path.abspath(config.node.data_dir)
+    partial = path + ".partial"
+    refuse_taken(path)
+    shutil.rmtree(partial, ignore_errors=True)
+    try:
+        data = open_data_dir(partial, planned_workers(config))
+        try:
+            _apply(config, data, commands(data.node.cluster_id))
+            node = replace(data.node, folders=(*folders, data.node.cluster_id[:16]))
+            replace_file(partial, "node.json", msgspec.json.encode(node))
+        finally:
+            data.close()
+        if found := users():
+            with Catalog.open(Path(partial) / "catalog") as catalog:
+                catalog.put_users(sorted(found.items()), [], 1)
+        if os.path.isdir(path):
+            os.rmdir(path)
+        publish(partial, path)
+    except BaseException:
+        shutil.rmtree(partial, ignore_errors=True)
+        raise
+
+
+def _apply(config: Config, data: DataDir, commands: Iterable[bytes]) -> None:
+    """Pipes the commands to workers/fill.py, each behind its length. Length 0 says that they are complete."""
+    readable, writable = os.pipe()
+
+    def child() -> int:
+        try:
+            return run_offline("fill", config, data, commands_fd=readable)
+        finally:
+            os.close(readable)
+
+    with ThreadPoolExecutor(1) as pool:
+        ended = pool.submit(child)
+        with suppress(BrokenPipeError), open(writable, "wb") as pipe:  # the child's exit code says why
+            for command in commands:
+                pipe.write(LENGTH.pack(len(command)))
+                pipe.write(command)
+            pipe.write(LENGTH.pack(0))
+    if ended.result():
+        raise StartError(Exit.IO, f"the rows could not be written to {data.path}: see the log above")

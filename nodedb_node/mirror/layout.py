@@ -1,0 +1,115 @@
+"""The objects of an archive: their names and their bytes. Pure. See docs/internals/formats/archive.md.
+
+Invariant: every object carries its format's version and a SHA-256 of its name and contents, so one that is damaged or
+stands in another's place is never used.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import zlib
+from typing import TypeVar
+
+import msgspec
+from msgspec import Struct
+
+from nodedb_node.errors import UNREADABLE
+from nodedb_node.membership.rules import Refused
+from nodedb_node.mirror.merge import Bookmark
+
+MAGIC, VERSION = b"NDARCH", b"01"
+DIGEST_BYTES = 32
+OWNER = "owner"
+HISTORY = re.compile(r"\d{13}-[0-9a-f]{8}")
+T = TypeVar("T")
+
+
+class Damaged(Refused):
+    """An object is missing, or is not what was written."""
+
+
+class Owner(Struct, frozen=True):
+    """The cluster that writes here. `folders` are those of its samples in object storage."""
+
+    folders: tuple[str, ...]
+
+
+class Head(Struct, frozen=True):
+    """The last log object of a history, and the time up to which the history is complete."""
+
+    last: int
+    until_ms: int
+
+
+class Log(Struct, frozen=True):
+    """Units in their order, each as its time and its records. The history holds every write before `until_ms`."""
+
+    level: int
+    units: list[tuple[int, bytes]]
+    until_ms: int
+    users: dict[bytes, bytes]
+    mark: Bookmark
+
+
+class Base(Struct, frozen=True):
+    """The manifest of a copy. It is a consistent state once the log objects from `first` to `ready` are replayed, whose
+    units all lie before `ready_ms`. `copied` has, by vShard, the last index that the copy holds."""
+
+    level: int
+    parts: int
+    size: int
+    copied: list[int]
+    first: int
+    ready: int
+    ready_ms: int
+
+
+def head_name(history: str) -> str:
+    return f"{history}/head"
+
+
+def log_name(history: str, number: int) -> str:
+    return f"{history}/log/{number:012}"
+
+
+def base_folder(history: str, began_ms: int) -> str:
+    return f"{history}/base/{began_ms:013}"
+
+
+def part_name(base: str, number: int) -> str:
+    return f"{base}/{number:06}"
+
+
+def manifest_name(base: str) -> str:
+    return f"{base}/manifest"
+
+
+def encode(name: str, content: object) -> bytes:
+    body = zlib.compress(msgspec.msgpack.encode(content), 1)
+    return MAGIC + VERSION + _digest(name, body) + body
+
+
+def decode(name: str, data: bytes, kind: type[T]) -> T:
+    """Raises Damaged, or Refused for an object of a newer version."""
+    at = len(MAGIC + VERSION)
+    body = data[at + DIGEST_BYTES :]
+    if not data.startswith(MAGIC) or data[at : at + DIGEST_BYTES] != _digest(name, body):
+        raise Damaged(f"the object {name} is damaged")
+    if data[len(MAGIC) : at] != VERSION:
+        raise Refused(f"the object {name} has a format that this version does not know: use a newer one")
+    try:
+        return msgspec.msgpack.decode(zlib.decompress(body), type=kind)
+    except UNREADABLE as error:
+        raise Damaged(f"the object {name} is damaged") from error
+
+
+def _digest(name: str, body: bytes) -> bytes:
+    digest = hashlib.sha256(name.encode() + b"\0")
+    digest.update(body)
+    return digest.digest()
+
+
+def expired(bases: list[tuple[str, Base]], keep_from_ms: int) -> int:
+    """How many of a history's bases, the oldest first, no restore to this time or a later one needs."""
+    return max((number for number, (_, base) in enumerate(bases) if base.ready_ms <= keep_from_ms), default=0)

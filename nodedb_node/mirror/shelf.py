@@ -1,0 +1,129 @@
+"""An archive's folder or bucket. World file: every call blocks on storage.
+
+Invariant: an object that `write` has stored is durable. Failures of storage are raised as Refused.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple, TypeVar
+
+import obstore
+from obstore import exceptions
+from obstore.store import LocalStore
+
+from nodedb_node.backup.objects import open_store, settle, why
+from nodedb_node.membership.rules import Refused
+from nodedb_node.mirror import layout
+from nodedb_node.mirror.layout import Base, Damaged, Head, Log
+
+T = TypeVar("T")
+
+
+class Taken(Refused):
+    """Another writer has created the object."""
+
+
+class History(NamedTuple):
+    """One unbroken stretch of an archive. Its complete bases are listed by folder, the oldest first."""
+
+    name: str
+    bases: list[tuple[str, Base]]
+    head: Head
+    damage: list[str]
+
+    @property
+    def from_ms(self) -> int:
+        return self.bases[0][1].ready_ms
+
+
+class Shelf:
+    """The objects below one URL."""
+
+    def __init__(self, url: str, *, create: bool) -> None:
+        self.url = url
+        with self._storage():
+            self._store = open_store(url, create=create)
+
+    @contextmanager
+    def _storage(self) -> Iterator[None]:
+        try:
+            yield
+        except exceptions.AlreadyExistsError as error:
+            raise Taken("another node writes to this archive") from error
+        except (exceptions.BaseError, OSError, ValueError) as error:
+            raise Refused(f"{self.url} cannot be used: {why(error)}") from error
+
+    def find(self, name: str, kind: type[T]) -> T | None:
+        """None: there is no such object."""
+        with self._storage():
+            try:
+                data = bytes(obstore.get(self._store, name).bytes())
+            except (exceptions.NotFoundError, FileNotFoundError):
+                return None
+        return layout.decode(name, data, kind)
+
+    def read(self, name: str, kind: type[T]) -> T:
+        found = self.find(name, kind)
+        if found is None:
+            raise Damaged(f"the object {name} is missing")
+        return found
+
+    def write(self, name: str, content: object, *, new: bool = False) -> int:
+        """Returns the object's size. new: raises Taken if it exists."""
+        data = layout.encode(name, content)
+        with self._storage():
+            obstore.put(self._store, name, data, mode="create" if new else "overwrite", use_multipart=False)
+            if isinstance(self._store, LocalStore):
+                settle(Path(str(self._store.prefix), name))
+        return len(data)
+
+    def folders(self, within: str = "") -> list[str]:
+        with self._storage():
+            return sorted(obstore.list_with_delimiter(self._store, within or None)["common_prefixes"])
+
+    def sizes(self, folder: str) -> dict[str, int]:
+        """The objects below a folder."""
+        with self._storage():
+            return {one["path"]: one["size"] for some in obstore.list(self._store, folder) for one in some}
+
+    def delete(self, names: list[str]) -> None:
+        with self._storage(), suppress(exceptions.NotFoundError, FileNotFoundError):
+            obstore.delete(self._store, names)
+
+    def delete_folder(self, folder: str) -> None:
+        """Manifests go first, so that no base is ever listed without its parts."""
+        names = list(self.sizes(folder))
+        self.delete([name for name in names if name.endswith("/manifest")])
+        self.delete([name for name in names if not name.endswith("/manifest")])
+        if isinstance(self._store, LocalStore):
+            for path, _, _ in os.walk(Path(str(self._store.prefix), folder), topdown=False):
+                with suppress(OSError):  # it holds somebody else's files
+                    os.rmdir(path)
+
+    def history(self, name: str) -> History:
+        """A damaged manifest or head is noted in `damage`, since other objects may do without it."""
+        bases, damage, head = [], [], Head(-1, 0)
+        for folder in self.folders(f"{name}/base"):
+            try:
+                if (base := self.find(layout.manifest_name(folder), Base)) is not None:
+                    bases.append((folder, base))
+            except Damaged as error:
+                damage.append(str(error))
+        try:
+            head = self.read(layout.head_name(name), Head) if bases else head
+        except Damaged as error:
+            damage.append(str(error))
+            numbers = (path.rpartition("/")[2] for path in self.sizes(f"{name}/log"))
+            head = Head(max((int(number) for number in numbers if number.isdecimal()), default=0) - 1, 0)
+        with suppress(Damaged):  # a crash may have left it half written; a restore that needs it says so
+            while bases and (later := self.find(layout.log_name(name, head.last + 1), Log)) is not None:
+                head = Head(head.last + 1, max(head.until_ms, later.until_ms))
+        return History(name, bases, head, damage)
+
+    def histories(self) -> list[History]:
+        """The oldest first, also those without a complete base."""
+        return [self.history(name) for name in self.folders() if layout.HISTORY.fullmatch(name)]

@@ -1,0 +1,41 @@
+"""Times and statuses of the archive and of mirrors, as people read and write them. Pure."""
+
+from __future__ import annotations
+
+import datetime
+
+from nodedb_node.membership.rules import Refused
+from nodedb_node.mirror.state import ArchiveStatus
+from nodedb_node.routing.partition import VSHARDS
+
+EPOCH = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
+MILLISECOND = datetime.timedelta(milliseconds=1)
+
+
+def time_text(ms: int) -> str:
+    return (EPOCH + ms * MILLISECOND).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def parse_time(text: str) -> int:
+    """Milliseconds since 1970. Raises Refused."""
+    example = "as in 2026-12-25T14:03:00.250Z or 2026-12-25T15:03:00+01:00"
+    try:
+        moment = datetime.datetime.fromisoformat(text)
+        if moment.tzinfo is None:
+            raise Refused(f"{text!r} has no time zone: add one, {example}")
+        return (moment.astimezone(datetime.UTC) - EPOCH) // MILLISECOND
+    except (ValueError, OverflowError):
+        raise Refused(f"{text!r} is not a time: write it {example}") from None
+
+
+def archive_line(found: ArchiveStatus) -> str:
+    if found.state == "off":
+        return "archive: off"
+    parts = [f"archive: {found.state}", found.url]
+    if found.until_ms:
+        parts.append(
+            f"from {time_text(found.from_ms)} to {time_text(found.until_ms)} ({found.lag_ms / 1000:.1f} s ago)"
+        )
+    if found.state == "copying":
+        parts.append(f"{found.copied_vshards} of {VSHARDS} vShards")
+    return ", ".join(parts) + (f": {found.problem}" if found.problem else "")

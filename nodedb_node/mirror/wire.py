@@ -1,0 +1,139 @@
+"""The requests of the mirror process and their replies: to its own node, and to those of other nodes. Data only.
+
+The class names of requests travel between clusters of different versions, so they must not change.
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from nodedb_node.mirror.copying import Piece
+from nodedb_node.mirror.merge import Entry
+from nodedb_node.mirror.state import State
+
+# ---- to a worker, by way of control ----
+
+
+class Positions(Struct, frozen=True, tag=True):
+    """Reply: a list of Position."""
+
+
+class Position(Struct, frozen=True, array_like=True):
+    """A group with a replica here, and the last entry that it has applied. `closed_ms` is the time if it is led here
+    with a lease, else 0."""
+
+    group: int
+    first: int
+    stop: int
+    index: int
+    term: int
+    closed_ms: int
+
+
+class Spool(Struct, frozen=True, tag=True):
+    """Writes some vShards from `first` on into a file, from a checkpoint that holds the entry at `floor`. Reply: the
+    file's path, or "" while there is no such checkpoint."""
+
+    first: int
+    stop: int
+    floor: int
+
+
+class Call(Struct, frozen=True, tag=True):
+    """Runs an internal command on vShard 0. Reply: its raw reply."""
+
+    argv: list[bytes]
+
+
+class ReadDocument(Struct, frozen=True, tag=True):
+    """Reply: the version and the bytes of a shared document, at least as new as the leader's."""
+
+    number: int
+
+
+ToWorker = Positions | Spool | Call | ReadDocument
+
+
+class WorkerReply(Struct, frozen=True, array_like=True):
+    """A reply in MessagePack, or why there is none."""
+
+    data: bytes
+    why: str = ""
+
+
+# ---- to control ----
+
+
+class AskWorker(Struct, frozen=True, tag=True):
+    """Reply: a WorkerReply."""
+
+    worker: int
+    request: bytes
+
+
+class Look(Struct, frozen=True, tag=True):
+    """Reply: a View."""
+
+
+class View(Struct, frozen=True, kw_only=True):
+    """The cluster as control knows it. `version` is that of `state`, and -1 while the replica here is behind."""
+
+    version: int = -1
+    state: State = State()
+    hosts: dict[str, str] = {}  # by node id; empty for a node that is alone
+    level: int = 0
+    recoveries: int = 0
+    users: dict[bytes, bytes] = {}
+
+
+ToControl = AskWorker | Look
+
+# ---- to the mirror process of another node ----
+
+
+class Hello(Struct, frozen=True):
+    """The first message on a connection. Receiver 0 is a node of the same cluster."""
+
+    receiver: int
+    secret: bytes
+
+
+class Fetch(Struct, frozen=True, tag=True):
+    """Asks for the entries behind these indexes, by group. The receiver needs none up to `passed` any more; None: it
+    does not say. Reply: a Fetched."""
+
+    after: dict[int, int]
+    passed: dict[int, int] | None = None
+
+
+class Fetched(Struct, frozen=True, kw_only=True):
+    """`busy`: the node may have more than it gave."""
+
+    history: str
+    level: int
+    positions: list[Position]  # of the groups that it leads
+    entries: dict[int, list[Entry]]
+    busy: bool
+
+
+class Copy(Struct, frozen=True, tag=True):
+    """Asks for the rows of some vShards, as Spool does; with `more`, for the rest of the last ones. Reply: a Copied."""
+
+    first: int
+    stop: int
+    floor: int
+    more: bool = False
+
+
+class Copied(Struct, frozen=True):
+    pieces: list[Piece]
+    more: bool
+
+
+class Forward(Struct, frozen=True, tag=True):
+    """An operator's order in MessagePack. Reply: the answer of the node that leads group 0; None from the others."""
+
+    order: bytes
+
+
+ToNode = Fetch | Copy | Forward

@@ -1,0 +1,238 @@
+"""The archive of a node and of a cluster, and restores from it to a moment."""
+
+import json
+import os
+import random
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+import time
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+
+import pytest
+import redis
+
+from nodedb_node.mirror.texts import time_text
+from tests.process.node import Node, wait_for
+from tests.process.test_three_nodes import three_nodes
+from tests.process.test_transactions import ACCOUNTS, transfer
+from tests.seeds import run_seed
+
+pytestmark = [pytest.mark.process]
+LIBRARY = "#!lua name=kept\nredis.register_function('seven', function() return 7 end)"
+
+
+def verb(*words, fails=False):
+    done = subprocess.run([sys.executable, "-m", "nodedb_node", *map(str, words)], capture_output=True, text=True)
+    assert bool(done.returncode) == fails and "Traceback" not in done.stderr, done.stderr
+    return done.stdout + done.stderr
+
+
+def now_ms():
+    return time.time_ns() // 1_000_000
+
+
+def quiet_moment():
+    """A millisecond in which no write of this thread falls, also by a clock that a worker has read a moment ago."""
+    began = now_ms()
+    wait_for(lambda: now_ms() > began + 10, "some milliseconds")
+    return began + 5
+
+
+def contents(client):
+    keys = sorted(client.scan_iter(count=1000))
+    with client.pipeline(transaction=False) as pipe:
+        for key in keys:
+            pipe.dump(key).pexpiretime(key)
+        found = pipe.execute()
+    return dict(zip(keys, zip(found[::2], found[1::2], strict=True), strict=True))
+
+
+def write_some(client, rng, count):
+    """Commands whose results depend on their time, seed or number, alone and in every kind of transaction."""
+    for _ in range(count):
+        one, other = rng.sample(range(6), 2)
+        members = [rng.randbytes(40) for _ in range(rng.choice((2, 300)))]
+        script = "redis.call('incr', KEYS[1]); return redis.call('xadd', KEYS[2], '*', 'n', 1)"
+        command = rng.choice(
+            [
+                ("SADD", f"set:{one}", *members),
+                ("SPOP", f"set:{one}", 2),
+                ("RPUSH", f"list:{one}", *members),
+                ("LMOVE", f"list:{one}", f"list:{other}", "LEFT", "RIGHT"),
+                ("SUNIONSTORE", f"union:{one}", f"set:{one}", f"set:{other}"),
+                ("XADD", f"stream:{one}", "*", "n", 1),
+                ("SET", f"text:{one}", members[0], "EX", 100_000),
+                ("MSET", f"text:{one}", members[0], f"text:{other}", members[1]),
+                ("DEL", f"list:{one}", f"union:{other}"),
+                ("EVAL", script, 2, f"count:{one}", f"stream:{other}"),
+                None,
+            ]
+        )
+        client.execute_command(*command) if command else transfer(client, rng)
+
+
+@contextmanager
+def restored(directory, url, *options, workers=1):
+    directory.mkdir()
+    with Node(directory, workers=workers) as node:
+        verb("restore", url, *options, "--data-dir", node.data_dir)
+        yield node.start()
+
+
+@pytest.fixture(scope="module")
+def archived(tmp_path_factory):
+    """A node's archive across a split, a crash and a FLUSHALL, with the contents at some moments."""
+    directory, rng = tmp_path_factory.mktemp("archived"), random.Random(run_seed())
+    url, moments = f"file://{directory}/archive", {}
+    with Node(directory, workers=2) as node:
+        client, here = node.start().client(), ("--data-dir", node.data_dir)
+        write_some(client, rng, 100)
+        client.function_load(LIBRARY)
+        assert "following" in verb("archive", "start", url, *here)
+        client.execute_command("FT.CREATE", "names", "PREFIX", 1, "person:", "SCHEMA", "name", "TAG")
+        client.hset("person:1", "name", "ada")
+        client.acl_setuser("auditor", enabled=True, passwords=["+secret"], commands=["+ping"])
+        for step in (lambda: verb("group", "split", 0, *here), node.kill_all, lambda: None):
+            write_some(client, rng, 60)
+            moments[quiet_moment()] = contents(client)
+            step()
+            client = client if node.running else node.start().client()
+        client.flushall()
+        client.set("afterwards", 1)
+        assert "already archives" in verb("archive", "start", f"{url}-2", *here, fails=True)
+        status = json.loads(verb("archive", "status", "--json", *here))
+        assert 0 < status["from_ms"] <= min(moments)
+        assert "it ends at" in verb("archive", "stop", *here)
+        wait_for(lambda: not list(node.data_dir.glob("layout-*/worker-*/wal/kept")), "the kept segments to go")
+    return url, moments
+
+
+def test_a_restore_to_a_moment_has_what_the_node_had_then(archived, tmp_path):
+    url, moments = archived
+    moment = random.Random(run_seed()).choice(list(moments))
+    with restored(tmp_path / "new", url, "--at", time_text(moment), workers=3) as node:
+        assert contents(node.client()) == moments[moment]
+        assert "another cluster" in verb("archive", "start", url, "--data-dir", node.data_dir, fails=True)
+
+
+def test_a_restore_before_a_flush_has_keys_indexes_functions_and_users(archived, tmp_path):
+    url, moments = archived
+    assert verb("archive", "list", url, "--command", "flushall").count("FLUSHALL") == 1
+    with restored(tmp_path / "new", url, "--before", "FLUSHALL") as node:
+        client = node.client()
+        assert contents(client) == moments[max(moments)]
+        assert client.fcall("seven", 0) == 7 and "auditor" in client.acl_users()
+        assert "person:1" in str(client.execute_command("FT.SEARCH", "names", "@name:{ada}"))
+        verb("check", "--data-dir", node.data_dir)
+
+
+def test_a_restore_refuses_what_it_cannot_reach(archived, tmp_path):
+    url, _ = archived
+    new = ("--data-dir", tmp_path / "new")
+    assert "has no time zone" in verb("restore", url, "--at", "2026-12-25T14:03:00", *new, fails=True)
+    assert "it reaches from" in verb("restore", url, "--at", "2001-01-01T00:00:00Z", *new, fails=True)
+    assert "has no FLUSHDB" in verb("restore", url, "--before", "FLUSHDB", *new, fails=True)
+    assert "holds no archive" in verb("restore", f"file://{tmp_path}", *new, fails=True)
+    copy = Path(shutil.copytree(url.removeprefix("file://"), tmp_path / "copy"))
+    max(copy.glob("*/log/*")).unlink()
+    assert "is missing; --at" in verb("restore", f"file://{copy}", *new, fails=True)
+    part = min(copy.glob("*/base/*/0*"))
+    part.write_bytes(part.read_bytes()[:-1])
+    assert "is damaged" in verb("restore", f"file://{copy}", *new, fails=True)
+    assert [path.name for path in tmp_path.iterdir()] == ["copy"]
+
+
+def mirror_process(node):
+    control = node.pids()["control"]
+    return int(Path(f"/proc/{control}/task/{control}/children").read_text())
+
+
+def test_kept_segments_bridge_a_pause_a_gap_begins_a_new_range_and_old_ranges_expire(tmp_path):
+    url, rng = f"file://{tmp_path}/archive", random.Random(run_seed())
+    with Node(tmp_path, {"store.log_bytes_max": 1 << 20, "wal.segment_bytes": 20 << 20}) as node:
+        client, here = node.start().client(), ("--data-dir", node.data_dir)
+        verb("archive", "start", url, *here)
+        os.kill(paused := mirror_process(node), signal.SIGSTOP)
+        client.set("first", 1)
+        for _ in range(25):
+            client.set("large", rng.randbytes(1 << 20))
+        kept = partial(node.data_dir.glob, "layout-*/worker-*/wal/kept/*")
+        wait_for(lambda: list(kept()), "a segment to be kept")
+        os.kill(paused, signal.SIGCONT)
+        wait_for(lambda: len(list(tmp_path.glob("archive/*/base/*/manifest"))) == 2, "a second base", 60)
+        wait_for(lambda: not list(kept()), "the kept segments to be released")
+        expected = contents(client)
+        max(tmp_path.glob("archive/*/base/*/000000")).unlink()
+        with restored(tmp_path / "new", url) as other:  # by the first base
+            assert contents(other.client()) == expected
+
+        (history,) = tmp_path.glob("archive/*-*")
+        node.stop()
+        node.workers = 2  # its logs begin anew
+        node.start()
+        wait_for(
+            lambda: len({path.parents[2] for path in tmp_path.glob("archive/*/base/*/manifest")}) == 2, "a base", 60
+        )
+        assert verb("archive", "list", url).count("from") == 2
+        verb("archive", "start", url, "--keep", "1s", *here)
+        wait_for(lambda: not history.exists(), "the first range to expire", 60)
+
+
+@contextmanager
+def transfers(ports):
+    """Clients move money between accounts, whose sum is 0, while the block runs. Yields a count of the transfers."""
+    stop, done = threading.Event(), [0]
+
+    def work(port):
+        rng = random.Random(port)
+        with redis.Redis(port=port) as client:
+            while not stop.wait(0.005):
+                with suppress(redis.RedisError):  # a changed account, or a node that is down
+                    transfer(client, rng)
+                    done[0] += 1
+
+    threads = [threading.Thread(target=work, args=(port,)) for port in ports]
+    for thread in threads:
+        thread.start()
+    try:
+        yield lambda: done[0]
+    finally:
+        stop.set()
+        for thread in threads:
+            thread.join()
+
+
+def balance(client):
+    return sum(int(value or 0) for value in client.mget([f"account:{number}" for number in range(ACCOUNTS)]))
+
+
+def some_more(done, count=30):
+    before = done()
+    wait_for(lambda: done() > before + count, "some transfers", 90)
+
+
+@pytest.mark.cluster
+def test_the_archive_of_a_cluster_goes_on_without_its_writer_and_has_whole_transactions(tmp_path):
+    url = f"file://{tmp_path}/archive"
+    with three_nodes(tmp_path) as cluster:
+        writer = cluster.document(1).replicas[0].leader
+        other = writer % 3 + 1
+        here = ("--data-dir", cluster.data_dir(other))
+        with transfers([cluster.port(node) for node in cluster.numbers]) as done:
+            verb("archive", "start", url, *here)
+            began = now_ms()
+            verb("group", "split", 3, *here)
+            some_more(done)
+            cluster.signal(writer, 9)
+            some_more(done)
+        ended = now_ms()
+        wait_for(lambda: cluster.document(other).archive.until_ms > ended, "the archive to go on", 90)
+    assert verb("archive", "list", url).count("from") == 1
+    moment = random.Random(run_seed()).randint(began, ended)
+    with restored(tmp_path / "new", url, "--at", time_text(moment)) as node:
+        assert balance(node.client()) == 0 and node.client().dbsize() > 0

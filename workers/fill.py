@@ -1,0 +1,89 @@
+"""`python -m workers.fill --boot-fd N`: applies the commands that nodedb_node/mirror/fill.py sends to a new directory.
+
+Invariant: exit code 0 means that all commands were applied and are in a synced checkpoint. World file: it is a process
+of its own, which runs while no node does.
+"""
+
+import errno
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+
+import msgspec
+
+from nodedb_node import log
+from nodedb_node.errors import Exit
+from nodedb_node.host import child
+from nodedb_node.host.boot import Boot
+from nodedb_node.ids import NodeNumber
+from nodedb_node.membership import levels
+from nodedb_node.mirror.records import COMMAND, ENTRY, LENGTH, Id, encode
+from nodedb_node.multiraft import books
+from nodedb_node.native import wal
+from nodedb_node.native.move import put_group
+from nodedb_node.native.store import GroupHeader
+from nodedb_node.raft import configuration
+from nodedb_node.routing.partition import group_of_vshard, worker_of_vshard
+from workers.shard.offline import engine_for_replay
+from workers.shard.recovery import open_store, own_groups, splits_of, write_rows
+
+TERM = 1
+
+
+class Rows:
+    """The store of one worker. Each command becomes an entry of its group, which no log holds."""
+
+    def __init__(self, boot: Boot, stack: ExitStack) -> None:
+        self._boot, self._groups = boot, own_groups(boot, {})
+        self._store = stack.enter_context(open_store(boot))
+        self._engine = stack.enter_context(closing(engine_for_replay(boot, self._store)))
+        founders = configuration.encode(configuration.founding([NodeNumber(boot.member)]))
+        state = books.carried_bytes(books.Carried(term=TERM, configuration=founders))
+        for group, vshards in self._groups.items():
+            put_group(self._store, group, GroupHeader(0, 0, state))
+            self.apply(encode(Id.TIME, vshards.start, b"0"))  # a group without entries would count as new
+
+    def apply(self, command: bytes) -> None:
+        group = group_of_vshard(COMMAND.unpack_from(command)[1], self._boot.groups)
+        data = ENTRY.pack(levels.OWN, 0, 1, 0, 0) + command
+        entry = wal.Record(wal.ENTRY, group, TERM, self._engine.applied(group)[0] + 1, data, wal.DATA)
+        array, keep = wal.records_array([entry, wal.Record(wal.PROBE)])  # room is made between two records only
+        stopped = self._engine.replay(array, len(keep), self.write)
+        assert not stopped, "the commands are this version's own"
+
+    def write(self) -> None:
+        if not write_rows(list(self._groups), self._store, self._engine, splits_of(self._store)):
+            raise OSError(errno.ENOSPC, "no disk space for the rows")
+
+
+def received(fd: int) -> Iterator[bytes]:
+    """Raises EOFError if the sender gave up."""
+    with open(fd, "rb") as pipe:
+        while len(head := pipe.read(LENGTH.size)) == LENGTH.size:
+            (size,) = LENGTH.unpack(head)
+            if size == 0:
+                return
+            if len(command := pipe.read(size)) == size:
+                yield command
+    raise EOFError
+
+
+def main() -> int:
+    boot = child.enter(sys.argv)
+    try:
+        with ExitStack() as stack:
+            rows = [Rows(msgspec.structs.replace(boot, process=worker + 1), stack) for worker in range(boot.workers)]
+            for command in received(boot.commands_fd):
+                rows[worker_of_vshard(COMMAND.unpack_from(command)[1], boot.groups, boot.workers)].apply(command)
+            for one in rows:
+                one.write()
+    except EOFError:
+        return Exit.DATA.value
+    except OSError as error:
+        log.error("the rows cannot be written", error=error)
+        return Exit.IO.value
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

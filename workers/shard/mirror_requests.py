@@ -1,0 +1,137 @@
+"""Answers the mirror process: where this worker's groups stand, copies of vShards, and internal commands.
+
+Invariant: no request holds the worker's loop for longer than one small step, and a copy leaves the disk's floor free.
+World file: it writes spool files.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import itertools
+import os
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from nodedb_node.membership.rules import Refused
+from nodedb_node.mirror import wire
+from nodedb_node.mirror.copying import Piece
+from nodedb_node.mirror.records import LENGTH
+from nodedb_node.multiraft.snapshot.files import SPOOL
+from nodedb_node.native.move import Cut
+from nodedb_node.native.splits import SplitEngine
+from workers.shard.backup_barrier import find_places
+
+if TYPE_CHECKING:
+    from workers.worker import Worker
+
+STEP_BYTES = 256 << 10
+SPOOL_BYTES = 4 << 20  # no further vShard is begun beyond them
+UNCLAIMED_S = 30.0  # by then the mirror process has opened the file, or has died
+APPLIED_S = 5.0
+LOOK_S = 0.005
+
+
+class MirrorRequests:
+    """The part of one worker."""
+
+    def __init__(self, worker: Worker) -> None:
+        self._worker, self._splits = worker, SplitEngine(worker.engine.handle)
+        self._numbers = itertools.count()
+
+    async def answer(self, body: bytes) -> wire.WorkerReply:
+        try:
+            found = await self._answer(msgspec.msgpack.decode(body, type=wire.ToWorker))
+            return wire.WorkerReply(msgspec.msgpack.encode(found))
+        except Refused as error:
+            return wire.WorkerReply(b"", str(error))
+
+    async def _answer(self, request: wire.ToWorker) -> Any:
+        worker = self._worker
+        match request:
+            case wire.Positions():
+                return self._positions()
+            case wire.Spool():
+                return await self._spool(request)
+            case wire.ReadDocument(number):
+                await self._catch_up()
+                return worker.store.document(number)
+            case wire.Call(argv):
+                reply = await worker.sessions.call(0, 0, argv)
+                assert worker.documents is not None, "only worker 0 is asked"
+                worker.documents.look()
+                for shared in worker.sessions.local_admin.shared.values():
+                    shared.look()
+                return reply
+
+    def _positions(self) -> list[wire.Position]:
+        engine, time_ms, found = self._worker.engine, self._worker.time_ms(), []
+        for group in self._worker.groups:
+            rows, (index, term) = self._splits.rows(group), engine.applied(group)
+            closed_ms = time_ms if engine.is_closed(group) else 0
+            found.append(wire.Position(group, rows.start, rows.stop, index, term, closed_ms))
+        return found
+
+    async def _catch_up(self) -> None:
+        """Until the replica of vShard 0 has what its leader has now."""
+        places = await find_places(partial(self._worker.sessions.call, 0, 0), vshards=1)
+        if places.why:
+            raise Refused(places.why)
+        end_s = time.monotonic() + APPLIED_S
+        while self._worker.engine.applied(0)[0] < places.indexes[0]:
+            if time.monotonic() > end_s:
+                raise Refused("this node has not caught up with the cluster yet: try again in a moment")
+            await asyncio.sleep(LOOK_S)
+
+    def _led_group(self, vshard: int) -> wire.Position:
+        """A leader's rows are not being deleted or replaced."""
+        for at in self._positions():
+            if at.closed_ms and at.first <= vshard < at.stop:
+                return at
+        raise Refused(f"vShard {vshard} is led elsewhere")
+
+    async def _spool(self, asked: wire.Spool) -> str:
+        worker, at = self._worker, self._led_group(asked.first)
+        held = worker.store.group(at.group).applied_index
+        if held < asked.floor or (worker.log.children is not None and not worker.log.children.settled):
+            worker.checkpointer.requested |= not worker.checkpointer.running
+            worker.committed()
+            return ""
+        path = os.path.join(worker.boot.worker_dir, "snapshots", f"{SPOOL}mirror-{next(self._numbers)}")
+        try:
+            with open(path, "wb", opener=partial(os.open, mode=0o600)) as file:
+                for piece in self._pieces(range(asked.first, min(asked.stop, at.stop)), held):
+                    disk, data = os.fstatvfs(file.fileno()), msgspec.msgpack.encode(piece)
+                    if piece.rows and disk.f_bavail * disk.f_frsize < worker.boot.config.wal.floor_bytes + len(data):
+                        raise OSError(errno.ENOSPC, "the source has no disk space for a copy")
+                    file.write(LENGTH.pack(len(data)) + data)
+                    if not piece.rows and file.tell() >= SPOOL_BYTES:
+                        break
+                    await asyncio.sleep(0)
+                    if not worker.engine.is_closed(at.group) or self._splits.rows(at.group).stop != at.stop:
+                        raise Refused(f"group {at.group} has changed its leader or was split")
+        except (OSError, Refused) as error:
+            _remove(path)
+            if isinstance(error, OSError) and error.errno == errno.EAGAIN:
+                return ""  # a checkpoint is merging the vShard
+            raise Refused(str(error)) from error
+        worker.loop.call_later(UNCLAIMED_S, _remove, path)
+        return path
+
+    def _pieces(self, vshards: range, held: int) -> Iterator[Piece]:
+        for vshard in vshards:
+            with Cut(self._worker.store, vshard) as cut:
+                index = max(held, cut.seal.applied_index)
+                while rows := cut.read(STEP_BYTES):
+                    yield Piece(vshard, index, rows)
+            yield Piece(vshard, index)
+
+
+def _remove(path: str) -> None:
+    with suppress(FileNotFoundError):
+        os.unlink(path)
