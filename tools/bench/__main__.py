@@ -19,6 +19,7 @@ from tools.bench import catchup as catchup_run
 from tools.bench import checkpoint as checkpoint_run
 from tools.bench import cluster as cluster_run
 from tools.bench import families as family_run
+from tools.bench import graph as graph_run
 from tools.bench import groups as groups_run
 from tools.bench import lanes as lane_run
 from tools.bench import memory as memory_run
@@ -336,6 +337,26 @@ def arrays(directory: Path, nodes: int, workers: int, mib: int, tiles: int, oper
     with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
         for line in array_run.measure(Path(base), nodes, workers, mib, tiles, operations, rounds):
             console.print(line, highlight=False)
+
+
+@main.command()
+@directory_option
+@click.option("--nodes", default=1, show_default=True, help="Of the cluster.")
+@click.option("--workers", default=2, show_default=True, help="Of each node.")
+@click.option("--people", default=100_000, show_default=True, help="Nodes of the graph; each has ten edges.")
+@click.option(
+    "--falkordb",
+    type=click.Path(path_type=Path, exists=True, file_okay=False, resolve_path=True),
+    help="A directory with redis-server and falkordb.so. Default: that of the package falkordblite or falkordb-bin.",
+)
+def graph(directory: Path, nodes: int, workers: int, people: int, falkordb: Path | None) -> None:
+    """Loading, queries, merges and algorithms on one graph: CPU time against FalkorDB's."""
+    if not (programs := falkordb or graph_run.installed_falkordb()):
+        raise click.UsageError("install falkordblite or falkordb-bin, or give --falkordb")
+    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
+        console.print(f"{'':32} {'nodedb-node':>12} {'FalkorDB':>12} {'ratio':>7}")
+        for row in graph_run.measure(Path(base), programs, nodes, workers, people):
+            console.print(row, highlight=False)
 
 
 @main.command()
