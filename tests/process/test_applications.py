@@ -1,14 +1,13 @@
 """Applications that people run on Redis run on the node, unchanged, each with the worker program that comes with it."""
 
-import hashlib
 import os
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.process import installs
 from tests.process.node import ROOT, Node
 
 pytestmark = pytest.mark.process
@@ -18,16 +17,7 @@ HERE = ROOT / "tests/clients/applications"
 
 @pytest.fixture(scope="module")
 def python() -> Path:
-    """Of an environment that has the applications; it is kept in build/ until the list of them changes."""
-    wanted = HERE / "requirements.txt"
-    home = ROOT / "build" / f"applications-{hashlib.sha256(wanted.read_bytes()).hexdigest()[:12]}"
-    program, complete = home / "bin/python", home / "complete"
-    if not complete.exists():
-        subprocess.run([sys.executable, "-m", "venv", "--clear", home], check=True, timeout=120)
-        install = [program, "-m", "pip", "install", "--quiet", "--no-deps", "--only-binary", ":all:", "-r", wanted]
-        subprocess.run(install, check=True, timeout=600)
-        complete.touch()
-    return program
+    return installs.python_with(HERE / "requirements.txt")
 
 
 @pytest.fixture(scope="module", params=[1, 2], ids=["one worker", "two workers"])

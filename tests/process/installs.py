@@ -1,0 +1,60 @@
+"""Installs what only acceptance tests need. Each installation is kept in build/ until its list of packages changes."""
+
+import fcntl
+import hashlib
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+from tests.process.node import ROOT
+
+# Compiling every module would take most of the time, and the tests import few of them.
+PIP_INSTALL = ("install", "--quiet", "--no-deps", "--no-compile", "--only-binary", ":all:")
+
+
+def _pip(*arguments: str | Path) -> None:
+    subprocess.run([sys.executable, "-m", "pip", *arguments], check=True, timeout=600)
+
+
+def _kept(wanted: Path, install: Callable[[Path], None]) -> Path:
+    home = ROOT / "build" / f"{wanted.parent.name}-{hashlib.sha256(wanted.read_bytes()).hexdigest()[:12]}"
+    with home.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (home / "complete").exists():
+            shutil.rmtree(home, ignore_errors=True)
+            home.mkdir()
+            install(home)
+            (home / "complete").touch()
+    return home
+
+
+def python_with(requirements: Path) -> Path:
+    """The interpreter of an environment that has these packages."""
+
+    def install(home: Path) -> None:
+        subprocess.run([sys.executable, "-m", "venv", "--without-pip", home], check=True, timeout=120)
+        _pip("--python", home / "bin/python", *PIP_INSTALL, "-r", requirements)
+
+    return _kept(requirements, install) / "bin/python"
+
+
+def python_packages(requirements: Path) -> Path:
+    """A directory for PYTHONPATH, to add these packages to an environment."""
+
+    def install(home: Path) -> None:
+        _pip(*PIP_INSTALL, "--target", home, "-r", requirements)
+
+    return _kept(requirements, install)
+
+
+def javascript_packages(directory: Path) -> Path:
+    """A directory for NODE_PATH, with what the package-lock.json in this directory lists."""
+
+    def install(home: Path) -> None:
+        for name in ("package.json", "package-lock.json"):
+            shutil.copy(directory / name, home)
+        subprocess.run(["npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund"], cwd=home, check=True, timeout=600)
+
+    return _kept(directory / "package-lock.json", install) / "node_modules"
