@@ -2,6 +2,7 @@
 
     tools/cluster up --nodes 3 --workers 2     returns when all nodes serve; prints where clients connect, as JSON
     tools/cluster up --nodes 4 --zones a,b,c,b the same, with a zone for each node
+    tools/cluster up --workers 2,1,4           the same, with a number of workers for each node
     tools/cluster kill 2                       SIGKILL to every process of node 2, at once
     tools/cluster stop 2 | start 2             in order; `start` returns when the node's processes serve
     tools/cluster wipe 2                       node 2 is killed and loses its log and rows; it keeps its identity
@@ -72,11 +73,15 @@ class Local:
     settings: dict[str, str] = field(default_factory=dict)
     checkout: str = str(ROOT)  # whose code the nodes run
     zones: list[str] = field(default_factory=list, kw_only=True)  # in node order; empty = none
+    sizes: list[int] = field(default_factory=list, kw_only=True)  # workers in node order, if they are not all `workers`
 
     # ---- where things are ----
 
     def port(self, node: int, offset: int = 0) -> int:
         return self.base_port + 100 * node + offset
+
+    def workers_of(self, node: int) -> int:
+        return self.sizes[node - 1] if node <= len(self.sizes) else self.workers
 
     def data_dir(self, node: int) -> Path:
         return Path(self.directory) / f"node-{node}"
@@ -224,7 +229,7 @@ class Local:
         """Start the node, with more options; it may not serve yet."""
         if self.pid(node):
             raise Failed(f"node {node} runs already")
-        flags = ["--data-dir", str(self.data_dir(node)), "--workers", str(self.workers), "--peers", self.peers]
+        flags = ["--data-dir", str(self.data_dir(node)), "--workers", str(self.workers_of(node)), "--peers", self.peers]
         offsets = {"port": 0, "http-port": 1, "peer-port": 3, "worker-port": 10, "peer-worker-port": 40}
         for name, offset in offsets.items():
             flags += [f"--{name}", str(self.port(node, offset))]
@@ -243,7 +248,8 @@ class Local:
 
     def environment(self, node: int) -> dict[str, str]:
         """Workers are not pinned, or every node's first one would have the same core; the memory is shared."""
-        rows = max(ROWS_BYTES_MIN, (cgroup.memory_bytes(read_text) or 0) // 2 // (self.nodes * self.workers))
+        workers = sum(map(self.workers_of, self.numbers))
+        rows = max(ROWS_BYTES_MIN, (cgroup.memory_bytes(read_text) or 0) // 2 // workers)
         ours = {"NODEDB_CPU_PIN": "false", "NODEDB_STORE_MEMORY_BYTES_MAX": str(rows)}
         tls = {"TLS_PORT": self.port(node, 4), "TLS_WORKER_PORT": self.port(node, 70)}
         ours |= {f"NODEDB_CLIENTS_{name}": str(port) for name, port in tls.items()}
@@ -318,20 +324,32 @@ def last() -> Local:
         raise Failed("there is no cluster: tools/cluster up --nodes 3 --workers 2") from error
 
 
-def up(directory: str, nodes: int, workers: int, base_port: int, peers: str, zones: Sequence[str] = ()) -> Local:
+def counts(text: str) -> list[int]:
+    """The value of --workers."""
+    return [int(word) for word in text.split(",")]
+
+
+def up(
+    directory: str, nodes: int, workers: int | Sequence[int], base_port: int, peers: str, zones: Sequence[str] = ()
+) -> Local:
     """A cluster in this directory that serves: a new one, or the one that was there."""
     settings = {name: value for name, value in os.environ.items() if name.startswith("NODEDB_")}
-    wanted = Local(os.path.abspath(directory), nodes, workers, base_port, peers, settings, zones=list(zones))
+    sizes = [workers] if isinstance(workers, int) else list(workers)
+    wanted = Local(os.path.abspath(directory), nodes, sizes[0], base_port, peers, settings, zones=list(zones))
+    wanted.sizes = sizes if len(set(sizes)) > 1 else []
+    if len(sizes) not in (1, nodes):
+        raise Failed(f"--workers takes one number, or one for each of the {nodes} nodes, such as 2,1,4")
     if zones and len(zones) != nodes:
         raise Failed(f"--zones takes one name for each of the {nodes} nodes, such as a,b,c")
-    if not (1 <= workers <= WORKERS_MAX and nodes >= 1 and base_port > 0 and wanted.port(nodes, 100) <= PORT_END):
+    fits = all(1 <= size <= WORKERS_MAX for size in sizes)
+    if not (fits and nodes >= 1 and base_port > 0 and wanted.port(nodes, 100) <= PORT_END):
         raise Failed(f"takes 1 to {WORKERS_MAX} workers, and ports base + 100 x node below {PORT_END}")
     Path(wanted.directory).mkdir(parents=True, exist_ok=True)
     file = Path(wanted.directory) / "cluster"
     if file.exists():
         there = Local(**json.loads(file.read_text()))
-        if (there.nodes, there.workers, there.base_port) != (nodes, workers, base_port):
-            shape = f"{there.nodes} nodes of {there.workers} workers at base port {there.base_port}"
+        if (there.nodes, there.workers, there.sizes, there.base_port) != (nodes, sizes[0], wanted.sizes, base_port):
+            shape = f"{there.nodes} nodes of {there.sizes or there.workers} workers at base port {there.base_port}"
             raise Failed(f"{directory} holds another cluster ({shape}): name another --dir, or remove that one")
         if any(there.pid(node) for node in there.numbers):
             raise Failed(f"the cluster in {directory} runs already: tools/cluster down ends it")
@@ -369,7 +387,7 @@ def main() -> int:
     verbs = parser.add_subparsers(dest="verb", required=True, metavar="VERB")
     new = verbs.add_parser("up", help="start a cluster; returns when it serves")
     new.add_argument("--nodes", type=int, default=3)
-    new.add_argument("--workers", type=int, default=1, help="of each node")
+    new.add_argument("--workers", type=counts, default=[1], help="of all nodes, or of each one, such as 2,1,4")
     new.add_argument("--zones", type=lambda text: text.split(","), default=[], help="of each node, such as a,b,c")
     new.add_argument("--dir", default=str(ROOT / "build" / "cluster"))
     new.add_argument("--base-port", type=int, default=21_000)

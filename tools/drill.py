@@ -15,6 +15,8 @@
     tools/drill restart-all                 SIGKILL to every node at once
     tools/drill replace                     a node leaves for good, a new one joins: of four nodes it is drained, of
                                             three it is killed and removed
+    tools/drill resize                      a node gets another number of workers, and may be killed meanwhile; in
+                                            `mixed` only with unequal --workers, such as 2,1,3
     tools/drill mixed --minutes 10          all of these, in random order; half of them right after a split
     tools/drill kill-worker --queries 10000 any of them, until so many random SQL statements are answered
 
@@ -35,6 +37,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import ctypes
+import itertools
 import math
 import os
 import random
@@ -54,17 +57,19 @@ from nodedb_node.admin.orders import (
     MoveVShard,
     Moving,
     Pause,
+    SetWorkers,
     SplitGroup,
     Splitting,
     Transfer,
     Unpin,
 )
+from nodedb_node.admin.status import Node
 from nodedb_node.cli.ask import Asked
 from nodedb_node.errors import StartError
 from nodedb_node.membership.cluster import REPLICAS
 from nodedb_node.placement.overview import GroupRow, Overview
 from tools.bench.servers import free_ports
-from tools.cluster import Failed, Local, down, run_verb, wait_for
+from tools.cluster import Failed, Local, counts, down, run_verb, wait_for
 from tools.histories import Clients, Finding, judge, now_us
 from tools.queries import Queries
 from tools.readers import Readers
@@ -77,6 +82,7 @@ PAUSE_S = (1.0, 10.0)
 TRANSFERS, TRANSFER_S_MAX = 50, 0.2
 MOVES = 6
 SPLITS, GROUPS_MAX, SPLIT_S_MAX = 3, 64, 0.03
+RESIZED_MAX, RESIZE_S = 3, 4.0
 WHOLE_S = 90.0
 FIGURES_S = 1.0  # as old may be what a node tells of its groups
 FINDINGS_SHOWN = 3
@@ -90,6 +96,7 @@ class Drill:
 
     def __init__(self, cluster: Local, seed: int) -> None:
         self.cluster, self.rng = cluster, random.Random(seed)
+        self.unequal = len(set(cluster.sizes)) > 1
         self.next: list[str] = []  # of mixed faults
 
     # ---- faults: each says what it did, and has everything running again when it returns ----
@@ -228,6 +235,29 @@ class Drill:
         cluster.spawn(node, *run_verb("token", "create", *asked).split()[2:])
         return f"node {node} {'drained' if drains else 'lost'} and replaced"
 
+    def resize(self) -> str:
+        """The node may be killed while it changes."""
+        cluster, node = self.cluster, self.rng.choice(self.cluster.numbers)
+        number = next(number for number, place in cluster.places(cluster.document(node)).items() if place == node)
+        count = self.rng.choice([count for count in range(1, RESIZED_MAX + 1) if count != cluster.workers_of(node)])
+        self.settled()
+        Asked(data_dir=str(cluster.data_dir(1))).order(SetWorkers(number, count), Done)
+        cluster.sizes[node - 1] = count
+
+        def row() -> Node | None:
+            with contextlib.suppress(StartError):
+                return next(one for one in cluster.document(node).nodes if one.number == number)
+            return None
+
+        if kills := self.rng.random() < 0.5:
+            wait_for(lambda: not (seen := row()) or seen.wanted_workers == count, str, time.monotonic() + WHOLE_S)
+            time.sleep(self.rng.uniform(0, RESIZE_S))
+            cluster.signal(node, signal.SIGKILL)
+            cluster.spawn(node)
+        stays = f"node {node} does not change to {count} workers"
+        wait_for(lambda: bool(seen := row()) and seen.workers == count, lambda: stays, time.monotonic() + WHOLE_S)
+        return f"node {node} given {count} workers" + (", and killed meanwhile" if kills else "")
+
     def restart(self) -> str:
         node = self.rng.choice(self.cluster.numbers)
         self.cluster.signal(node, signal.SIGTERM)
@@ -268,6 +298,8 @@ class Drill:
             self.next = [name for name in FAULTS if name != "mixed" and (name != "partition" or os.geteuid() == 0)]
             if self.cluster.nodes <= REPLICAS:
                 self.next.remove("move")
+            if not self.unequal:
+                self.next.remove("resize")
             self.rng.shuffle(self.next)
         row = self.order_split() if self.rng.random() < 0.5 else None
         return (f"group {row.group} split, then " if row else "") + FAULTS[self.next.pop()](self)
@@ -343,6 +375,7 @@ FAULTS: dict[str, Callable[[Drill], str]] = {
     "restart": Drill.restart,
     "restart-all": Drill.restart_all,
     "replace": Drill.replace,
+    "resize": Drill.resize,
     "mixed": Drill.mixed,
 }
 
@@ -377,7 +410,7 @@ def told(finding: Finding) -> str:
 def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
     """Runs the drill and returns what is wrong."""
     shared = [cluster.port(node) for node in cluster.numbers]
-    direct = [cluster.port(node, 10 + worker) for node in cluster.numbers for worker in range(cluster.workers)]
+    direct = [cluster.port(node, 10 + n) for node in cluster.numbers for n in range(cluster.workers_of(node))]
     clients = Clients(shared, direct, cluster.document(1).groups, options.clients, options.keys, seed)
     transfers = Transfers(shared, cluster.document(1).groups, TRANSFERRING, seed)
     searches = Searches(shared, SEARCHING, seed, not options.no_sql)
@@ -435,7 +468,7 @@ def main() -> int:
     parser.add_argument("--queries", type=int, default=0, help="clients also ask SQL; end after so many answers")
     parser.add_argument("--no-sql", action="store_true", help="declare no table, so that nodes start faster")
     parser.add_argument("--nodes", type=int, default=3)
-    parser.add_argument("--workers", type=int, default=1, help="of each node")
+    parser.add_argument("--workers", type=counts, default=[1], help="of all nodes, or of each one, such as 2,1,3")
     parser.add_argument("--clients", type=int, default=32)
     parser.add_argument("--keys", type=int, default=30, help="of each kind at a time")
     parser.add_argument("--seed", type=int, default=0, help="of faults and clients; the default is another each time")
@@ -451,7 +484,8 @@ def main() -> int:
     base = options.base_port or free_ports(100 * (options.nodes + 1)) - 100
     settings = tiny_limits(random.Random(seed))
     settings |= {name: value for name, value in os.environ.items() if name.startswith("NODEDB_")}
-    cluster = Local(str(directory), options.nodes, options.workers, base, "mtls", settings)
+    cluster = Local(str(directory), options.nodes, options.workers[0], base, "mtls", settings)
+    cluster.sizes = [*itertools.islice(itertools.cycle(options.workers), options.nodes)]
     directory.mkdir(parents=True, exist_ok=True)
     try:
         if os.geteuid() == 0:

@@ -18,8 +18,9 @@ from nodedb_node.host import child
 from nodedb_node.host.boot import Boot
 from nodedb_node.native.check import repair
 from nodedb_node.native.store import Store
-from nodedb_node.routing.partition import group_of_vshard, vshards_of_group, worker_of_group
+from nodedb_node.routing.partition import worker_of_vshard
 from nodedb_node.storage import check
+from workers.shard.check import slice_end
 from workers.shard.checkpoint import Checkpointer
 from workers.shard.offline import checkpoint_now, engine_for_replay, now_us
 from workers.shard.recovery import HOUSEKEEP_ROWS, checkpointer, open_log, open_store
@@ -48,9 +49,8 @@ class Directory:
 
     def slices(self, cursor: CheckCursor, repairs: bool) -> Checked:
         boot = self._boot
-        group = group_of_vshard(cursor.vshard, boot.groups)
-        store = self._stores[worker_of_group(group, boot.groups, boot.workers)]
-        checked = check.check_slice(store, cursor, vshards_of_group(group, boot.groups)[-1] + 1)
+        store = self._stores[worker_of_vshard(cursor.vshard, boot.groups, boot.workers)]
+        checked = check.check_slice(store, cursor, slice_end(boot, cursor.vshard))
         for finding in checked.findings if repairs else ():
             repair(store, finding, time.time_ns() // 1_000_000 << 16)
         store.housekeep(HOUSEKEEP_ROWS)

@@ -46,10 +46,12 @@ def main() -> int:
 
 def redistribute(boot: Boot) -> int:
     """Returns the number of rows moved. Idempotent on an empty target."""
-    rows, splits = 0, dict[int, int]()
+    rows, splits = 0, boot.bound_splits
     for worker in range(boot.workers):
         splits |= _recover(_as_worker(boot, worker))
     new = msgspec.structs.replace(boot, workers=boot.to_workers, layout_dir=boot.to_layout_dir)
+    if missing := new.bound_splits.keys() - splits.keys():
+        raise StartError(Exit.TEMPORARY, f"the split that makes group {min(missing)} has not reached this node yet")
     with ExitStack() as stack:
         targets = [stack.enter_context(open_store(_as_worker(new, worker), splits)) for worker in range(new.workers)]
         for target in targets:
@@ -59,7 +61,7 @@ def redistribute(boot: Boot) -> int:
             log.info("redistributed a worker", worker=worker, rows=rows)
         for worker, target in enumerate(targets):
             groups = own_groups(_as_worker(new, worker), splits)
-            if own := {group: first for group, first in splits.items() if group in groups}:
+            if own := {int(group): splits[group] for group in groups.keys() & splits.keys() - new.bound_splits.keys()}:
                 put_group(target, SPLITS_HEADER, GroupHeader(0, 0, encode(own)))
             target.sync_late(False)
     return rows
@@ -93,8 +95,12 @@ def _move_worker(boot: Boot, targets: list[Store]) -> int:
             for vshard in vshards:
                 rows += copy_vshard(source, target, vshard, group)
             header = source.group(group)
-            put_group(target, group, _alone(header, boot.member) if boot.forsakes_others else header)
+            put_group(target, group, _alone(header, _member(boot, vshards.start)) if boot.forsakes_others else header)
         return rows
+
+
+def _member(boot: Boot, vshard: int) -> int:
+    return boot.member if boot.cluster is None else boot.cluster.member(boot.cluster.node(boot.node_number), vshard)
 
 
 def _alone(header: GroupHeader, member: int) -> GroupHeader:

@@ -39,7 +39,6 @@ from nodedb_node.native.page import Page
 from nodedb_node.native.ringset import NativeRingSet
 from nodedb_node.native.shm import SharedMemory, ring_all
 from nodedb_node.native.timer import LatenessTimer
-from nodedb_node.routing.partition import vshards_of_worker
 from nodedb_node.rpc import hashes
 from nodedb_node.transport.nodelane import NodeLane
 from workers.acl.access import Access
@@ -167,8 +166,7 @@ class Worker:
         self.groups = self.log.groups
         self.hlc = Hlc(self.engine.stamp())
         self.turns = Turns(self.engine, self.log, self.hlc, self, now_us, self.time_ms, draw_seed)
-        vshards = set(vshards_of_worker(boot.worker, boot.groups, boot.workers))
-        self.splitter = Splitter(self.log, self.turns, vshards, self.loop)
+        self.splitter = Splitter(self.log, self.turns, boot.vshards[1:], self.loop)
         if boot.cluster is not None:
             self._use(boot.cluster)
         self.turns.refuse_halted()
@@ -320,6 +318,7 @@ class Worker:
 
     def _use(self, cluster: Cluster) -> None:
         """Uses the features of this version that all nodes have."""
+        self.log.follow(cluster)
         self.engine.level(cluster.level)
         self.log.speak_bundles(cluster.level >= levels.BUNDLES)
         self.turns.names_time = cluster.level >= levels.TIMED
@@ -342,10 +341,11 @@ class Worker:
         from workers.shard.reporter import Reporter
 
         assert self.lane is not None
-        numbers = (cluster, self.boot.node_number, int(self.boot.worker))
-        self.engine.member(cluster.node(numbers[1]).member(numbers[2]))
+        self.engine.member(self.boot.member)
         self.members = MemberLanes(
-            *numbers,
+            cluster,
+            self.boot.node_number,
+            self.boot.vshards,
             self.log,
             self.turns,
             self.loop,
@@ -356,9 +356,7 @@ class Worker:
         )
         reporter = Reporter(self.log, self.store, self.engine, self.eviction, self.metrics, self.access.send)
         idle, lost = self.turns.when_idle, self._lost_nodes
-        self.reconciler = Reconciler(
-            cluster, numbers[2], self.log, self.groups, idle, lost, self.loop, now_us, reporter
-        )
+        self.reconciler = Reconciler(cluster, self.log, self.groups, idle, lost, self.loop, now_us, reporter)
         self.lane.answers[Type.STATE_HASHES] = self._state_hashes
         self.lane.later[Type.INDEX] = self.sessions.relay.on_lane
         self.lane.join(self.members)
@@ -389,7 +387,7 @@ class Worker:
 
     @property
     def reach(self) -> MemberLanes | None:
-        """The same worker on other nodes."""
+        """The workers of other nodes that share vShards with this one."""
         return self.members
 
     def _lost_nodes(self) -> frozenset[int]:
@@ -435,6 +433,7 @@ class Worker:
             moved=clients.mode == "moved",
             clients_bytes_max=memory.clients,
             turn_us=CLIENT_TURN_US,
+            bound_splits=boot.bound_splits,
         )
         self.table = build_cmdtab()
         engine = Engine(config, self.store, self.table, self.metrics)

@@ -153,7 +153,7 @@ static void tell_workers(nd_engine *e, const topic *t)
         e->pubsub->heard = e->pubsub->told;
 }
 
-/* ---- other nodes: each worker tells those of its number ---- */
+/* ---- other nodes: each worker tells one of theirs ---- */
 
 static size_t size_of(const nd_arg *name, const nd_arg *message) { return MESSAGE_BYTES + name->len + message->len; }
 
@@ -171,7 +171,9 @@ static void tell_node(nd_engine *e, uint32_t remote, uint8_t kind, const nd_arg 
 {
     uint8_t body[TOLD_BYTES] = {kind};
     nd_arg message = {body, sizeof body};
-    put32(body + 1, e->member);
+    if (kind != ALL_ANEW && !remote_takes_broadcasts(e, &e->remotes[remote]))
+        return;
+    put32(body + 1, e->member); /* for older versions, which do not look at the lane */
     put32(body + 5, subscribers);
     uint8_t *p = remote_message(e, remote, size_of(name, &message));
     if (p)
@@ -247,11 +249,11 @@ void nd_engine_listeners_up(nd_engine *e, uint32_t member, uint32_t up)
         forget_remote(e, remote);
 }
 
-static bool take_told(nd_engine *e, const nd_arg *name, const nd_arg *message)
+static bool take_told(nd_engine *e, uint32_t member, const nd_arg *name, const nd_arg *message)
 {
     if (message->len != TOLD_BYTES || (message->ptr[0] >= PUBSUB_KINDS && message->ptr[0] != ALL_ANEW))
         return false;
-    uint32_t remote = remote_number(e, get32(message->ptr + 1));
+    uint32_t remote = remote_number(e, member);
     if (remote < e->remotes_n && message->ptr[0] == ALL_ANEW)
         forget_remote(e, remote);
     else if (remote < e->remotes_n)
@@ -483,11 +485,11 @@ static int64_t publish(nd_engine *e, uint8_t kind, const nd_arg *name, const nd_
     return receivers;
 }
 
-/* By way of the workers with this one's number. */
+/* By way of one worker of each node. */
 static void publish_away(nd_engine *e, uint8_t kind, const nd_arg *name, const nd_arg *message)
 {
     for (uint32_t i = 0; i < e->remotes_n; i++) {
-        uint8_t *p = remote_message(e, i, size_of(name, message));
+        uint8_t *p = remote_takes_broadcasts(e, &e->remotes[i]) ? remote_message(e, i, size_of(name, message)) : NULL;
         if (p)
             put_message(p, kind, name, message);
     }
@@ -684,15 +686,17 @@ static bool take_topics(nd_engine *e, uint32_t worker, const uint8_t *p, size_t 
     return n == 0;
 }
 
-static bool take_messages(nd_engine *e, const uint8_t *p, size_t n, bool of_this_node)
+/* member: the lane that they came by; 0 = they are from a worker of this node. */
+static bool take_messages(nd_engine *e, uint32_t member, const uint8_t *p, size_t n)
 {
+    const bool of_this_node = member == 0;
     while (n >= MESSAGE_BYTES && n - MESSAGE_BYTES >= (uint64_t)get32(p + 1) + get32(p + 5)) {
         nd_arg name = {p + MESSAGE_BYTES, get32(p + 1)}, message = {name.ptr + name.len, get32(p + 5)};
         if (!of_this_node && p[0] == PUBSUB_TOPIC) {
-            if (!take_told(e, &name, &message))
+            if (!take_told(e, member, &name, &message))
                 return false;
         } else if (!of_this_node && p[0] >= PUBSUB_KINDS) {
-            if (!e->pubsub->hear_lines(e, p[0], &name, &message))
+            if (!e->pubsub->hear_lines(e, member, p[0], &name, &message))
                 return false;
         } else if (of_this_node)
             publish_here(e, p[0], &name, &message);
@@ -704,14 +708,14 @@ static bool take_messages(nd_engine *e, const uint8_t *p, size_t n, bool of_this
     return n == 0;
 }
 
-bool pubsub_hear(nd_engine *e, const uint8_t *p, size_t n) { return take_messages(e, p, n, false); }
+bool pubsub_hear(nd_engine *e, uint32_t member, const uint8_t *p, size_t n) { return take_messages(e, member, p, n); }
 
 bool pubsub_take(nd_engine *e, uint32_t worker, uint8_t type, const uint8_t *p, size_t n)
 {
     if (type == MSG_TOPICS)
         return take_topics(e, worker, p, n);
     if (type == MSG_PUBLISH)
-        return take_messages(e, p, n, true);
+        return take_messages(e, 0, p, n);
     if (n != 8)
         return false;
     e->pubsub->peers[worker].heard = get64(p);

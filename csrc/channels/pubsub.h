@@ -47,7 +47,7 @@ typedef struct pubsub { /* of the engine */
     bytes called;   /* what scripts have called, for them */
     size_t ended;   /* of it: by scripts that have ended */
     /* A message between nodes for wait_queue.c. False: it is none. */
-    bool (*hear_lines)(nd_engine *e, uint8_t kind, const nd_arg *key, const nd_arg *message);
+    bool (*hear_lines)(nd_engine *e, uint32_t member, uint8_t kind, const nd_arg *key, const nd_arg *message);
 } pubsub;
 
 /* A command with the flag PUBSUB, in the reply's form of the connection. False: not now, as in front.c. */
@@ -69,7 +69,7 @@ void pubsub_tick(nd_engine *e); /* every 100 ms or so */
 void pubsub_free(nd_engine *e);
 
 /* Messages of another node: published there, or of wait_queue.h. False: they are none. */
-bool pubsub_hear(nd_engine *e, const uint8_t *p, size_t n);
+bool pubsub_hear(nd_engine *e, uint32_t member, const uint8_t *p, size_t n);
 /* To one member alone. False: it cannot be reached, or does not keep up. */
 bool pubsub_send(nd_engine *e, uint32_t member, uint8_t kind, const nd_arg *name, const nd_arg *message);
 

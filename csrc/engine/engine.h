@@ -40,6 +40,8 @@ typedef struct nd_engine_cfg {
     uint32_t workers;
     uint32_t groups;     /* that the data directory was created with: equal ranges of vShards, in key order */
     uint64_t generation; /* of this process */
+    /* With more workers than groups: the child that begins at each worker's first vShard; 0 = a founding group does. */
+    uint16_t first_groups[ND_WORKERS_MAX];
     uint32_t connections_max;
     uint32_t deadline_ms; /* a command unanswered for so long is answered DEADLINE or UNKNOWN */
     uint64_t

@@ -17,6 +17,8 @@ remote *remote_of(nd_engine *e, uint32_t member)
     remote *r = &e->remotes[at];
     e->remotes_n += at == e->remotes_n;
     r->member = member;
+    r->first = 0;
+    r->end = ND_VSHARDS;
     r->origin = (origin){.gen = r->origin.gen + 1}; /* answers still under way to the one before go nowhere */
     return r;
 }

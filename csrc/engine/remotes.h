@@ -30,11 +30,20 @@ typedef struct mail { /* messages not yet sent, one behind the other */
 
 struct remote { /* a member on another node */
     uint32_t member;
+    uint32_t first, end; /* the vShards of that worker */
     bool up;
     mail commands, replies, messages;
     bytes begun;   /* of an answer that comes in parts */
     origin origin; /* its commands here, as if they were one client's: its reads wait for its writes */
 };
+
+static inline bool remote_has(const remote *r, uint32_t vshard) { return r->first <= vshard && vshard < r->end; }
+
+/* Whether what every node must get once goes to this worker of its node: the one that has our first vShard. */
+static inline bool remote_takes_broadcasts(const nd_engine *e, const remote *r)
+{
+    return remote_has(r, e->vshard_first);
+}
 
 remote *remote_of(nd_engine *e, uint32_t member); /* NULL: there are too many */
 uint8_t *

@@ -260,7 +260,7 @@ const char *leader_text(nd_engine *e, const group *g, const nd_cmdrow *row, cons
     if (!leader || !key)
         return e->texts[ND_TEXT_CLUSTERDOWN];
     const nd_arg *name = &argv[begin + key];
-    moved_text(leader, e->cfg.self, tls, nd_slot_of(name->ptr, name->len), text, MOVED_BYTES);
+    moved_text(leader, (g->leader - 1) % ND_WORKERS_MAX, tls, nd_slot_of(name->ptr, name->len), text, MOVED_BYTES);
     return text;
 }
 

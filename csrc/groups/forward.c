@@ -154,7 +154,7 @@ static remote *way_to_leader(nd_engine *e, const group *g)
         return NULL; /* there is none yet, as a rule */
     for (uint32_t i = 0; i < e->remotes_n; i++) {
         remote *r = &e->remotes[(now_ms / ASK_OTHERS_MS + i) % e->remotes_n];
-        if (r->up)
+        if (r->up && remote_has(r, g->first))
             return r;
     }
     return NULL;
@@ -456,16 +456,20 @@ static bool take_command(nd_engine *e, uint32_t number, const uint8_t *p, size_t
     *at += COMMAND_PREFIX;
     uint32_t vshard = get16(q + 4), argc = decode_args(e, p, n, at);
     const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(q + 16));
-    if (!argc || !row || !(row->fn || row->flags & ND_CMD_TXN) || vshard < e->vshard_first || vshard > e->vshard_last)
+    if (!argc || !row || !(row->fn || row->flags & ND_CMD_TXN) || vshard >= ND_VSHARDS)
         return false;
+    remote *r = &e->remotes[number];
+    dest to = {
+        .conn = get32(q), .gen = r->origin.gen, .seq = vshard, .src = (uint16_t)(SRC_REMOTE | number), .resp = q[18]};
+    if (vshard < e->vshard_first || vshard > e->vshard_last) { /* the sender has yet to hear of `node workers` */
+        forward_refuse(e, &to);
+        return true;
+    }
     nd_arg asked[5], *argv = e->argv;
     if (row->flags & ND_CMD_TXN && argc <= 5) /* looking at what it holds decodes more */
         argv = memcpy(asked, argv, argc * sizeof *argv);
     if (row->flags & ND_CMD_TXN && !txn_is_whole(e, row, vshard, argv, argc))
         return false;
-    remote *r = &e->remotes[number];
-    dest to = {
-        .conn = get32(q), .gen = r->origin.gen, .seq = vshard, .src = (uint16_t)(SRC_REMOTE | number), .resp = q[18]};
     group *g = shared_group(e, vshard);
     e->m->commands_served_for_peers++;
     bool same_term = g && g->term == get64(q + 8) && g->narrowed == get16(q + 6);
@@ -497,7 +501,7 @@ int nd_engine_remote_take(nd_engine *e, uint32_t member, uint32_t kind, const ui
     e->now_us = now_us;
     see_stamp(e, stamp);
     if (kind == ND_REMOTE_MESSAGES)
-        return pubsub_hear(e, p, n) ? 0 : -EBADMSG;
+        return pubsub_hear(e, member, p, n) ? 0 : -EBADMSG;
     remote *r = remote_of(e, member);
     bool good = r && (kind == ND_REMOTE_COMMANDS || kind == ND_REMOTE_REPLIES);
     for (size_t at = 0; good && at < n && !e->fatal;)
@@ -533,6 +537,17 @@ static void lose(nd_engine *e, group *g)
         before = k;
     }
     g->away.unsent = g->away.first;
+}
+
+void nd_engine_remote_range(nd_engine *e, uint32_t member, uint32_t first, uint32_t end)
+{
+    remote *r = remote_of(e, member);
+    if (!r || (r->first == first && r->end == end))
+        return;
+    r->first = first;
+    r->end = end;
+    if (r->up)
+        nd_engine_listeners_up(e, member, 1);
 }
 
 void nd_engine_remote_up(nd_engine *e, uint32_t member, uint32_t up)

@@ -17,6 +17,8 @@
 #include "groups/batch.h"
 
 /* cffi:begin */
+/* The vShards of the worker at the end of this lane, from `first` up to `end`. At first it is taken to have all. */
+void nd_engine_remote_range(nd_engine *e, uint32_t member, uint32_t first, uint32_t end);
 /* The lane to the member stands (1) or ended (0): only then is it sent something. */
 void nd_engine_remote_up(nd_engine *e, uint32_t member, uint32_t up);
 /* A message that the member sent; reads in it see `stamp`. ND_TURN_PROPOSE or 0; -EBADMSG: it is not one, and what came before

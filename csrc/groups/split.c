@@ -20,7 +20,7 @@ static bool is_possible(const nd_engine *e, uint32_t child, uint32_t first)
 {
     if (child < e->cfg.groups || child >= ND_GROUPS_MAX || first < e->vshard_first || first > e->vshard_last)
         return false;
-    return e->groups[child].mine ? e->groups[child].first == first : vshard_group(e, first)->first != first;
+    return e->groups[child].last ? e->groups[child].first == first : vshard_group(e, first)->first != first;
 }
 
 /* ---- the leader ---- */
@@ -160,7 +160,8 @@ void nd_engine_split_narrow(nd_engine *e, uint32_t child, uint32_t first)
 bool split_apply(nd_engine *e, group *g, const uint8_t *entry, size_t len, uint64_t index, uint64_t term)
 {
     const uint32_t number = get16(entry + len - SPLIT_BYTES), first = get16(entry + len - 2);
-    if (!is_possible(e, number, first) || first <= g->first)
+    const bool beyond = first > e->vshard_last && first < ND_VSHARDS; /* another worker of this node has the child */
+    if (!(beyond || is_possible(e, number, first)) || first <= g->first)
         return false;
     memset(g->hashes, 0, sizeof g->hashes); /* they cover other vShards than later ones */
     if (first >= g->rows_end)

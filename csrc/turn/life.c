@@ -30,12 +30,23 @@
 #include "waiting/blocking.h"
 #include "waiting/wait_queue.h"
 
+/* The first vShard of a worker, where the workers have equal parts (nodedb_node/routing/partition.py). */
+static uint32_t equal_bound(const nd_engine_cfg *cfg, uint32_t worker)
+{
+    return (worker * ND_VSHARDS + cfg->workers - 1) / cfg->workers;
+}
+
 static int check_cfg(const nd_engine_cfg *cfg)
 {
     if (cfg->workers == 0 || cfg->workers > ND_WORKERS_MAX || cfg->self >= cfg->workers || cfg->connections_max == 0)
         return -EINVAL;
-    if (cfg->groups < cfg->workers || cfg->groups > ND_GROUPS_MAX || (cfg->groups & (cfg->groups - 1)))
+    if (cfg->groups == 0 || cfg->groups > ND_GROUPS_MAX || (cfg->groups & (cfg->groups - 1)))
         return -EINVAL;
+    for (uint32_t w = 0; cfg->workers > cfg->groups && w < cfg->workers; w++) {
+        const bool splits = equal_bound(cfg, w) % (ND_VSHARDS / cfg->groups) != 0;
+        if (splits && (cfg->first_groups[w] < cfg->groups || cfg->first_groups[w] >= ND_GROUPS_MAX))
+            return -EINVAL;
+    }
     return 0;
 }
 
@@ -148,22 +159,26 @@ static void free_parts(nd_engine *e)
 
 static void init_groups(nd_engine *e)
 {
-    uint32_t per = ND_VSHARDS / e->cfg.groups;
+    const uint32_t per = ND_VSHARDS / e->cfg.groups;
     e->vshard_first = ND_VSHARD_NONE;
-    e->groups_n = e->cfg.groups;
-    for (uint32_t v = 0; v < ND_VSHARDS; v++)
-        e->group_numbers[v] = (uint16_t)(v / per);
-    for (uint32_t i = 0; i < e->groups_n; i++) {
-        group *g = &e->groups[i];
-        g->first = i * per;
-        g->last = g->first + per - 1;
-        g->rows_end = g->last + 1;
-        g->mine = g->first * e->cfg.workers / ND_VSHARDS == e->cfg.self;
-        if (!g->mine)
-            continue;
-        if (e->vshard_first == ND_VSHARD_NONE)
-            e->vshard_first = g->first;
-        e->vshard_last = g->last;
+    for (uint32_t v = 0, number = 0; v < ND_VSHARDS; v++) {
+        const uint32_t worker = v * e->cfg.workers / ND_VSHARDS;
+        const bool is_bound = e->cfg.workers > e->cfg.groups && v == equal_bound(&e->cfg, worker);
+        if (v % per == 0 || is_bound) {
+            number = v % per == 0 ? v / per : e->cfg.first_groups[worker];
+            e->groups[number].first = v;
+            e->groups[number].mine = worker == e->cfg.self;
+            e->groups_n = number < e->groups_n ? e->groups_n : number + 1;
+        }
+        group *g = &e->groups[number];
+        e->group_numbers[v] = (uint16_t)number;
+        g->last = v;
+        g->rows_end = v + 1;
+        g->narrowed = per - (g->rows_end - g->first);
+        if (g->mine && e->vshard_first == ND_VSHARD_NONE)
+            e->vshard_first = v;
+        if (g->mine)
+            e->vshard_last = v;
     }
     ND_ASSERT(e->vshard_first != ND_VSHARD_NONE);
 }

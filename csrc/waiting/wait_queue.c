@@ -214,18 +214,20 @@ static void answer(nd_engine *e, line *l, bool waits, uint32_t member, uint32_t 
     send(e, member, WAIT_QUEUE_TELL, l, other_type, question, n < UINT32_MAX ? (uint32_t)n : UINT32_MAX);
 }
 
-bool wait_queue_hear(nd_engine *e, uint8_t kind, const nd_arg *key, const nd_arg *message)
+bool wait_queue_hear(nd_engine *e, uint32_t member, uint8_t kind, const nd_arg *key, const nd_arg *message)
 {
     uint32_t vshard = nd_vshard_of_key(key);
-    if (message->len < MESSAGE_BYTES || kind > WAIT_QUEUE_TELL || vshard < e->vshard_first || vshard > e->vshard_last)
+    if (message->len < MESSAGE_BYTES || kind > WAIT_QUEUE_TELL)
         return false;
+    if (vshard < e->vshard_first || vshard > e->vshard_last)
+        return true; /* the sender has yet to hear of `node workers`, and asks again */
     uint8_t type = message->ptr[0], flag = message->ptr[1];
     uint32_t a = get32(message->ptr + 4), b = get32(message->ptr + 8);
     nd_arg name = {message->ptr + MESSAGE_BYTES, message->len - MESSAGE_BYTES};
     line *l = get(e->blocking, type, vshard, key, &name);
     const group *g = led_elsewhere(e, l);
     if (kind == WAIT_QUEUE_ASK && !g) {
-        answer(e, l, flag, a, b);
+        answer(e, l, flag, member, b);
     } else if (kind == WAIT_QUEUE_TELL && g && l->first) {
         l->version++;
         l->heard = true;

@@ -33,7 +33,7 @@ void wait_queue_free(nd_engine *e);
 /* Messages between nodes, in the form of pubsub.c: the key is the name. */
 enum { WAIT_QUEUE_ASK = 8, WAIT_QUEUE_TELL = 9 };
 /* False: it is none. */
-bool wait_queue_hear(nd_engine *e, uint8_t kind, const nd_arg *key, const nd_arg *message);
+bool wait_queue_hear(nd_engine *e, uint32_t member, uint8_t kind, const nd_arg *key, const nd_arg *message);
 
 /* blocking.c: to a client, or the worker that has it. answers: its JOIN. */
 void blocking_told(nd_engine *e, const waiter *w, bool answers, bool ready);

@@ -55,6 +55,13 @@ class Remove(Struct, frozen=True, tag="remove node"):
     node: int
 
 
+class SetWorkers(Struct, frozen=True, tag="set workers"):
+    """The node restarts with this many workers."""
+
+    node: int
+    count: int
+
+
 class Transfer(Struct, frozen=True, tag="transfer group"):
     """The node leads the group from now on; 0 = whose turn it is."""
 
@@ -214,6 +221,7 @@ AnyOrder = (
     | RevokeToken
     | Drain
     | Remove
+    | SetWorkers
     | Transfer
     | FinishUpgrade
     | Gather

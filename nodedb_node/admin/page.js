@@ -233,8 +233,8 @@
     if (node.liveness && node.liveness !== "alive")
       parts.push(`${node.liveness.toUpperCase()} for ${span(node.liveness_seconds)}`);
     if (node.indirect) parts.push("alive, but reached only through other nodes");
-    if (node.reached < now.workers.length)
-      parts.push(node.reached ? `${node.reached} of ${now.workers.length} workers reached` : "UNREACHABLE");
+    if (node.reached < node.workers)
+      parts.push(node.reached ? `${node.reached} of ${node.workers} workers reached` : "UNREACHABLE");
     if (node.behind) parts.push(`${count(node.behind)} entries behind`);
     if (node.report && !node.report.ready) parts.push(`NOT READY: ${node.report.reason}`);
     if (node.report?.commands_per_second != null) parts.push(`${count(node.report.commands_per_second)} commands/s`);

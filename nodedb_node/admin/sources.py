@@ -29,7 +29,7 @@ from nodedb_node.ids import CONTROL, Process, process_name
 from nodedb_node.mirror.state import Status
 from nodedb_node.placement.overview import VShardRow
 from nodedb_node.placement.tracker import Progress
-from nodedb_node.routing.partition import VSHARDS, groups_of_worker
+from nodedb_node.routing.partition import groups_of_worker
 from nodedb_node.rpc.reports import Holdings, Report, WorkerState
 from nodedb_node.transport import board
 from nodedb_node.transport.board import LaneBoard
@@ -50,7 +50,7 @@ class Sources:
         self._boot = boot
         self._lives = lives
         self._usages: dict[int, tuple[int, Usage | None]] = {}
-        self._groups = [len(groups_of_worker(worker, boot.groups, boot.workers)) for worker in range(boot.workers)]
+        self._groups = [groups_of_worker(n, boot.groups, boot.workers, boot.bound_splits) for n in range(boot.workers)]
         self.draining = False
         self.cluster = boot.cluster
         self.reports: Callable[[], Mapping[str, Report]] = dict  # of other nodes
@@ -138,7 +138,7 @@ class Sources:
         alive = state is not State.DOWN and pid > 0
         beat = block.values["heartbeat_us"]
         worker = None if process == CONTROL else process - 1
-        groups = 0 if worker is None else self._groups[worker]
+        groups = {} if worker is None else self._groups[worker]
         return ProcessFacts(
             name=process_name(process),
             worker=worker,
@@ -151,8 +151,8 @@ class Sources:
             cores=_cores(pid) if alive and usage else (),
             commands=self._lives.commands(process) if usage else {},
             port=None if worker is None else boot.ports.workers[worker],
-            groups=groups + sum(bool(row.start) for row in block.groups.values()),
-            vshards=groups * VSHARDS // boot.groups,
+            groups=len(groups) + sum(bool(row.start) for row in block.groups.values()),
+            vshards=sum(map(len, groups.values())),
         )
 
     def _usage(self, pid: int, now_us: int) -> Usage | None:

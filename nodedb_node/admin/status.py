@@ -183,6 +183,8 @@ class Node(Struct, frozen=True, kw_only=True):
     liveness: str = ""
     liveness_seconds: float | None = None
     indirect: bool = False
+    workers: int = 0  # 0: the node that tells this has an older version, and all nodes have as many as it has
+    wanted_workers: int = 0  # by `node workers`
 
 
 class Job(Struct, frozen=True, kw_only=True):
@@ -355,7 +357,8 @@ def _nodes_to_lose(nodes: Sequence[Node], groups: int) -> int | None:
 
 def _nodes(now: NodeFacts, own: Report) -> Iterator[Node]:
     leaders = Counter(node_of(row.leader) for worker in now.workers for row in worker.counters.groups.values())
-    sessions = Counter(lane.peer for name, board in now.lanes for lane in board.lanes if lane.up and lane.lane)
+    up = {(lane.peer, lane.lane) for _, board in now.lanes for lane in board.lanes if lane.up and lane.lane}
+    sessions = Counter(peer for peer, _ in up)
     behind: dict[int, int] = {}
     for row in (row for worker in now.workers for row in worker.counters.members):
         behind[node_of(row.member)] = max(row.behind, behind.get(node_of(row.member), 0))
@@ -376,6 +379,8 @@ def _nodes(now: NodeFacts, own: Report) -> Iterator[Node]:
             liveness=member.state.name.lower() if member else "",
             liveness_seconds=round(member.seconds, 1) if member else None,
             indirect=member is not None and member.indirect,
+            workers=now.cluster.workers_of(node) if now.cluster else 0,
+            wanted_workers=node.wanted_workers,
         )
 
 

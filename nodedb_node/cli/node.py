@@ -6,9 +6,9 @@ import sys
 
 import click
 
-from nodedb_node.admin.orders import Done, Drain, Remove
+from nodedb_node.admin.orders import Done, Drain, Remove, SetWorkers
 from nodedb_node.cli.ask import Asked, asks_a_node
-from nodedb_node.cli.progress import wait_for_drain
+from nodedb_node.cli.progress import wait_for_drain, wait_for_workers
 from nodedb_node.cli.status import cluster_lines
 from nodedb_node.errors import Exit
 
@@ -42,6 +42,18 @@ def drain(number: int, cancel: bool, wait: bool | None, **asked: str | None) -> 
     of.order(Drain(number, stay=cancel), Done)
     if not cancel and (sys.stdout.isatty() if wait is None else wait):
         wait_for_drain(of, number)
+    return Exit.OK.value
+
+
+@command.command("workers")
+@click.argument("number", type=int)
+@click.argument("count", type=int)
+@asks_a_node
+def workers(number: int, count: int, **asked: str | None) -> int:
+    """Restart a node with COUNT workers. It copies its rows for that, while the other nodes serve."""
+    of = Asked(**asked)
+    of.order(SetWorkers(number, count), Done)
+    wait_for_workers(of, number, count)
     return Exit.OK.value
 
 

@@ -13,6 +13,7 @@ from typing import Protocol
 
 import click
 
+from nodedb_node.admin.status import Node
 from nodedb_node.cli.ask import Asked
 from nodedb_node.cli.status import bytes_text, printable
 from nodedb_node.errors import Exit, StartError
@@ -22,6 +23,7 @@ from nodedb_node.placement.tracker import Progress
 LOOK_S = 0.2
 SILENT_S = 15.0  # for which the asked node may be away, as during a restart of its control process
 BLOCKED_S = 90.0  # longer than it takes to undo a move whose target is silent
+RESTART_S = 600.0
 STEPS = 1000
 GOES_ON = "the cluster goes on with it: see nodedb-node placement status"
 
@@ -114,6 +116,33 @@ def wait_for_group(of: Asked, group: int, leader: int = 0) -> GroupRow:
                 return row
             timer.check(f"node {leader} does not lead group {group}" if leader else f"group {group} has no leader")
     raise AssertionError("overviews never end")
+
+
+def wait_for_workers(of: Asked, number: int, count: int) -> None:
+    """Returns when the node is ready with this many workers. The node that is asked may be the one that restarts."""
+    end_s, began = time.monotonic() + RESTART_S, False
+    with _bar(f"node {number}") as show:
+        while time.monotonic() < end_s:
+            try:
+                node = next((one for one in of.document().nodes if one.number == number), None)
+            except StartError:
+                node = None
+            began = began or node is None or node.wanted_workers == count
+            if node is not None and node.workers == count and _is_whole(node):
+                show(1.0, "done")
+                return
+            if node is not None and began and count not in (node.workers, node.wanted_workers):
+                line = f"node {number} could not start with {count} workers, and keeps {node.workers}: its log says why"
+                raise StartError(Exit.UNAVAILABLE, line)
+            show(0.5, "catching up") if node is not None and node.workers == count else show(0.0, "restarting")
+            time.sleep(LOOK_S)
+    raise StartError(Exit.TEMPORARY, f"node {number} is not ready yet; it goes on: see nodedb-node node list")
+
+
+def _is_whole(node: Node) -> bool:
+    """Whether it is ready, and the report is from after its restart."""
+    told = node.report
+    return told is not None and told.ready and node.reached == node.workers and not any(r.reason for r in told.replicas)
 
 
 def wait_for_drain(of: Asked, node: int) -> None:

@@ -313,7 +313,7 @@ def node_row(node: Node, workers: int) -> tuple[str, ...]:
 
 def cluster_lines(document: Document) -> Iterator[str]:
     """All nodes, how much more may go wrong, and why a node is not ready."""
-    rows = ((*node_row(node, len(document.workers)), node.zone) for node in document.nodes)
+    rows = ((*node_row(node, node.workers or len(document.workers)), node.zone) for node in document.nodes)
     yield from table((*NODE_COLUMNS, "zone" if any(node.zone for node in document.nodes) else ""), rows)
     for node in document.nodes:
         if node.indirect:

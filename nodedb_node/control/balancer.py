@@ -26,7 +26,7 @@ from nodedb_node.membership.cluster import Cluster
 from nodedb_node.membership.placement import EVERYWHERE
 from nodedb_node.membership.rules import Refused
 from nodedb_node.membership.swim.messages import State
-from nodedb_node.placement import overview, planner, splits, table, tracker
+from nodedb_node.placement import overview, planner, splits, table, tracker, workers
 from nodedb_node.placement.load import Meter
 from nodedb_node.placement.overview import Overview, VShardRow
 from nodedb_node.placement.shares import lacks_room
@@ -38,6 +38,7 @@ CALM_S = 1.0
 EAGER_S = 0.2  # between two looks shortly after a change: small groups move in a fraction of a second
 EAGER_FOR_S = 10.0
 WAITING_S = 5.0  # between two plans while the planner has waited for longer than that
+SPLITS_S = 8.0  # for which `node workers` waits for its splits
 BUSIEST = 10  # vShards in the status document
 
 
@@ -241,6 +242,24 @@ class Balancer:
         cluster = await self._membership.change_cluster(decide)
         log.info("an operator moves a vShard", vshard=vshard, target=target)
         return cluster
+
+    async def set_workers(self, number: int, count: int) -> None:
+        """Has the groups split at the new bounds, and then tells the node to restart."""
+        listed = workers.prepared(self._cluster, number, count)
+        if listed.workers_of(listed.node(number)) == count or listed.node(number).wanted_workers == count:
+            return
+        await self._reports.refresh()
+        if why := workers.unfit(self._survey()):
+            raise Refused(f"node {number} has to restart, so {why}: see nodedb-node status, and try again")
+        listed = await self._membership.change_cluster(lambda cluster: workers.prepared(cluster, number, count))
+        end_s = time.monotonic() + SPLITS_S
+        while self._cluster.epoch < listed.epoch or workers.unfit(self._survey()):
+            if time.monotonic() > end_s:
+                raise Refused(f"groups are still splitting for {count} workers: run this again in a moment")
+            await asyncio.sleep(EAGER_S)
+            await self._reports.refresh()
+        await self._membership.change_cluster(lambda cluster: workers.wanted(cluster, number, count))
+        log.info("an operator changes a node's number of workers", node=number, workers=count)
 
     def _check_target(self, found: Survey, target: int, size: int) -> None:
         host = found.hosts.get(target)

@@ -91,7 +91,7 @@ class JoinServer:
             rules.token_for(members, token, request.node.node_id, wall_s())
             self._check(request, members.cluster.level)
             seen_as, here_as = sock.getpeername()[0], sock.getsockname()[0]
-            members, node = await self._membership.join(token, request.node, seen_as, here_as)
+            members, node = await self._membership.join(token, request, seen_as, here_as)
             certificate, rows = await self._certify(node, request.certificate_request, request.sealing_key)
             return Answer(cluster=members.cluster, number=node.number, certificate=certificate, security=rows)
         except (Refused, ChangeRefused, RequestError, TimeoutError) as error:
@@ -101,9 +101,7 @@ class JoinServer:
         if request.level < level:
             line = f"version {request.version} is too old for this cluster: install {__version__}, which its nodes run"
             raise Refused(line)
-        workers, insecure = self._boot.workers, self._boot.config.peers.security == "insecure"
-        if request.workers not in (0, workers):
-            raise Refused(f"every node of this cluster has {workers} workers: start with --workers {workers}")
+        insecure = self._boot.config.peers.security == "insecure"
         if insecure != (not request.certificate_request):
             how = "insecure" if insecure else "mtls"
             raise Refused(f"this cluster uses --peers {how}: start with that option")

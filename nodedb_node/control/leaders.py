@@ -10,6 +10,7 @@ from __future__ import annotations
 from nodedb_node.control.memory import Memory
 from nodedb_node.host.boot import Boot
 from nodedb_node.ids import Group, Process
+from nodedb_node.membership.cluster import lane_number, node_of
 from nodedb_node.native import page, shm
 from nodedb_node.native.metrics import read_splits
 from nodedb_node.routing.partition import groups_of_worker
@@ -23,10 +24,12 @@ class Leaders:
 
     def __init__(self, boot: Boot, memory: Memory) -> None:
         self._shared = memory.shared
+        self._node = boot.node_number
         self._groups = {
-            Process(worker + 1): groups_of_worker(worker, boot.groups, boot.workers) for worker in range(boot.workers)
+            Process(worker + 1): list(groups_of_worker(worker, boot.groups, boot.workers, boot.bound_splits))
+            for worker in range(boot.workers)
         }
-        self.splits: dict[int, int] = {}  # those that workers know of: the first vShard of each child
+        self.splits = boot.bound_splits  # those that workers know of: the first vShard of each child
         self._known: dict[int, Leader] = {}
         self._routes = page.Page(self._shared).routes()
 
@@ -52,7 +55,8 @@ class Leaders:
             rows = self._shared.metrics(process).groups
             for group in groups:
                 row, known = rows[group], self._known.get(group, NOBODY)
-                heard = Leader(row.term, row.leader)
+                is_own = node_of(row.leader) == self._node
+                heard = Leader(row.term, lane_number(self._node, process - 1) if is_own else row.leader)
                 if row.held and heard != known and heard.term >= known.term:
                     changed[int(group)] = heard
         if changed:

@@ -28,9 +28,10 @@ from nodedb_node.membership import documents, levels, rules
 from nodedb_node.membership.addresses import Addresses, place_of
 from nodedb_node.membership.cluster import Cluster, Node
 from nodedb_node.membership.documents import Members, Replaced, Token
+from nodedb_node.membership.joinwire import Request
 from nodedb_node.membership.placement import holders
 from nodedb_node.membership.rules import Refused
-from nodedb_node.placement import splits, table
+from nodedb_node.placement import splits, table, workers
 
 T = TypeVar("T")
 AGAIN_S = 0.05
@@ -56,6 +57,7 @@ class Membership:
         self.host: Callable[[str], str] = lambda known: known  # of this node, if it listens on all addresses
         self.cluster = None if boot.cluster is None else places.applied(boot.cluster)  # every node where it is now
         self.left = False
+        self._failed_workers = boot.failed_workers if boot.generation == 1 else 0  # until the others know
         self.splits: dict[int, int] = {}  # that its workers have applied, or are to: first vShard by child
         self._boot, self._users, self._places = boot, users, places
         self.changed: Callable[[Cluster], None] = lambda _: None  # set afterwards: it may need this object
@@ -101,7 +103,8 @@ class Membership:
             cluster = Cluster(boot.cluster_id, boot.groups, boot.workers, (me,), numbers=1, level=levels.OWN)
             return replace(cluster, folders=boot.node_folders)
         known = self.cluster.node(boot.node_number)
-        return replace(self.cluster, nodes=(here(boot, known.number, known.was_alone),))
+        me = replace(here(boot, known.number, known.was_alone), worker_count=_own_count(self.cluster, boot.workers))
+        return replace(self.cluster, nodes=(me,))
 
     def _follow(self) -> None:
         """The document changed, or this is a start."""
@@ -180,7 +183,8 @@ class Membership:
             await self.change(lambda members: members)
 
     async def announce(self) -> None:
-        """Tell the others where this node is, if it started at other ports or another address than they know."""
+        """Tell the others where this node is, if it started at other ports or another address than they know, or with
+        another number of workers."""
         try:
             listed = self.members.cluster
         except Behind:
@@ -191,6 +195,9 @@ class Membership:
         known = listed.node(number)
         now = here(self._boot, known.number, known.was_alone)
         now = replace(now, host=now.host or self.host(known.host), intent=known.intent)
+        now = replace(now, worker_count=_own_count(listed, self._boot.workers), wanted_workers=known.wanted_workers)
+        if self._failed_workers and self._failed_workers == known.wanted_workers:
+            now = replace(now, wanted_workers=self._boot.workers)
         if now == known:
             return
         try:
@@ -200,7 +207,13 @@ class Membership:
                 "the member list does not have this node's new address yet; will retry", host=now.host, why=error
             )
             return
-        log.info("announced this node's new address", host=now.host, port=now.clients)
+        self._failed_workers = 0
+        log.info("announced this node's new address", host=now.host, port=now.clients, workers=self._boot.workers)
+
+    def look_at_workers(self) -> None:
+        """Has the supervisor restart the node if operators want it to have another number of workers."""
+        if self.me.wanted_workers not in (0, self._boot.workers, self._failed_workers) and not self.left:
+            os.kill(self._boot.supervisor_pid, signal.SIGUSR1)
 
     # ---- what operators ask for ----
 
@@ -292,20 +305,27 @@ class Membership:
         members = await self.change(lambda members: rules.upgraded(members, told))
         log.info("the upgrade is finished", level=members.cluster.level)
 
-    async def join(self, token_id: str, node: Node, seen_as: str, here_as: str) -> tuple[Members, Node]:
+    async def join(self, token_id: str, request: Request, seen_as: str, here_as: str) -> tuple[Members, Node]:
         """A node that shows this token joins. seen_as, here_as: its address and ours, where none was named."""
-        joined = node
+        node = joined = request.node
 
         def decide(members: Members) -> Members:
             nonlocal joined
             nodes = tuple(replace(one, host=one.host or here_as) for one in members.cluster.nodes)
             members = replace(members, cluster=replace(members.cluster, nodes=nodes))
-            wanted, joined = rules.with_node(members, token_id, replace(node, host=node.host or seen_as), wall_s())
-            return wanted
+            count = workers.of_joiner(members.cluster, request.workers, request.host_workers)
+            asking = replace(node, host=node.host or seen_as, worker_count=_own_count(members.cluster, count))
+            wanted, joined = rules.with_node(members, token_id, asking, wall_s())
+            return replace(wanted, cluster=workers.with_bounds(wanted.cluster, joined, count))
 
         members = await self.change(decide)
         log.info("a node joins", node=joined.number, id=joined.node_id, host=joined.host, token=token_id)
         return members, joined
+
+
+def _own_count(cluster: Cluster, count: int) -> int:
+    """Node.worker_count. Older versions drop that field, so it is 0 wherever they can be members."""
+    return 0 if count == cluster.workers else count
 
 
 def _end(ended: asyncio.Future[T], how: T) -> None:

@@ -30,6 +30,7 @@ from nodedb_node.admin.orders import (
     Remove,
     Resume,
     RevokeToken,
+    SetWorkers,
     SplitGroup,
     Splitting,
     Token,
@@ -91,6 +92,8 @@ class Orders:
                 await self._membership.drain(order.node)
             case Remove():
                 await self._remove(order.node)
+            case SetWorkers(node, count):
+                await self._set_workers(node, count)
             case FinishUpgrade():
                 await self._membership.finish_upgrade(await self._levels())
             case Gather():
@@ -122,6 +125,11 @@ class Orders:
         if balancer is None:
             raise Refused("this node is alone: join other nodes first (nodedb-node token create)")
         return balancer
+
+    async def _set_workers(self, node: int, count: int) -> None:
+        if self._membership.cluster is None:
+            raise Refused(f"this node is alone: stop it, and start it with --workers {count}")
+        await self._needs_balancer().set_workers(node, count)
 
     async def _move_vshard(self, order: MoveVShard) -> Splitting:
         cluster = await self._needs_balancer().move_vshard(order.vshard, order.target)

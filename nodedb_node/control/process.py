@@ -309,6 +309,7 @@ class Control:
             return
         self._security.look()
         await self._membership.announce()
+        self._membership.look_at_workers()
         await self._membership.look_at_gathering()
         drained = self._membership.me.intent is Intent.DRAINING and self._holds_nothing()
         if drained and not self._membership.left:

@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from nodedb_node.config import Config
 from nodedb_node.membership.cluster import Cluster, Node
+from nodedb_node.routing.partition import vshards_of_worker
 
 LIVES_BITS = 20  # lives of a process within one start of the node
 STARTS_BITS = 32  # together they are exact also where a number is a double
@@ -66,6 +67,7 @@ class Boot(Struct, frozen=True, kw_only=True):
     to_workers: int = 0  # of workers.redistribute alone: the layout to fill
     to_layout_dir: str = ""
     places: list[int] = []  # there: by vShard the last log entry that counts; [] = all do
+    failed_workers: int = 0  # the number of workers that operators want, if the node could not start with it
     repairs: bool = False  # of workers.check alone
     forsakes_others: bool = False  # there: what is durable here is all there is, and no other node has a say any more
     commands_fd: int = -1  # of workers.fill alone
@@ -103,8 +105,18 @@ class Boot(Struct, frozen=True, kw_only=True):
 
     @property
     def member(self) -> int:
-        """This worker's number as a member of Raft groups; a node that is alone has 1 in every worker."""
+        """The number by which this worker names itself to others; a node that is alone has 1 in every worker."""
         return 1 if self.cluster is None else self.cluster.node(self.node_number).member(self.worker)
+
+    @property
+    def vshards(self) -> range:
+        """This worker's."""
+        return vshards_of_worker(self.worker, self.groups, self.workers)
+
+    @property
+    def bound_splits(self) -> dict[int, int]:
+        """The splits at the bounds between this node's workers. The workers begin as if these had always been there."""
+        return {} if self.cluster is None else self.cluster.splits_at_bounds(self.workers)
 
     @property
     def others(self) -> list[Node]:

@@ -249,15 +249,21 @@ def cluster_of(path: str, node: NodeFile, layout: LayoutFile) -> Cluster | None:
         why = f"belongs to cluster {cluster.cluster_id}, but node.json to {node.cluster_id}"
     elif not cluster.number_of(node.node_id):
         why = f"does not name this node, {node.node_id}"
-    elif (cluster.workers, cluster.groups) != (layout.workers, layout.groups):
+    elif cluster.groups != layout.groups or layout.workers not in _worker_counts(cluster, node.node_id):
         why = (
-            f"says {cluster.workers} workers and {cluster.groups} groups, "
+            f"says {_worker_counts(cluster, node.node_id)[0]} workers and {cluster.groups} groups, "
             f"layout {layout.workers} workers and {layout.groups} groups"
         )
     if why:
         line = f"{path}/cluster.json {why}: parts of two directories were mixed; restore all of it from one backup"
         raise StartError(Exit.DATA, line)
     return cluster
+
+
+def _worker_counts(cluster: Cluster, node_id: str) -> tuple[int, int]:
+    """The node's listed number of workers, and the one that it may have changed to since."""
+    node = cluster.node(cluster.number_of(node_id))
+    return cluster.workers_of(node), node.wanted_workers
 
 
 def current_cluster(path: str) -> Cluster | None:

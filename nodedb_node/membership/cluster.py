@@ -1,8 +1,9 @@
 """The nodes of a cluster and the numbers of its Raft members. Pure.
 
-A member of a data group is a worker process, not a node; a group runs in the workers of one number on the nodes that
-its configuration names. Member number = (node number - 1) * 64 + worker + 1. Node numbers begin at 1 and are never
-reused. A node that was made alone has member 1 in every worker: each has a log of its own, so the numbers never meet.
+Node numbers begin at 1 and are never reused. Each node has 64 numbers for its workers' lanes, from
+(node number - 1) * 64 + 1 on. A member of a group has one of its node's numbers too, for good: that of the worker which
+would have the group if the node had as many workers as the founder had. The founder itself is member 1 of every group.
+multiraft/names.py translates between the two.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from msgspec import Struct
 
 from nodedb_node.ids import NodeNumber
 from nodedb_node.membership import levels
-from nodedb_node.routing.partition import VSHARDS, ranges
+from nodedb_node.routing.partition import bounds, ranges, worker_of_vshard
 
 WORKERS_MAX = 64  # of one node
 REPLACE_AFTER_S = 600
@@ -41,6 +42,8 @@ class Node(Struct, frozen=True):
     was_alone: bool = False  # every worker of it is member 1
     intent: Intent = Intent.MEMBER
     zone: str = ""  # nodes of one zone may fail together
+    worker_count: int = 0  # 0 = Cluster.workers
+    wanted_workers: int = 0  # set by `node workers`; the node restarts if it has another number
 
     @property
     def failure_zone(self) -> str:
@@ -48,9 +51,8 @@ class Node(Struct, frozen=True):
         return self.zone or f"node {self.number}"
 
     def member(self, worker: int) -> NodeNumber:
-        """The number of a worker of this node in the groups that run there."""
-        assert 0 <= worker < WORKERS_MAX
-        return NodeNumber((self.number - 1) * WORKERS_MAX + (0 if self.was_alone else worker) + 1)
+        """The number by which a worker of this node names itself."""
+        return lane_number(self.number, 0 if self.was_alone else worker)
 
 
 class Place(Struct, frozen=True, omit_defaults=True):
@@ -102,7 +104,7 @@ class Cluster(Struct, frozen=True):
 
     cluster_id: str  # 32 hex digits
     groups: int  # that it was founded with
-    workers: int  # of every node
+    workers: int  # that the founder had
     nodes: tuple[Node, ...]
     numbers: int = 0  # the highest that a node was ever given
     epoch: int = 0  # rises with each change of any of this
@@ -135,9 +137,20 @@ class Cluster(Struct, frozen=True):
         """The first and the last vShard of each group, by group number."""
         return [(run[0], run[-1]) for run in ranges(self.groups, self.children).values()]
 
+    def workers_of(self, node: Node) -> int:
+        return node.worker_count or self.workers
+
+    def member(self, node: Node, vshard: int) -> NodeNumber:
+        """The node's number as a member of the group that has this vShard. A child's is that of its parent."""
+        return node.member(worker_of_vshard(vshard, self.groups, self.workers))
+
+    def splits_at_bounds(self, workers: int) -> dict[int, int]:
+        """The splits that a node with more workers than founding groups depends on: first vShards by group number."""
+        return {child: first for child, first in self.children.items() if first in bounds(self.groups, workers)}
+
     def bounds(self, node: Node) -> tuple[int, ...]:
         """The first vShard of each of the node's workers. A group runs in the worker that has its first vShard."""
-        return tuple(-(-worker * VSHARDS // self.workers) for worker in range(self.workers))
+        return bounds(self.groups, self.workers_of(node))
 
     def move_of(self, group: int) -> Move | None:
         return next((move for move in self.moves if move.group == group), None)
@@ -154,6 +167,16 @@ class Cluster(Struct, frozen=True):
         return next((node.number for node in self.nodes if node.node_id == node_id), 0)
 
 
+def lane_number(node: int, worker: int) -> NodeNumber:
+    assert 0 <= worker < WORKERS_MAX
+    return NodeNumber((node - 1) * WORKERS_MAX + worker + 1)
+
+
+def worker_of(lane: int) -> int:
+    """The number of the worker at the end of a lane."""
+    return (lane - 1) % WORKERS_MAX
+
+
 def node_of(member: int) -> int:
-    """The number of a member's node; 0 for nobody."""
+    """The number of a member's or a lane's node; 0 for nobody."""
     return (member - 1) // WORKERS_MAX + 1 if member else 0

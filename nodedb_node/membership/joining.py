@@ -19,7 +19,8 @@ import msgspec
 from nodedb_node import __version__
 from nodedb_node.config import Config, host_and_port
 from nodedb_node.errors import Exit, StartError
-from nodedb_node.host import datadir
+from nodedb_node.host import datadir, pinplan
+from nodedb_node.host.system import read_text
 from nodedb_node.membership import joinwire, levels, rules
 from nodedb_node.membership.cluster import Cluster, Node
 from nodedb_node.membership.joinwire import Answer, Request
@@ -54,6 +55,7 @@ def join(config: Config, address: str, token: str) -> str:
             key.request(node_id[:16]) if secure else b"",
             sealing if secure else b"",
             levels.OWN,
+            _host_workers(config),
         )
         answer = ask(address, token, request)
         assert answer.cluster is not None
@@ -63,6 +65,13 @@ def join(config: Config, address: str, token: str) -> str:
         identity = datadir.NodeFile(datadir.FORMAT, node_id, answer.cluster.cluster_id, 0)
         datadir.replace_file(path, "node.json", msgspec.json.encode(identity))
     return f"joined cluster {answer.cluster.cluster_id} as node {answer.number}"
+
+
+def _host_workers(config: Config) -> int:
+    try:
+        return pinplan.plan(pinplan.machine(read_text, os.sched_getaffinity(0)), config.cpu).workers
+    except pinplan.PlanError as error:
+        raise StartError(Exit.CONFIG, str(error)) from error
 
 
 def _node(config: Config, node_id: str) -> Node:
@@ -157,7 +166,7 @@ def _received(link: socket.socket) -> bytes:
 def _make(path: str, answer: Answer, cluster: Cluster, node_id: str) -> None:
     """All but node.json and the certificate. The workers' logs are empty: their groups wait to be filled."""
     datadir.write_cluster(path, cluster)
-    layout = datadir.LayoutFile(1, cluster.workers, cluster.groups)
+    layout = datadir.LayoutFile(1, cluster.workers_of(cluster.node(answer.number)), cluster.groups)
     datadir.make_worker_dirs(path, layout)
     datadir.replace_file(path, "layout", msgspec.json.encode(layout))
     with Catalog.open(Path(path) / "catalog") as catalog:

@@ -28,10 +28,11 @@ class Request(Struct, frozen=True):
 
     version: str  # of its program
     node: Node  # number 0; host "" = as it is seen from there
-    workers: int  # 0 = as many as the cluster's nodes have
+    workers: int  # that its operator has named; 0 = none
     certificate_request: bytes = b""  # DER; nothing where peers are not checked
     sealing_key: bytes = b""
     level: int = levels.UNTOLD  # the highest that its version understands
+    host_workers: int = 0  # that suit its host; older versions do not tell
 
 
 class Answer(Struct, frozen=True):

@@ -79,12 +79,7 @@ def token_for(members: Members, token_id: str, node_id: str, now_s: int) -> Toke
 def with_node(members: Members, token_id: str, node: Node, now_s: int) -> tuple[Members, Node]:
     """`node` joins, whatever number it says; the node as it is now."""
     token, cluster = token_for(members, token_id, node.node_id, now_s), members.cluster
-    for other in cluster.nodes:
-        if other.node_id != node.node_id and _overlap(other, node, cluster.workers):
-            raise Refused(
-                f"node {other.number} is at {node.host} with the same ports: give this one others, "
-                f"or if that one is lost for good, remove it first: nodedb-node node remove {other.number}"
-            )
+    check_ports(cluster, node)
     known = cluster.number_of(node.node_id)
     if not known and len(cluster.nodes) >= NODES_MAX:
         raise Refused(f"the cluster has {NODES_MAX} nodes already")
@@ -98,11 +93,16 @@ def with_node(members: Members, token_id: str, node: Node, now_s: int) -> tuple[
     return replace(members, cluster=replace(cluster, nodes=nodes, numbers=max(number, cluster.numbers))), node
 
 
-def _overlap(one: Node, other: Node, workers: int) -> bool:
-    """Two nodes at one address want the same port."""
-    if one.host != other.host:
-        return False
-    return abs(one.workers - other.workers) < workers or one.clients == other.clients or one.peers == other.peers
+def check_ports(cluster: Cluster, node: Node) -> None:
+    """No other node at the same address may have one of its ports."""
+    for other in cluster.nodes:
+        overlap = -cluster.workers_of(node) < node.workers - other.workers < cluster.workers_of(other)
+        clash = overlap or node.clients == other.clients or node.peers == other.peers
+        if other.node_id != node.node_id and other.host == node.host and clash:
+            raise Refused(
+                f"node {other.number} is at {node.host} with the same ports: give this one others, "
+                f"or if that one is lost for good, remove it first: nodedb-node node remove {other.number}"
+            )
 
 
 def draining(members: Members, number: int) -> Members:
@@ -116,13 +116,13 @@ def draining(members: Members, number: int) -> Members:
         )
     if not staying:
         raise Refused(f"node {number} is the only one: stop it instead")
-    return replace(members, cluster=_with(cluster, replace(node, intent=Intent.DRAINING)))
+    return replace(members, cluster=with_changed(cluster, replace(node, intent=Intent.DRAINING)))
 
 
 def staying(members: Members, number: int) -> Members:
     """The node is not to go after all."""
     node = replace(node_numbered(members.cluster, number), intent=Intent.MEMBER)
-    return replace(members, cluster=_with(members.cluster, node))
+    return replace(members, cluster=with_changed(members.cluster, node))
 
 
 def without_node(members: Members, number: int) -> Members:
@@ -189,10 +189,10 @@ def check_group(cluster: Cluster, group: int) -> None:
 
 def moved(members: Members, node: Node) -> Members:
     """The node started at another address."""
-    return replace(members, cluster=_with(members.cluster, node))
+    return replace(members, cluster=with_changed(members.cluster, node))
 
 
-def _with(cluster: Cluster, node: Node) -> Cluster:
+def with_changed(cluster: Cluster, node: Node) -> Cluster:
     return replace(cluster, nodes=tuple(node if other.number == node.number else other for other in cluster.nodes))
 
 

@@ -99,12 +99,14 @@ class Bundles:
     def left(self, member: NodeNumber, body: bytes, left: frozenset[int]) -> list[AppendEntries | AppendResponse]:
         """The messages of these numbers in a body, for Raft."""
         found: list[AppendEntries | AppendResponse] = []
+        names = self._multi.names
         count, _ = BODY.unpack_from(body)
         at = BODY.size + count * MESSAGE.size
         for i in range(count):
             row = MESSAGE.unpack_from(body, BODY.size + i * MESSAGE.size)
             group, kind, _, entries, sender_replica, replica, term, request, prev, last, commit, acked = row
-            head = (GroupId(group), member, ReplicaId(sender_replica), self._multi.node, ReplicaId(replica), term)
+            sender, receiver = names.member(group, member), names.own(group)
+            head = (GroupId(group), sender, ReplicaId(sender_replica), receiver, ReplicaId(replica), term)
             if i not in left:
                 for _ in range(entries):
                     at += PART.size + PART.unpack_from(body, at)[0]

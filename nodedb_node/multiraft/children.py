@@ -76,7 +76,7 @@ class Children:
         """The engine has applied a split. Returns the messages that came too early for the child."""
         self.known[split.child] = self.table.own[split.child] = split.first
         book, parent = self._owner.book.group(split.parent), self._multi.glance(split.parent)
-        if not splits.is_member(split, book, self._multi.node):
+        if not splits.is_member(split, book, parent.node):
             self.engine.empty(split.child)
             self._empty(split.child)
             return []

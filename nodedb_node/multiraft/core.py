@@ -4,11 +4,12 @@ One turn is at most one frame per peer at once and one when it is durable, whate
 do, and the log takes all turns that wait in one append; a group where nothing happened is not looked at. Invariants:
 what a group promises by its records leaves only in the `after` of the turn that holds them; groups are served in the
 order in which they became busy, at most groups_per_turn of them at a time, and heartbeats go out before any of them.
-The rules of one group are nodedb_node.raft's, those of liveness lanes.py's.
+The rules of one group are nodedb_node.raft's, those of liveness lanes.py's. A `peer` is a lane here, and Raft knows
+members; names.py translates.
 """
 
 from collections import deque
-from collections.abc import Iterable, KeysView, Mapping, Sequence
+from collections.abc import Container, Iterable, KeysView, Mapping, Sequence
 from heapq import heappop, heappush
 from typing import Any
 
@@ -30,6 +31,7 @@ from nodedb_node.multiraft.messages import (
     Reason,
     Turn,
 )
+from nodedb_node.multiraft.names import Names
 from nodedb_node.multiraft.snapshot import messages as snapshot
 from nodedb_node.multiraft.snapshot.limits import SnapshotLimits
 from nodedb_node.multiraft.snapshot.transfers import Transfers
@@ -82,24 +84,28 @@ class MultiConfig(msgspec.Struct, frozen=True, gc=False):
 class GroupContacts:
     """raft.Contacts of one group, over the lanes of its process."""
 
-    __slots__ = ("_group", "_in", "_out", "raft")
+    __slots__ = ("_group", "_in", "_names", "_out", "raft")
 
     def __init__(
-        self, group: GroupId, inbound: Mapping[NodeNumber, Inbound], outbound: Mapping[NodeNumber, Outbound]
+        self,
+        group: GroupId,
+        inbound: Mapping[NodeNumber, Inbound],
+        outbound: Mapping[NodeNumber, Outbound],
+        names: Names,
     ) -> None:
-        self._group, self._in, self._out = group, inbound, outbound
+        self._group, self._in, self._out, self._names = group, inbound, outbound, names
         self.raft: Raft | None = None
 
     def heard_us(self, leader: NodeNumber) -> Micros:
-        lane = self._in.get(leader)
+        lane = self._in.get(self._names.lane(self._group, leader))
         return lane.counted_us(self._group, self._term()) if lane else 0
 
     def watched(self, leader: NodeNumber) -> bool:
-        lane = self._in.get(leader)
+        lane = self._in.get(self._names.lane(self._group, leader))
         return lane is not None and not lane.lost
 
     def acked_us(self, peer: NodeNumber) -> Micros:
-        lane = self._out.get(peer)
+        lane = self._out.get(self._names.lane(self._group, peer))
         return lane.acked_us(self._group, self._term()) if lane else 0
 
     def promised_us(self) -> Micros:
@@ -113,16 +119,22 @@ class MultiRaft:
     """All groups of one process."""
 
     def __init__(
-        self, config: MultiConfig, restored: Mapping[GroupId, tuple[ReplicaId, Restored]], rng: Rng, now_us: Micros
+        self,
+        config: MultiConfig,
+        restored: Mapping[GroupId, tuple[ReplicaId, Restored]],
+        rng: Rng,
+        now_us: Micros,
+        names: Names | None = None,
     ) -> None:
         self.config = config
         self.node = config.group.node
+        self.names = names or Names(self.node)
         self.clock = ClusterClock()  # what the peers' clocks say; the owner reads the time from it
         self.declines = False  # the owner should lead nothing now
         self.bundles = True  # every peer understands what C says
         self.declining: set[NodeNumber] = set()  # peers that said so
         self._rng = rng
-        self.fast_path = FastPath(config.group)  # runs groups in which nothing unusual happens
+        self.fast_path = FastPath(config.group, self.names)  # runs groups in which nothing unusual happens
         self._rafts = Rafts(self.fast_path, self._given_back)
         self._terms: dict[GroupId, Term] = {}  # as last seen, to notice changes
         self._out: dict[NodeNumber, Outbound] = {}
@@ -144,7 +156,7 @@ class MultiRaft:
         self._lane_messages: dict[NodeNumber, list[LaneMessage]] = {}
         # Moves snapshots between members; who does a turn's work calls it with the outcome.
         self.transfers = Transfers(
-            config.snapshots, config.generation, self._rafts, self._touch, self._installed, now_us
+            config.snapshots, config.generation, self._rafts, self._touch, self._installed, now_us, self.names
         )
         for group, (replica, row) in restored.items():
             self.add_group(group, replica, row, now_us)
@@ -154,8 +166,8 @@ class MultiRaft:
     def add_group(self, group: GroupId, replica: ReplicaId, restored: Restored, now_us: Micros) -> None:
         """A replica of the group begins, or goes on, here."""
         assert group not in self._rafts
-        config = msgspec.structs.replace(self.config.group, group=group, replica=replica)
-        contacts = GroupContacts(group, self._in, self._out)
+        config = msgspec.structs.replace(self.config.group, group=group, node=self.names.own(group), replica=replica)
+        contacts = GroupContacts(group, self._in, self._out, self.names)
         raft = Raft(config, restored, contacts, self._rng, now_us)
         contacts.raft = raft
         self._rafts[group], self._terms[group] = raft, raft.term
@@ -270,6 +282,15 @@ class MultiRaft:
         """Peers that have a lane."""
         return self._up.keys()
 
+    def reaches(self, group: GroupId, member: NodeNumber) -> bool:
+        """Whether there is a lane to the member, or it is this process."""
+        lane = self.names.lane(group, member)
+        return lane == self.node or lane in self._up
+
+    def is_declining(self, group: GroupId, member: NodeNumber) -> bool:
+        """Whether the member last said that it should lead nothing."""
+        return self.names.lane(group, member) in self.declining
+
     @property
     def calm(self) -> bool:
         """Nothing waits here but what C knows of."""
@@ -290,9 +311,10 @@ class MultiRaft:
     def step(self, now_us: Micros, peer: NodeNumber, frame: Sequence[LaneMessage]) -> None:
         """All messages of one frame of the lane to peer, whose identity the lane has proved. now_us is read after the
         frame has arrived: a promise that counted from before would end before the lease that rests on it."""
-        rafts, busy = self._rafts, self._busy
+        rafts, busy, node_of = self._rafts, self._busy, self.names.node
+        node = node_of(peer)
         for message in frame:
-            if message.sender != peer:
+            if node_of(message.sender) != node:
                 mark("multi-foreign-sender")
             elif isinstance(message, LaneHeartbeat):
                 self._heartbeat(now_us, peer, message)
@@ -383,7 +405,8 @@ class MultiRaft:
             if raft.role is not Role.LEADER:
                 continue
             raft = self._rafts[group]
-            fit = [peer for peer in raft.voter_peers if peer.node in self._up and peer.node not in self.declining]
+            willing = self._up.keys() - self.declining
+            fit = [peer for peer in raft.voter_peers if self.names.lane(group, peer.node) in willing]
             if fit:
                 self.transfer(now_us, group, max(fit, key=lambda peer: (not peer.quarantine, peer.match)).node)
 
@@ -398,26 +421,38 @@ class MultiRaft:
             self._peer_restarted(now_us, peer)
         self.transfers.peer_up(now_us, peer)
         if before is None:
-            for group in self._sending_to(peer):
-                self._rafts[group].reachable(now_us, peer)
+            for group, member in self._sending_to(peer):
+                self._rafts[group].reachable(now_us, member)
                 self._touch(group)
             for group, raft in self._rafts.glances():
-                if raft.leader == NOBODY:
-                    raft.lane_up(now_us, peer)
+                if raft.leader == NOBODY and (member := self.names.member(group, peer)):
+                    raft.lane_up(now_us, member)
                     self._touch(group)
         self._beat_now = True
 
     def lane_down(self, now_us: Micros, peer: NodeNumber) -> None:
         self._up.pop(peer, None)
         self.transfers.peer_down(now_us, peer)
-        for group in self._sending_to(peer):
-            self._rafts[group].unreachable(peer)
+        for group, member in self._sending_to(peer):
+            self._rafts[group].unreachable(member)
         self._out_of_contact(now_us, peer)
         out = self._outbound(peer)
         out.waits_us = out.waits_us or now_us  # its silence is told as well: what it said last may be too young now
         lane = self._in.get(peer)
         if lane is not None and not lane.lost:
             self._lane_lost(now_us, lane)
+
+    def lanes_moved(self, now_us: Micros, nodes: Container[int]) -> None:
+        """Other processes of these nodes have the groups from now on, as `names` says already."""
+        for group, seen in self._rafts.glances():
+            for member in [member for member in seen.members if self.names.node(member) in nodes]:
+                raft = self._rafts[group]  # back from C, which has the former lane
+                self._led(group)
+                self._touch(group)
+                raft.peer_restarted(now_us, member)
+                if self.names.lane(group, member) not in self._up:
+                    raft.unreachable(member)
+                raft.lane_lost(now_us, member)
 
     # ---- time ----
 
@@ -543,14 +578,14 @@ class MultiRaft:
             if not self.transfers.installing or not self.transfers.hold(committed):
                 out.committed.append(committed)
         for message in ready.free:
-            out.free.setdefault(message.receiver, []).append(message)
+            out.free.setdefault(self.names.lane(group, message.receiver), []).append(message)
         for message in ready.after:
-            out.after.setdefault(message.receiver, []).append(message)
+            out.after.setdefault(self.names.lane(group, message.receiver), []).append(message)
         for event in ready.events:
             self._note(now_us, group, event)
             out.events.append((group, event))
         for wanted in ready.snapshots:
-            self.transfers.wanted(now_us, raft, wanted.node)
+            self.transfers.wanted(now_us, raft, self.names.lane(group, wanted.node))
 
     def _note(self, now_us: Micros, group: GroupId, event: Event) -> None:
         if isinstance(event, RoleChanged | ConfigurationChanged):
@@ -582,14 +617,15 @@ class MultiRaft:
             self._out[peer] = Outbound(peer)
         return self._out[peer]
 
-    def _sending_to(self, peer: NodeNumber) -> list[GroupId]:
-        """Groups led here with a replica there, also one that has still to hear of its removal."""
-        return [group for group, raft in self._rafts.glances() if peer in raft.peers]
+    def _sending_to(self, peer: NodeNumber) -> list[tuple[GroupId, NodeNumber]]:
+        """Groups led here with a member there, also one that has still to hear of its removal."""
+        found = ((group, raft, self.names.member(group, peer)) for group, raft in self._rafts.glances())
+        return [(group, member) for group, raft, member in found if member in raft.peers]
 
     def _led(self, group: GroupId) -> None:
         """Role, term or members changed: the sets of the lanes follow."""
         raft = self._rafts.glance(group)
-        led = raft.members if raft.role == Role.LEADER else {}
+        led = [self.names.lane(group, member) for member in raft.members] if raft.role == Role.LEADER else []
         for peer, lane in self._out.items():
             if peer not in led:
                 lane.drop(group)
@@ -641,7 +677,7 @@ class MultiRaft:
         lane = self._in.setdefault(peer, Inbound(peer, self.config.group.fence_us))
         own = (self.node, self.config.generation, self.clock.told_ms(now_us))
         ack, left, fresh = lane.take(now_us, beat, own, self._judge)
-        self.clock.hear(peer, beat.wall_ms, now_us)
+        self.clock.hear(self.names.node(peer), beat.wall_ms, now_us)
         if fresh and peer in self._out and self._out[peer].peer_generation not in (0, beat.generation):
             self._peer_restarted(now_us, peer)
         for rank, group in enumerate(left):
@@ -660,7 +696,7 @@ class MultiRaft:
         known = lane.peer_generation
         doubts = lane.ack(ack)
         (self.declining.add if ack.declines else self.declining.discard)(peer)
-        self.clock.hear(peer, ack.wall_ms, now_us, 0 if doubts is None else lane.acked_sent_us)
+        self.clock.hear(self.names.node(peer), ack.wall_ms, now_us, 0 if doubts is None else lane.acked_sent_us)
         if known not in (0, lane.peer_generation):
             self._peer_restarted(now_us, peer)
         if doubts is None:
@@ -671,16 +707,16 @@ class MultiRaft:
     def _doubted(self, now_us: Micros, peer: NodeNumber, group: GroupId, term: Term) -> None:
         """The peer is at another term than this process leads the group in, or has no replica of it (term 0)."""
         raft = self._rafts.get(group)
-        if raft is not None:
-            raft.lane_exception(now_us, peer, term)
+        if raft is not None and (member := self.names.member(group, peer)):
+            raft.lane_exception(now_us, member, term)
             if raft.role is Role.LEADER:  # still: the peer's contact does not count
-                raft.lane_lost(now_us, peer)
+                raft.lane_lost(now_us, member)
             self._touch(group)
 
     def _peer_restarted(self, now_us: Micros, peer: NodeNumber) -> None:
         mark("multi-peer-restarted")
-        for group in self._sending_to(peer):
-            self._rafts[group].peer_restarted(now_us, peer)
+        for group, member in self._sending_to(peer):
+            self._rafts[group].peer_restarted(now_us, member)
             self._touch(group)
 
     def _lane_lost(self, now_us: Micros, lane: Inbound) -> None:
@@ -692,17 +728,17 @@ class MultiRaft:
     def _out_of_contact(self, now_us: Micros, peer: NodeNumber) -> None:
         """The groups led here watch their quorums (CheckQuorum) from now on, until all voters are in contact again."""
         for group in list(self._outbound(peer).set):
-            self._rafts[group].lane_lost(now_us, peer)
+            self._rafts[group].lane_lost(now_us, self.names.member(group, peer))
             self._touch(group)
 
     def _group_lost(self, now_us: Micros, peer: NodeNumber, group: GroupId, rank: int) -> None:
         raft = self._rafts.get(group)
-        if raft is None:
+        if raft is None or not (member := self.names.member(group, peer)):
             return
         if now_us < self._silenced_until_us:
             config = self.config.group  # behind all others, and no later: they may have stalled as well
             rank += (config.election_max_us - config.election_min_us) // max(1, config.rank_us)
-        raft.lane_lost(now_us, peer, rank)
+        raft.lane_lost(now_us, member, rank)
         self._touch(group)
 
     # ---- status ----
@@ -729,11 +765,12 @@ class MultiRaft:
         halves = [(raft.voter_peers, raft.voter_self)]
         if raft.outgoing_peers or raft.outgoing_self:
             halves.append((raft.outgoing_peers, raft.outgoing_self))
-        return max(0, min(self._above_majority(peers, here) for peers, here in halves))
+        return max(0, min(self._above_majority(raft.group, peers, here) for peers, here in halves))
 
-    def _above_majority(self, peers: Sequence[Progress], here: bool) -> int:
+    def _above_majority(self, group: GroupId, peers: Sequence[Progress], here: bool) -> int:
         # Nobody knows yet whether a process that has just started is in quarantine.
-        answering = sum(peer.node in self._up and peer.match > 0 and not peer.quarantine for peer in peers)
+        up = (peer for peer in peers if self.names.lane(group, peer.node) in self._up)
+        answering = sum(peer.match > 0 and not peer.quarantine for peer in up)
         return answering + here - ((len(peers) + here) // 2 + 1)
 
     def _reason(self, raft: Raft) -> Reason:

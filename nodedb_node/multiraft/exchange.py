@@ -101,7 +101,7 @@ class Exchange:
 
     def _configured(self, group: GroupId) -> None:
         raft = self._multi.glance(group)
-        alone = raft.members.keys() == {self._multi.node} or (not raft.members and raft.halted)
+        alone = raft.members.keys() == {raft.node} or (not raft.members and raft.halted)
         if group not in self.shared and not alone:
             self.share(group)
 

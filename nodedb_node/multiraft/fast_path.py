@@ -11,6 +11,7 @@ from typing import Any
 
 from nodedb_node._native import ffi, lib
 from nodedb_node.ids import GroupId
+from nodedb_node.multiraft.names import Names
 from nodedb_node.raft.core import Raft
 from nodedb_node.raft.messages import (
     FOLLOWER,
@@ -37,7 +38,8 @@ Turns = Sequence[tuple[int, LogIndex]]
 class FastPath:
     """The groups that C runs, of one process."""
 
-    def __init__(self, config: GroupConfig) -> None:
+    def __init__(self, config: GroupConfig, names: Names) -> None:
+        self._names = names  # C knows the other members by their lanes
         limits = ffi.new("nd_fast_path_limits *")
         limits.batch_bytes, limits.flight_bytes = config.batch_bytes_max, config.inflight_bytes_max
         limits.uncommitted_bytes = config.uncommitted_bytes_max
@@ -70,9 +72,10 @@ class FastPath:
         if raft.role is LEADER:
             state.leads, state.members_n = 1, len(raft.send_list)
             for row, peer in zip(state.members, raft.send_list, strict=False):
+                row.node = self._names.lane(raft.group, peer.node)
                 _give_member(row, peer)
         else:
-            state.leader, state.leader_replica = raft.leader, raft.members[raft.leader]
+            state.leader, state.leader_replica = self._names.lane(raft.group, raft.leader), raft.members[raft.leader]
         lib.nd_fast_path_hold(self.handle, state, log.sizes(raft.commit + 1, log.last_index))
         raft.retry_us = NEVER
         self.held.add(raft.group)
@@ -94,8 +97,8 @@ class FastPath:
         raft.delivered = raft.applied = state.delivered
         if state.leads:
             raft.retry_us = NEVER
-            for row in state.members[0 : state.members_n]:
-                _take_member(raft, row, raft.peers[row.node])
+            for row, peer in zip(state.members[0 : state.members_n], raft.send_list, strict=True):
+                _take_member(raft, row, peer)
 
     def release(self, raft: Raft) -> Turns:
         """Python runs the group again; what is not durable yet."""
@@ -163,7 +166,7 @@ def _follows(raft: Raft, peer: Progress, answer_us: Micros) -> bool:
 
 
 def _give_member(row: Any, peer: Progress) -> None:
-    row.node, row.replica, row.reachable, row.votes = peer.node, peer.replica, peer.reachable, not peer.learner
+    row.replica, row.reachable, row.votes = peer.replica, peer.reachable, not peer.learner
     row.match, row.acked, row.next, row.commit_sent = peer.match, peer.acked, peer.next, peer.commit_sent
     row.request, row.request_floor = peer.request, peer.request_floor
     row.contact_us, row.moved_us = peer.contact_us, peer.moved_us

@@ -23,6 +23,7 @@ from typing import Any
 from nodedb_node import log
 from nodedb_node._native import ffi, lib
 from nodedb_node.ids import GroupId, NodeNumber
+from nodedb_node.membership.cluster import Cluster
 from nodedb_node.multiraft import books
 from nodedb_node.multiraft.bundle import Bundles
 from nodedb_node.multiraft.children import Children, Owner
@@ -31,6 +32,7 @@ from nodedb_node.multiraft.departed import Departed
 from nodedb_node.multiraft.exchange import Exchange, Members
 from nodedb_node.multiraft.figures import Figures
 from nodedb_node.multiraft.messages import LaneAck, LaneHeartbeat, LaneMessage
+from nodedb_node.multiraft.names import ClusterNames
 from nodedb_node.multiraft.older import Apply, OlderEntries
 from nodedb_node.multiraft.parts import END_WAIT_MS, Parts, append_and_wait
 from nodedb_node.multiraft.rows import Rows, joined, of_turn, picked
@@ -85,6 +87,7 @@ class RaftLog:
         self._source, self._io, self._book, self._segments = parts.source, parts.io, parts.book, parts.segments
         self._multi, self._groups = parts.multi, parts.groups
         self.clock = parts.multi.clock  # with those of the members
+        self.reaches, self.declines = parts.multi.reaches, parts.multi.is_declining
         self._apply, self._now_us = apply, now_us
         self._last = wal.group_array(parts.last)  # highest index ever appended
         self._commits = Commits(parts.multi)
@@ -440,7 +443,7 @@ class RaftLog:
     def holds(self, group: GroupId) -> bool:
         """The replica here is a member of the group."""
         raft = self._multi.glance(group)
-        return self._multi.node in raft.members and not raft.removed
+        return raft.node in raft.members and not raft.removed
 
     @property
     def leaderless(self) -> bool:
@@ -458,15 +461,16 @@ class RaftLog:
 
     def snapshot_progress(self, group: GroupId, member: NodeNumber) -> tuple[int, int]:
         """The bytes of a snapshot that the member has received, and its size; zeros when none is on its way."""
-        return self._multi.transfers.progress(group, member)
+        return self._multi.transfers.progress(group, self._multi.names.lane(group, member))
 
-    def reaches(self, member: NodeNumber) -> bool:
-        """There is a lane to it, or it is this process."""
-        return member == self._multi.node or member in self._multi.connected
-
-    def declines(self, member: NodeNumber) -> bool:
-        """It said last that it should lead nothing."""
-        return member in self._multi.declining
+    def follow(self, cluster: Cluster) -> None:
+        """Takes note of the nodes' numbers of workers."""
+        assert isinstance(self._multi.names, ClusterNames)
+        if moved := self._multi.names.follow(cluster):
+            self.take_back()
+            self._multi.lanes_moved(self._now_us(), moved)
+            self._exchange.service.look()
+            self._take_turns(self._now_us(), None)
 
     def leave(self) -> None:
         """This process ends soon: from now on others take over what it leads."""

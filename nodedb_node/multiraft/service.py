@@ -64,14 +64,14 @@ class Service:
     # ---- what it is ----
 
     def leader_of(self, group: GroupId) -> tuple[int, NodeNumber]:
-        """(term, leader): the newest that Raft knows here or that members told. A node whose replica was taken away
-        hears of leaders from them alone, and may not even know that it is no member."""
+        """(term, the leader's lane): the newest that Raft knows here or that members told. A node whose replica was
+        taken away hears of leaders from them alone, and may not even know that it is no member."""
         raft = self._multi.glance(group)
         term, leader = self._elsewhere.get(group, (0, NOBODY))
         silent = raft.leader == NOBODY or raft.removed
         if leader not in (NOBODY, self._multi.node) and (term > raft.term or (silent and term == raft.term)):
             return term, leader
-        return raft.term, raft.leader
+        return raft.term, self._multi.names.lane(group, raft.leader)
 
     @property
     def calm(self) -> bool:

@@ -22,6 +22,7 @@ from nodedb_node.multiraft import books, splits
 from nodedb_node.multiraft.core import MultiConfig, MultiRaft
 from nodedb_node.multiraft.exchange import Machine
 from nodedb_node.multiraft.log import RaftLog
+from nodedb_node.multiraft.names import Names
 from nodedb_node.multiraft.older import Apply
 from nodedb_node.multiraft.parts import Parts, append_and_wait
 from nodedb_node.multiraft.snapshot.work import SnapshotDisk
@@ -61,6 +62,11 @@ class LogConfig(NamedTuple):
     generation: int = 1  # of this process
     forsakes_others: bool = False  # entries that are durable here count as committed, whoever else votes
     began_us: int = 0  # by then the process before this one had ended, and promised nothing more; 0 = now
+    names: Names | None = None  # None: it is `node` in every group
+
+    def member(self, group: int) -> NodeNumber:
+        """This process's number in the group."""
+        return self.node if self.names is None else self.names.own(group)
 
 
 class Held(Struct, frozen=True):
@@ -131,9 +137,7 @@ def _open(
         halts: dict[int, int] = {}
         promised = {group for group in held if book.group(group).known}
         _begin(book, io, held, config, recovered.source.path)
-        alone = {
-            group: row for group, row in held.items() if config.forsakes_others or _is_alone(book, group, config.node)
-        }
+        alone = {group: row for group, row in held.items() if _is_alone(book, group, config)}
         if (machine is None or config.members == (config.node,)) and len(alone) < len(held):
             group = min(held.keys() - alone.keys())
             raise LogTooNew(recovered.source.path, f"group {group} has other voters than this node")
@@ -151,7 +155,7 @@ def _open(
             restored[GroupId(group)] = replica, books.restored(group, book, held[group].index, group in promised)
         for group in gone:
             restored[GroupId(group)] = ReplicaId(book.group(group).replica or 0), Restored()
-        multi = MultiRaft(_multi(config), restored, random.Random(), config.began_us or now_us())
+        multi = MultiRaft(_multi(config), restored, random.Random(), config.began_us or now_us(), config.names)
         left = [GroupId(group) for group in sorted(gone)]
         groups = [*map(GroupId, held), *left]
         parts = Parts(recovered.source, io, book, segments, multi, groups, last, snapshots, machine, left, table)
@@ -214,14 +218,14 @@ class _Children(NamedTuple):
             child, parent = split.child, book.group(split.parent)
             self.table.own[child] = split.first
             if not book.group(child).known:
-                if split.parent not in alone and not splits.is_member(split, parent, self.config.node):
+                if split.parent not in alone and not splits.is_member(split, parent, self.config.member(child)):
                     self.engine.empty(child)
                     continue
                 records, _ = splits.inherited(split, parent, parent.quarantined)
                 _append(self.io, records, self.recovered.source.path)
                 _note(book, self.io, records)
             held[child] = Held(split.at, split.term)
-            if self.config.forsakes_others or _is_alone(book, child, self.config.node):
+            if _is_alone(book, child, self.config):
                 alone[child] = held[child]
                 self._replay(child, split.at)
 
@@ -325,7 +329,7 @@ def _begin(book: Book, io: Io, held: Mapping[int, Held], config: LogConfig, path
             carried = books.carried_of(row.carried, founding(list(config.members)))
             records += books.beginning(group, carried, row.index, row.term)
             newest = configurations.decode(carried.configuration)
-            if not config.may_found and (newest is None or not books.is_sole_voter(newest, config.node)):
+            if not config.may_found and (newest is None or not books.is_sole_voter(newest, config.member(group))):
                 records.append(Record(wal.QUARANTINE, group, data=b"\x01"))
     if records:
         _append(io, records, path)
@@ -341,11 +345,11 @@ def _noting(apply: Apply, halts: dict[int, int]) -> Callable[[Any, int], None]:
     return apply_and_note
 
 
-def _is_alone(book: Book, group: int, node: NodeNumber) -> bool:
+def _is_alone(book: Book, group: int, config: LogConfig) -> bool:
     """Nobody else decides about the group: what its log holds is committed. A configuration that this version cannot
     read stops the group, and is nobody else's to judge."""
     newest = configurations.decode(book.group(group).configs[-1].data)
-    return newest is None or books.is_sole_voter(newest, node)
+    return config.forsakes_others or newest is None or books.is_sole_voter(newest, config.member(group))
 
 
 def _restored(
@@ -360,7 +364,7 @@ def _restored(
             replayed = halts[group] - 1 if group in halts else book.group(group).last
             found[GroupId(group)] = (replica, books.stopped(group, book, max(row.index, replayed), why))
             continue
-        found[GroupId(group)] = (replica, books.settled(group, book, config.node))
+        found[GroupId(group)] = (replica, books.settled(group, book, config.member(group)))
     return found
 
 

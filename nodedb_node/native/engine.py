@@ -4,13 +4,14 @@ Invariant: one C call per turn and verb; nothing here runs once per command, but
 A negative return is fatal for the worker and becomes an OSError.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from nodedb_node._native import ffi, lib
 from nodedb_node.errors import Kind
 from nodedb_node.ids import NodeNumber
 from nodedb_node.native.store import Store, check
+from nodedb_node.routing.partition import worker_of_vshard
 
 PROPOSE: int = lib.ND_TURN_PROPOSE
 PYTHON: int = lib.ND_TURN_PYTHON
@@ -98,6 +99,7 @@ class EngineConfig(NamedTuple):
     moved: bool
     clients_bytes_max: int = 0  # of all together; 0 = no bound
     turn_us: int = 0  # time budget of a connection's turn; 0 = none
+    bound_splits: Mapping[int, int] = {}  # first vShards by group number; needed with more workers than groups
 
 
 class PythonCommand(NamedTuple):
@@ -145,6 +147,8 @@ class Engine:
     def __init__(self, config: EngineConfig, store: Store, table: Any, metrics: Any) -> None:
         cfg = ffi.new("nd_engine_cfg *")
         cfg.self, cfg.workers, cfg.groups = config.worker, config.workers, config.groups
+        for group, first in config.bound_splits.items():
+            cfg.first_groups[worker_of_vshard(first, config.groups, config.workers)] = group
         cfg.generation = config.generation
         cfg.connections_max, cfg.deadline_ms = config.connections_max, config.deadline_ms
         cfg.output_bytes_max, cfg.gather_bytes_max = config.output_bytes_max, config.gather_bytes_max
@@ -306,6 +310,10 @@ class Engine:
         out = ffi.new("nd_state_hash[]", lib.ND_HASH_MARKS + 1)
         count = lib.nd_engine_state_hashes(self.handle, group, out)
         return {int(row.index): int(row.hash) for row in out[0:count]}
+
+    def remote_range(self, member: int, vshards: range) -> None:
+        """The vShards of the worker at the end of this lane."""
+        lib.nd_engine_remote_range(self.handle, member, vshards.start, vshards.stop)
 
     def remote_up(self, member: int, up: bool) -> None:
         """The lane to a member stands, or ended: what clients asked of it is sent, or judged."""

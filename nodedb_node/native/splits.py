@@ -48,6 +48,10 @@ class SplitEngine:
     def narrow(self, child: int, first: int) -> None:
         lib.nd_engine_split_narrow(self._handle, child, first)
 
+    def first(self, group: int) -> int:
+        """The group's first vShard; 0 if there is no such group here."""
+        return self.rows(group).start if group < lib.ND_GROUPS_MAX else 0
+
     def rows(self, group: int) -> range:
         """The vShards whose rows the group has here."""
         first, end = ffi.new("uint32_t *"), ffi.new("uint32_t *")

@@ -1,15 +1,18 @@
 """The arithmetic that assigns vShards to groups, and groups to workers.
 
-Invariant: a group is a contiguous range of vShards, and a worker has a contiguous range of groups. A data directory is
-created with a power of two of equal groups, its founding groups, and `groups` below is always their number. A split
-divides a group within its worker, so the founding groups alone decide which worker has a vShard. `ranges` gives the
-groups as they are after splits.
+Invariant: a group is a contiguous range of vShards, and so is a worker's share. A data directory is created with a
+power of two of equal groups, its founding groups, and `groups` below is always their number. `ranges` gives the groups
+as they are after splits. A worker's share depends only on the numbers of founding groups and of workers: whole founding
+groups if there are enough of them, and equal parts otherwise. Groups are split at the bounds of such parts, so no group
+ever spans two workers.
 """
 
+from bisect import bisect_right
 from collections.abc import Mapping
+from functools import cache
 from itertools import pairwise
 
-from nodedb_node.ids import Group, VShard, Worker
+from nodedb_node.ids import Group, Worker
 
 VSHARDS = 1024
 GROUPS_MIN = 8
@@ -34,21 +37,25 @@ def group_of_vshard(vshard: int, groups: int) -> Group:
     return Group(vshard * groups // VSHARDS)
 
 
-def worker_of_group(group: int, groups: int, workers: int) -> Worker:
-    """By the group's first vShard."""
-    return Worker(vshards_of_group(group, groups)[0] * workers // VSHARDS)
+@cache
+def bounds(groups: int, workers: int) -> tuple[int, ...]:
+    """The first vShard of each worker."""
+    units = groups if workers <= groups else VSHARDS
+    return tuple(-(-worker * units // workers) * (VSHARDS // units) for worker in range(workers))
 
 
 def worker_of_vshard(vshard: int, groups: int, workers: int) -> Worker:
-    return worker_of_group(group_of_vshard(vshard, groups), groups, workers)
+    return Worker(bisect_right(bounds(groups, workers), vshard) - 1)
 
 
-def groups_of_worker(worker: int, groups: int, workers: int) -> list[Group]:
-    return [Group(group) for group in range(groups) if worker_of_group(group, groups, workers) == worker]
+def vshards_of_worker(worker: int, groups: int, workers: int) -> range:
+    return range(*(*bounds(groups, workers), VSHARDS)[worker : worker + 2])
 
 
-def vshards_of_worker(worker: int, groups: int, workers: int) -> list[VShard]:
-    return [VShard(v) for group in groups_of_worker(worker, groups, workers) for v in vshards_of_group(group, groups)]
+def groups_of_worker(worker: int, groups: int, workers: int, splits: Mapping[int, int]) -> dict[Group, range]:
+    """The worker's groups after these splits, with their vShards."""
+    own = vshards_of_worker(worker, groups, workers)
+    return {group: run for group, run in ranges(groups, splits).items() if run.start in own}
 
 
 def ranges(groups: int, splits: Mapping[int, int]) -> dict[Group, range]:

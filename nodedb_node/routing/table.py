@@ -12,8 +12,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from nodedb_node.ids import Group, VShard, Worker
-from nodedb_node.membership.cluster import node_of
-from nodedb_node.routing.partition import VSHARDS, group_of_vshard, worker_of_group
+from nodedb_node.membership.cluster import node_of, worker_of
+from nodedb_node.routing.partition import VSHARDS, group_of_vshard, worker_of_vshard
 
 SLOTS = 16384
 SLOTS_PER_VSHARD = SLOTS // VSHARDS
@@ -22,7 +22,7 @@ NOWHERE = 0
 
 
 class Leader(Struct, frozen=True, gc=False):
-    """The leadership of a group, as far as it is known; member 0 = nobody leads."""
+    """The leadership of a group, as far as it is known. `member` is the leader's lane; 0 = nobody leads."""
 
     term: int
     member: int
@@ -60,9 +60,8 @@ def one_node(groups: int, workers: int) -> list[Route]:
     """The table of a node that serves everything itself."""
     routes = []
     for vshard in range(VSHARDS):
-        group = group_of_vshard(vshard, groups)
-        worker = worker_of_group(group, groups, workers)
-        routes.append(Route(group, ALONE, worker, 1, here=worker + 1))
+        worker = worker_of_vshard(vshard, groups, workers)
+        routes.append(Route(group_of_vshard(vshard, groups), ALONE, worker, 1, here=worker + 1))
     return routes
 
 
@@ -83,9 +82,9 @@ def led(now: Sequence[Route], leaders: Mapping[int, Leader]) -> list[Route]:
         elif not leader.member:
             rows.append(Route(row.group, row.node, row.worker, row.epoch, serving=False, here=row.here))
         else:
-            node = node_of(leader.member)
-            epoch = row.epoch if row.node == node else max(row.epoch, leader.term)
-            rows.append(Route(row.group, node, row.worker, epoch, here=row.here))
+            node, worker = node_of(leader.member), Worker(worker_of(leader.member))
+            epoch = row.epoch if (row.node, row.worker) == (node, worker) else max(row.epoch, leader.term)
+            rows.append(Route(row.group, node, worker, epoch, here=row.here))
     return rows
 
 

@@ -5,17 +5,18 @@ of a cluster differ only in which member is `myself`. Values are plain (dict, li
 frontend's part, and so is knowing which member accepted the connection.
 
 A worker leads some groups and follows in others; a cluster node is a master or a replica, and clients remember it as
-one of them. So who leads anything is a master and nobody's replica; who leads nothing is a replica of one master, whose
-groups it has all.
+one of them. So who leads anything is a master and nobody's replica; who leads nothing is a replica of one master, which
+leads most of its vShards.
 """
 
 import hashlib
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from itertools import pairwise
 
 from msgspec import Struct
 
-from nodedb_node.routing.table import NOWHERE, SLOTS, SLOTS_PER_VSHARD, Route, slot_ranges
+from nodedb_node.routing.table import SLOTS, SLOTS_PER_VSHARD, Route, slot_ranges
 from nodedb_node.spelling import is_address
 
 MAPPED = "::ffff:"
@@ -25,13 +26,14 @@ Role = list[Value]  # master or slave, and what Redis says behind it
 
 
 class Place(Struct, frozen=True):
-    """A node as clients reach it; `ports` and `up` by worker."""
+    """A node as clients reach it; `ports`, `up` and `bounds` (the first vShards) are by worker."""
 
     number: int
     node_id: str
     host: str
     ports: Sequence[int]
     up: Sequence[bool]  # the worker's process serves now
+    bounds: Sequence[int]
 
 
 class Member(Struct, frozen=True):
@@ -48,6 +50,7 @@ class Member(Struct, frozen=True):
     master: str = ""  # the id of the member it is a replica of; "" = of none
     lost: int = 0  # how many of its slots nobody leads now
     worker: int = 0
+    vshards: range = range(0)  # of which it can have copies
 
 
 def member_id(node_id: str, worker: int) -> str:
@@ -67,8 +70,9 @@ def host_for(announce: str, local_address: str) -> str:
 def members(places: Sequence[Place], routes: Sequence[Route], tls: bool = False) -> list[Member]:
     """Every worker of these nodes, in order."""
     found = []
-    masters = _masters(places, routes)
+    ids = {place.number: place.node_id for place in places}
     for place in places:
+        runs = [range(*pair) for pair in pairwise((*place.bounds, len(routes)))]
         for worker, (port, up) in enumerate(zip(place.ports, place.up, strict=True)):
             own = [route for route in routes if (route.node, route.worker) == (place.number, worker)]
             found.append(
@@ -81,23 +85,22 @@ def members(places: Sequence[Place], routes: Sequence[Route], tls: bool = False)
                     epoch=max((route.epoch for route in own), default=0),
                     up=up,
                     tls=tls,
-                    master="" if own else masters.get(worker, ""),
+                    master="" if own else _master(ids, routes[runs[worker].start : runs[worker].stop]),
                     lost=SLOTS_PER_VSHARD * sum(not route.serving for route in own),
                     worker=worker,
+                    vshards=runs[worker],
                 )
             )
     return found
 
 
-def _masters(places: Sequence[Place], routes: Sequence[Route]) -> dict[int, str]:
-    """By worker the member that leads most of the groups that workers of this number have on every node."""
-    ids = {place.number: place.node_id for place in places}
-    counts: dict[int, Counter[tuple[int, int]]] = {}
-    for route in routes:
-        if route.here and route.node != NOWHERE:
-            counts.setdefault(route.here - 1, Counter())[route.node, route.worker] += 1
-    chosen = {worker: max(sorted(count), key=count.__getitem__) for worker, count in counts.items()}
-    return {worker: member_id(ids[node], of_node) for worker, (node, of_node) in chosen.items() if node in ids}
+def _master(ids: Mapping[int, str], routes: Sequence[Route]) -> str:
+    """The id of the member that leads most of these vShards; "" if nobody does. ids: of the nodes, by number."""
+    count = Counter((route.node, route.worker) for route in routes if route.node in ids)
+    if not count:
+        return ""
+    node, worker = max(sorted(count), key=count.__getitem__)
+    return member_id(ids[node], worker)
 
 
 def replicas(members: Sequence[Member], master: Member) -> list[Member]:
@@ -126,13 +129,19 @@ def slots(members: Sequence[Member]) -> Value:
 
 def slots_read_anywhere(members: Sequence[Member]) -> Value:
     """CLUSTER SLOTS where clients may read from followers: beside each range all workers that have copies, which are
-    those of the master's number.
+    those whose vShards include it.
 
     Each master stands first in a row without others: redis-py takes a node for what it was called first."""
     rows: list[tuple[int, int, list[Member]]] = []
-    ranges = [(first, last, master) for master in members for first, last in master.slots]
+    cuts = sorted({member.vshards.start * SLOTS_PER_VSHARD for member in members})
+    ranges = [
+        (start, stop - 1, master)
+        for master in members
+        for first, last in master.slots
+        for start, stop in pairwise([first, *(cut for cut in cuts if first < cut <= last), last + 1])
+    ]
     for first, last, master in sorted(ranges, key=lambda row: row[0]):
-        copies = [one for one in members if one.worker == master.worker and one is not master and one.up]
+        copies = [one for one in members if first // SLOTS_PER_VSHARD in one.vshards and one is not master and one.up]
         if all(known is not master for _, _, (known, *_) in rows):
             rows.insert(0, (first, first, [master]))
             first += 1

@@ -29,10 +29,11 @@ def go_alone(config: Config, path: str, cluster: Cluster, places: Sequence[int] 
     try:
         own = cluster.node(cluster.number_of(data.node.node_id))
         numbers = max(cluster.numbers, *(node.number for node in cluster.nodes))
-        alone = replace(cluster, nodes=(replace(own, intent=Intent.MEMBER),), numbers=numbers, gathering=())
+        own = replace(own, intent=Intent.MEMBER, worker_count=data.layout.workers, wanted_workers=0)
+        alone = replace(cluster, nodes=(own,), numbers=numbers, gathering=())
         alone = table.fitted(replace(alone, epoch=cluster.epoch + 1, pinned=(), undone=(), paused=False), 0)
         alone = replace(alone, recoveries=cluster.recoveries + 1)
-        redistribute(config, data, cluster.workers, forsakes_others=True, places=places)
+        redistribute(config, data, data.layout.workers, forsakes_others=True, places=places)
         write_cluster(path, alone)
         data.remove_others()
     finally:

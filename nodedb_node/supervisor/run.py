@@ -12,10 +12,10 @@ import signal
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from typing import Any
 
-import msgspec
+from msgspec.structs import replace
 
 from nodedb_node import log
 from nodedb_node.config import Config, CpuSection, clashes
@@ -28,7 +28,7 @@ from nodedb_node.host.ports import Reservation
 from nodedb_node.host.system import read_text
 from nodedb_node.ids import Process, process_name
 from nodedb_node.membership.cluster import Cluster
-from nodedb_node.routing.table import one_node, unled
+from nodedb_node.routing.table import after_splits, one_node, unled
 from nodedb_node.spelling import is_address
 from nodedb_node.supervisor.notify import Notifier
 from nodedb_node.supervisor.shared import Shared
@@ -59,31 +59,63 @@ def run(config: Config, started_us: int) -> int:
     if missing := extras.missing(config):
         raise StartError(Exit.CONFIG, f"{missing.problem}; {missing.advice}")
     descriptors.raise_limit()
+    while (code := _run_once(config, started_us)) is None:
+        started_us = now_us()
+    return code
+
+
+def _run_once(config: Config, started_us: int) -> int | None:
+    """Returns the exit code, or None if the node has stopped in order to start again."""
     plan = _plan(config.cpu)
     data = open_data_dir(config.node.data_dir, plan.workers)
     try:
+        failed = 0
         if data.cluster is not None:
-            plan = _plan(as_founded(config.cpu, data.cluster))
+            plan, failed = _members_plan(config, data, data.cluster)
         elif plan.workers > data.layout.groups:
             plan = _plan(at_most(config.cpu, plan.workers, data))
-        for line in clashes(config, plan.workers):
-            raise StartError(Exit.CONFIG, line)
-        if plan.allowed:
-            os.sched_setaffinity(0, plan.allowed)  # children inherit it, pinned or not
-        # Before the rows are moved: a start in vain moves none.
-        reservation = Reservation(config, plan.workers, data.killed)
-        data.serves_at(reservation.ports.http_host, reservation.ports.http)
-        try:
-            if data.cluster is not None:
-                check_reachable(data.cluster, data.node.node_id, reservation.ports.peers_host)
-            if data.layout.workers != plan.workers:
-                redistribute(config, data, plan.workers)
-            data.remove_others()
-            return Supervisor(config, plan, data, reservation, started_us).run()
-        finally:
-            reservation.close()
+        with closing(_prepare(config, plan, data)) as reservation:
+            if plan.allowed:
+                os.sched_setaffinity(0, plan.allowed)  # children inherit it, pinned or not
+            return Supervisor(config, plan, data, reservation, started_us, failed).run()
     finally:
         data.close()
+
+
+def _prepare(config: Config, plan: pinplan.Plan, data: DataDir) -> Reservation:
+    """Takes the ports and then brings the rows into the plan's layout, so that a start in vain moves none."""
+    for line in clashes(config, plan.workers):
+        raise StartError(Exit.CONFIG, line)
+    reservation = Reservation(config, plan.workers, data.killed)
+    with ExitStack() as undo:
+        undo.callback(reservation.close)
+        data.serves_at(reservation.ports.http_host, reservation.ports.http)
+        if data.cluster is not None:
+            check_reachable(data.cluster, data.node.node_id, reservation.ports.peers_host)
+        if data.layout.workers != plan.workers:
+            redistribute(config, data, plan.workers)
+        data.remove_others()
+        undo.pop_all()
+    return reservation
+
+
+def _members_plan(config: Config, data: DataDir, cluster: Cluster) -> tuple[pinplan.Plan, int]:
+    """A member has the workers that its cluster knows of, or that `node workers` has asked for. If it cannot change
+    to that number it keeps its old one, and the second result is the number that failed."""
+    node, failed = cluster.node(cluster.number_of(data.node.node_id)), 0
+    if node.wanted_workers not in (0, data.layout.workers):
+        try:
+            _prepare(config, _plan(replace(config.cpu, workers=node.wanted_workers)), data).close()
+        except StartError as error:
+            failed = node.wanted_workers
+            log.error("this node keeps its number of workers", workers=data.layout.workers, wanted=failed, why=error)
+    workers, named = data.layout.workers, config.cpu.workers
+    if named not in ("auto", workers) and not node.wanted_workers:
+        advice = f"start without --workers, and then run nodedb-node node workers {node.number} {named}"
+        raise StartError(Exit.CONFIG, f"this member of a cluster has {workers} workers, not {named}; {advice}")
+    if named not in ("auto", workers):
+        log.warning("nodedb-node node workers overrides --workers: remove that option", workers=workers, named=named)
+    return _plan(replace(config.cpu, workers=workers)), failed
 
 
 def redistribute(
@@ -97,7 +129,7 @@ def redistribute(
         data,
         to_workers=workers,
         to_layout_dir=directory,
-        cluster=data.cluster if forsakes_others else None,
+        cluster=data.cluster,
         forsakes_others=forsakes_others,
         places=list(places),
     )
@@ -166,15 +198,7 @@ def at_most(cpu: CpuSection, workers: int, data: DataDir) -> CpuSection:
     log.warning(
         "using fewer workers than cores, because the data directory has too few groups", groups=groups, cores=workers
     )
-    return msgspec.structs.replace(cpu, workers=groups)
-
-
-def as_founded(cpu: CpuSection, cluster: Cluster) -> CpuSection:
-    """A group's members are workers of the same number on every node: none may have more or fewer."""
-    if cpu.workers not in ("auto", cluster.workers):
-        line = f"every node of this cluster has {cluster.workers} workers, not {cpu.workers}"
-        raise StartError(Exit.CONFIG, f"{line}; start with --workers {cluster.workers}, or without the option")
-    return msgspec.structs.replace(cpu, workers=cluster.workers)
+    return replace(cpu, workers=groups)
 
 
 def check_reachable(cluster: Cluster, node_id: str, peers_host: str) -> None:
@@ -208,15 +232,15 @@ class Supervisor:
     """One run of the node."""
 
     def __init__(
-        self, config: Config, plan: pinplan.Plan, data: DataDir, reservation: Reservation, started_us: int
+        self, config: Config, plan: pinplan.Plan, data: DataDir, reservation: Reservation, started_us: int, failed: int
     ) -> None:
+        """failed: see Boot.failed_workers."""
+        self.restarts = False
         self.started_us = started_us
         self.plan = plan
         self.lane_fds = [lane.fileno() for lane in reservation.lanes]
         self.watch = Watch(plan.workers + 1, config.supervise)
         self.shared = Shared(plan.workers + 1, config.ring.bytes)
-        table = one_node if data.cluster is None else unled
-        self.shared.publish_routes(table(data.layout.groups, plan.workers))
         self.notifier = Notifier()
         self.pids: dict[int, int] = {}  # pid -> process, of those that run
         self.killed: set[int] = set()  # of these: a disk that hangs may keep one from ending for as long as it does
@@ -249,9 +273,13 @@ class Supervisor:
             config=config,
             cluster=data.cluster,
             node_folders=data.node.folders,
+            failed_workers=failed,
         )
+        table = one_node if data.cluster is None else unled
+        self.shared.publish_routes(after_splits(table(data.layout.groups, plan.workers), self.boot.bound_splits))
 
-    def run(self) -> int:
+    def run(self) -> int | None:
+        """Returns the exit code, or None if the node is to start again."""
         with self._signals():
             poll = select.poll()
             poll.register(self.wake_read, select.POLLIN)
@@ -267,13 +295,21 @@ class Supervisor:
                     self._look(now_us())
             finally:
                 self._kill(list(self.pids.values()), "the supervisor ends")
+        if self.restarts and not self.watch.give_up:
+            self._close()
+            return None
         log.info("stopped", code=self.watch.give_up or 0)
         return self.watch.give_up or 0
+
+    def _close(self) -> None:
+        self.shared.close()
+        for descriptor in (self.status_read, self.status_write, self.wake_read, self.wake_write):
+            os.close(descriptor)
 
     @contextmanager
     def _signals(self) -> Iterator[None]:
         """Signals arrive as bytes in a pipe; nothing happens inside a handler."""
-        wanted = (*STOP_SIGNALS, signal.SIGCHLD, signal.SIGHUP)
+        wanted = (*STOP_SIGNALS, signal.SIGCHLD, signal.SIGHUP, signal.SIGUSR1)
         before = {number: signal.signal(number, lambda *_: None) for number in wanted}
         previous = signal.set_wakeup_fd(self.wake_write, warn_on_full_buffer=False)
         try:
@@ -347,11 +383,17 @@ class Supervisor:
         for number in numbers:
             if number in STOP_SIGNALS:
                 self._on_stop_signal(number)
+            elif number == signal.SIGUSR1 and not self.watch.stopping:  # from control
+                log.info("restarting, for another number of workers")
+                self.restarts = True
+                self._stop()
             elif number == signal.SIGHUP:
                 log.info("nothing to do: certificates are reloaded automatically when their files change")
 
     def _on_stop_signal(self, number: int) -> None:
-        if self.watch.stopping:
+        if self.restarts:
+            self.restarts = False
+        elif self.watch.stopping:
             self._kill(list(self.pids.values()), "second signal")
         else:
             log.info("stopping", signal=signal.Signals(number).name)
@@ -359,7 +401,7 @@ class Supervisor:
 
     def _stop(self) -> None:
         """Children drain at the same time: they stop accepting, answer what is pending, sync, exit."""
-        self.notifier.tell("STOPPING=1")
+        self.notifier.tell("RELOADING=1" if self.restarts else "STOPPING=1")
         self.watch.stop(now_us())
         for pid in self.pids:
             os.kill(pid, signal.SIGTERM)
@@ -417,6 +459,6 @@ def placement(plan: pinplan.Plan) -> dict[str, object]:
 
 def replace_boot(boot: Boot, role: str, process: int, generation: int, lane_fd: int) -> Boot:
     """The same node, told to another process or life."""
-    return msgspec.structs.replace(
+    return replace(
         boot, role=role, process=process, generation=generation, lane_fd=lane_fd, spawned_us=now_us()
     )

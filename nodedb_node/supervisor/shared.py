@@ -32,6 +32,15 @@ class Shared:
         self.door = [end.fileno() for end in self._door]
         self.boards = [os.memfd_create("board", os.MFD_CLOEXEC) for _ in range(processes)]
 
+    def close(self) -> None:
+        """For a supervisor that goes on with another number of processes."""
+        self._metrics.clear()
+        self.memory.unmap()
+        for end in self._door:
+            end.close()
+        for descriptor in (self.fd, *self.bells, *self.boards):
+            os.close(descriptor)
+
     def publish_routes(self, routes: Sequence[Route]) -> None:
         """Before the first child starts; from then on the routing page is control's."""
         page.write(self.memory, routes)

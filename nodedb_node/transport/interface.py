@@ -11,13 +11,16 @@ the session ended in between (on_peer tells). A call ends exactly once. Encrypti
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from msgspec import Struct
 
 from nodedb_node.ids import NodeId, Process
 from nodedb_node.rpc.frame import Kind
 from nodedb_node.rpc.status import AnyStatus
+
+if TYPE_CHECKING:
+    from nodedb_node.transport.lane import LaneStatus
 
 
 class Message(Struct, frozen=True, gc=False):
@@ -151,6 +154,12 @@ class Transport(Protocol):
 
     def meet(self, peer: NodeId, lane: Process, address: Address) -> None:
         """Know where a lane is, and stay connected to it from now on. Again with another address: moves there."""
+
+    def part(self, peer: NodeId, lane: Process) -> None:
+        """Undoes `meet`. The peer may dial again."""
+
+    def lanes(self) -> list[LaneStatus]:
+        """The state of every lane that was met, or that has dialled here."""
 
     def forget(self, peer: NodeId) -> None:
         """End the sessions with a peer and refuse to send to it."""

@@ -169,8 +169,7 @@ class NodeLane:
         boot = self._boot
         if boot.role != "worker" or not 0 <= vshard < 1024:
             return None
-        first, last = (1024 * n // boot.workers for n in (boot.worker, boot.worker + 1))
-        return 1 if first <= vshard < last else None
+        return 1 if vshard in boot.vshards else None
 
     def _on_peer(self, event: Any) -> None:
         self._stale = True

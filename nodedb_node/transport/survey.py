@@ -84,11 +84,10 @@ class Survey:
             self._endpoint.close()
 
     def _lanes(self) -> list[tuple[Node, Process, Address]]:
-        workers = range(self._cluster.workers)
         return [
             (node, Process(worker + 1), Address(node.host, node.peer_workers + worker))
             for node in self._cluster.nodes
-            for worker in workers
+            for worker in range(self._cluster.workers_of(node))
         ]
 
     async def _ask_all(self) -> list[Hashes | str]:
@@ -97,7 +96,7 @@ class Survey:
 
     async def _ask(self, node: Node) -> Hashes | str:
         found: Hashes = {}
-        for worker in range(self._cluster.workers):
+        for worker in range(self._cluster.workers_of(node)):
             lane = NodeId(node.node_id), Process(worker + 1)
             if lane not in self._up:
                 return next((row.last_failure for row in self._hub.lanes() if (row.peer, row.lane) == lane), "")

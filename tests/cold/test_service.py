@@ -50,7 +50,7 @@ def cold_of(monkeypatch: pytest.MonkeyPatch, engine: Any, objects: Any, deadline
     monkeypatch.setattr(service, "RETRY_S", 0.01)
     series = SimpleNamespace(cold_url="file:///x", cold_after_s=30 * 86_400, cold_keep_s=0, cold_memory_bytes_max=0)
     config = SimpleNamespace(series=series, clients=SimpleNamespace(deadline_ms=deadline_ms))
-    boot = SimpleNamespace(config=config, worker=0, workers=1, groups=8, cluster=None, folders=("c",))
+    boot = SimpleNamespace(config=config, worker=0, workers=1, vshards=range(1024), cluster=None, folders=("c",))
 
     async def call(*_: Any) -> bytes:
         return b":1\r\n"

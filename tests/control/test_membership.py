@@ -37,7 +37,7 @@ def test_copies_for_backups_stay_until_the_last_one_has_ended(tmp_path: Path, mo
     nodes = tuple(Node(n, f"{n:040x}", "h", 1, 2, 3, 4) for n in range(1, 5))
     cluster = Cluster("c" * 32, 8, 1, nodes, 4, level=levels.OWN)
     documents = Documents(cluster)
-    boot: Any = SimpleNamespace(cluster=cluster, node_id=nodes[1].node_id, data_dir=str(tmp_path))
+    boot: Any = SimpleNamespace(cluster=cluster, node_id=nodes[1].node_id, data_dir=str(tmp_path), generation=2)
     users: Any = SimpleNamespace(documents=documents, tell_cluster=lambda _: None)
     places: Any = SimpleNamespace(applied=lambda known: known, follow=lambda *_: None)
     found = Membership(boot, users, places)

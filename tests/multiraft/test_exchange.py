@@ -9,6 +9,7 @@ from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.multiraft import wire
 from nodedb_node.multiraft.exchange import Exchange
 from nodedb_node.multiraft.messages import Turn
+from nodedb_node.multiraft.names import Names
 from nodedb_node.multiraft.service import Service
 from nodedb_node.raft.messages import LEADER, AppendEntries, ReplicaId
 from nodedb_node.rpc.frame import Kind
@@ -105,7 +106,7 @@ def test_the_newest_word_of_a_leader_counts(
     known: tuple[int, int], removed: bool, told: tuple[int, int], leader: tuple[int, int]
 ) -> None:
     raft = SimpleNamespace(term=known[0], leader=known[1], removed=removed)
-    multi = SimpleNamespace(node=NodeNumber(2), groups=tuple, glance=lambda _: raft)
+    multi = SimpleNamespace(node=NodeNumber(2), names=Names(NodeNumber(1)), groups=tuple, glance=lambda _: raft)
     service = Service(multi, lambda *_: None)
     service.add(GROUP)
     service.led_by(GROUP, told[0], NodeNumber(told[1]))
@@ -119,7 +120,7 @@ def test_a_new_leader_s_lease_is_told_as_soon_as_there_is_one() -> None:
         term=4, leader=NodeNumber(2), removed=False, role=LEADER, transfer_to=0, lease_until_us=lambda now_us: lease[0]
     )
     served: list[tuple[int, ...]] = []
-    multi = SimpleNamespace(node=NodeNumber(2), groups=tuple, glance=lambda _: raft)
+    multi = SimpleNamespace(node=NodeNumber(2), names=Names(NodeNumber(1)), groups=tuple, glance=lambda _: raft)
     service = Service(multi, lambda *row: served.append(row))
     service.add(GROUP)
     for lease[0] in (0, 0, 700, 800):

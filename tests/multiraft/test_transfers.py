@@ -4,6 +4,7 @@ import msgspec
 
 from nodedb_node.host.boot import LIVES_BITS, STARTS_BITS
 from nodedb_node.ids import GroupId, NodeNumber
+from nodedb_node.multiraft.names import Names
 from nodedb_node.multiraft.snapshot.limits import SnapshotLimits
 from nodedb_node.multiraft.snapshot.messages import Manifest, Offer, Reason
 from nodedb_node.multiraft.snapshot.sender import Finished, Send
@@ -17,7 +18,8 @@ OFFER = InstallSnapshot(GroupId(1), NodeNumber(2), FOUNDER, NodeNumber(1), FOUND
 
 
 def transfers(generation: int = 1) -> Transfers:
-    return Transfers(SnapshotLimits(), generation, {}, lambda group: None, lambda group, index: None, 0)
+    names = Names(NodeNumber(1))
+    return Transfers(SnapshotLimits(), generation, {}, lambda group: None, lambda group, index: None, 0, names)
 
 
 def test_a_life_s_transfers_have_numbers_of_their_own_that_can_be_sent() -> None:

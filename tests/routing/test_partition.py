@@ -39,7 +39,7 @@ def test_every_vshard_has_one_group_and_one_worker(groups: int, workers: int) ->
 @settings(max_examples=20, deadline=None)
 @given(st.integers(1, 256))
 def test_with_its_own_default_every_worker_has_work(workers: int) -> None:
-    assert all(groups_of_worker(worker, default_groups(workers), workers) for worker in range(workers))
+    assert all(groups_of_worker(worker, default_groups(workers), workers, {}) for worker in range(workers))
 
 
 @settings(max_examples=20, deadline=None)

@@ -10,7 +10,7 @@ from redis.cluster import ClusterNode
 
 from nodedb_node.membership.cluster import WORKERS_MAX
 from nodedb_node.routing import view
-from nodedb_node.routing.partition import default_groups
+from nodedb_node.routing.partition import bounds, default_groups
 from nodedb_node.routing.table import ALONE, SLOTS, Leader, led, one_node, unled
 
 NODE_ID = "0123456789abcdef0123456789abcdef01234567"
@@ -21,9 +21,10 @@ def member(node: int, worker: int) -> int:
 
 
 def members(workers: int, host: str = "10.0.0.7", down: int = -1) -> list[view.Member]:
-    routes = one_node(default_groups(workers), workers)
+    groups, ports = default_groups(workers), range(7000, 7000 + workers)
+    routes = one_node(groups, workers)
     up = [worker != down for worker in range(workers)]
-    return view.members([view.Place(ALONE, NODE_ID, host, [7000 + worker for worker in range(workers)], up)], routes)
+    return view.members([view.Place(ALONE, NODE_ID, host, ports, up, bounds(groups, workers))], routes)
 
 
 def by_slots(workers: int) -> dict[str, Any]:
@@ -106,17 +107,17 @@ def test_ids_are_stable_and_distinct() -> None:
 
 
 def test_a_worker_without_slots_is_in_nodes_and_shards_only() -> None:
-    rows = view.members([view.Place(ALONE, NODE_ID, "h", range(1, 17), [True] * 16)], one_node(8, 16))
+    rows = view.members([view.Place(ALONE, NODE_ID, "h", range(1, 17), [True] * 16, bounds(8, 16))], one_node(8, 8))
     idle = [m for m in rows if not m.slots]
     assert len(idle) == 8
     assert len(parse_cluster_nodes(view.nodes(rows, idle[0].id))) == 16
-    assert len(view.slots(rows)) == 8
-    assert len(view.shards(rows)) == 16
+    assert {row[2][1] for row in view.slots(rows)} == set(range(1, 9))
+    assert sum(len(shard["nodes"]) for shard in view.shards(rows)) == 16
 
 
 def three_nodes(leaders: dict[int, Leader], down: int = 0) -> list[view.Member]:
     """Three nodes of two workers; each worker has four groups."""
-    places = [view.Place(n, f"{n:040x}", f"10.0.0.{n}", [7000, 7001], [n != down] * 2) for n in (1, 2, 3)]
+    places = [view.Place(n, f"{n:040x}", f"10.0.0.{n}", [7000, 7001], [n != down] * 2, (0, 512)) for n in (1, 2, 3)]
     return view.members(places, led(unled(8, 2), leaders))
 
 
@@ -177,7 +178,8 @@ def test_a_group_without_a_leader_keeps_its_place_and_the_cluster_is_not_ok() ->
     leaders = {group: Leader(1, member(1, group // 4)) for group in range(8)}
     assert "cluster_state:ok" in view.info(three_nodes(leaders), "")
     rows = view.members(
-        [view.Place(1, NODE_ID, "h", [1, 2], [True, True])], led(led(unled(8, 2), leaders), {3: Leader(1, 0)})
+        [view.Place(1, NODE_ID, "h", [1, 2], [True, True], (0, 512))],
+        led(led(unled(8, 2), leaders), {3: Leader(1, 0)})
     )
     info = parse_cluster_info(view.info(rows, rows[0].id).encode())
     assert (info["cluster_state"], info["cluster_slots_assigned"]) == ("fail", str(SLOTS))

@@ -214,7 +214,7 @@ RAFT_MUTATIONS: dict[str, Mutation] = {
     "no-check-quorum": Mutation(
         "a leader that nobody answers does not notice",
         ("network", "stale"),
-        (("nodedb_node.multiraft.core", "self._rafts[group].lane_lost(now_us, peer)", "pass"),),
+        ((MULTI, "self._rafts[group].lane_lost(now_us, self.names.member(group, peer))", "pass"),),
     ),
     "lease-without-contact": Mutation(
         "a leader reads under a lease that no majority gave",
@@ -343,12 +343,22 @@ def build(mutation: Mutation, directory: Path) -> Path | None:
     return build_objects.link(["gcc", "-shared"], objects, build_objects.LIBRARIES, directory / "_native.abi3.so")
 
 
+def failing(scenarios: str, directory: str) -> str:
+    """Runs these tests in this process; says so if one fails."""
+    import pytest
+
+    code = pytest.main(["-qx", "--tb=no", "-p", "no:cacheprovider", "--basetemp", f"{directory}/tests", scenarios])
+    return f"{scenarios} fails" if code == pytest.ExitCode.TESTS_FAILED else ""
+
+
 def hunt(name: str, seconds: float, seed: int) -> str:
     """In a process of its own: load the product with this bug and look for it; what was found, or nothing."""
     mutation = MUTATIONS[name]
     with tempfile.TemporaryDirectory(prefix="nodedb-mutation-") as directory:
         sys.meta_path.insert(0, Finder(mutation, build(mutation, Path(directory))))
         importlib.import_module(NATIVE)
+        if mutation.scenarios:
+            return failing(mutation.scenarios, directory)
     from tests.sim import spec as specs
     from tests.sim.run import run
     from tests.sim.swarm import varied

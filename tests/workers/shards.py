@@ -66,6 +66,7 @@ class Shard:
         self.engine.rings(self.rings.handle, self.page.handle)
         self.engine.member(self.member)
         self.log = recovery.open_log(boot, self.store, self.engine, shards.now, None)
+        self.log.follow(CLUSTER)
         self.log.connect(self)
         self.children = self.log.children
         self.turns = Turns(self.engine, self.log, Hlc(), self, shards.now, lambda: shards.now() // 1000, lambda: 1)

@@ -9,7 +9,7 @@ from nodedb_node.routing import view
 from nodedb_node.routing.table import Leader, led, unled
 from workers.frontend.handlers.server import HANDLERS
 
-PLACE = view.Place(1, "a" * 40, "10.0.0.1", [7000], [True])
+PLACE = view.Place(1, "a" * 40, "10.0.0.1", [7000], [True], [0])
 
 
 def asked(verb: str, groups: range, is_new: bool) -> bytes:

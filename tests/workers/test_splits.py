@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.workers.shards import Shard, Shards, vshard_of
+from nodedb_node.raft.messages import ConfigChange
+from tests.workers.shards import NODES, Shard, Shards, vshard_of
 
 KEYS = [key for key in (b"k%d" % i for i in range(120)) if vshard_of(key) < 512]  # of group 0
 CHILD, FIRST = 2, 256
@@ -79,6 +80,55 @@ def test_pipelines_keep_their_order_across_a_split(three: Shards) -> None:
         three.step()
     assert three.replies(follower, tokens) == [b":%d\r\n" % count for count in (1, 2, 3, 4) for _ in KEYS]
     assert three.leader(CHILD) is three[1]
+
+
+def test_splits_and_changes_of_members_exclude_each_other(three: Shards) -> None:
+    log, fourth = three.leader(0).log, (NODES[3].member(0),)
+    assert log.change(0, ConfigChange(add_learners=fourth)) is None
+    three[1].finish_appends()
+    assert not log.split(CHILD, FIRST)
+    three.split(0, CHILD, FIRST)
+    assert "splitting" in str(log.change(0, ConfigChange(remove=fourth)))
+
+
+def test_the_child_needs_no_election_timeout(three: Shards) -> None:
+    """The others get the request for their votes before they hear that the split is committed."""
+    three[1].log._multi.announce_commit = lambda group: None
+    three.tells_splits = False
+    three.split(0, CHILD, FIRST)
+    three.until(lambda: CHILD in three[1].log.groups, "the leader applies the split")
+    three.step()
+    key = next(key for key in KEYS if vshard_of(key) < FIRST)
+    three.replies(three[1], [three[1].ask(b"incr", key)])
+    three.until(lambda: CHILD in three[2].log.groups, "a member applies the split")
+    three.step()
+    assert three[1].leads(CHILD)
+
+
+def outsider(three: Shards) -> Shard:
+    """A node without replicas, which knows the leader of group 0 but not that the group has split."""
+    three.tells_splits = False
+    new = three.start(4)
+    increment(three, new, 1)
+    three.split(0, CHILD, FIRST)
+    three.leader(CHILD)
+    return new
+
+
+def test_a_member_that_has_not_heard_of_a_split_flushes_nothing(three: Shards) -> None:
+    new = outsider(three)
+    flush = new.ask(b"nd.flush", vshard=512 << 16)
+    three.step()
+    three.tells_splits = True
+    assert three.replies(new, [flush]) == [b"-SPLIT 256\r\n"]
+
+
+def test_a_sender_waits_for_what_it_sent_before_a_split(three: Shards) -> None:
+    new, key = outsider(three), next(key for key in KEYS if vshard_of(key) < FIRST)
+    first = new.ask(b"incr", key)
+    new.tick()
+    new.log.hear_splits([(CHILD, FIRST)])
+    assert three.replies(new, [first, new.ask(b"incr", key)]) == [b":2\r\n", b":3\r\n"]
 
 
 def test_all_members_crash_before_a_checkpoint_has_the_split(three: Shards) -> None:

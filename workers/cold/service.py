@@ -17,7 +17,6 @@ from nodedb_node.errors import Kind
 from nodedb_node.membership import levels
 from nodedb_node.native.cold import ColdEngine
 from nodedb_node.native.engine import Engine
-from nodedb_node.routing.partition import vshards_of_worker
 from workers.cold import records
 from workers.cold.cleanup import tidy
 from workers.cold.inherited import adopt, fetch_inherited
@@ -168,7 +167,7 @@ class Cold:
             tidies = began >= self._tidy_at
             self._tidy_at += TIDY_S * tidies
             self._needed = {key: until for key, until in self._needed.items() if until > began}
-            for vshard in vshards_of_worker(int(boot.worker), boot.groups, boot.workers):
+            for vshard in boot.vshards:
                 await self._move_vshard(vshard, tidies)
             await asyncio.sleep(max(1.0, self._round_s - (time.monotonic() - began)))
 

@@ -1,6 +1,6 @@
 """Serves the requests between workers whose reply takes time: those for an engine, and news of a shared document.
 
-A request for another node's share is relayed to the worker with the same number there. Invariant: every request gets
+A request for another node's share is relayed to the worker that leads it there. Invariant: every request gets
 exactly one reply. World file: it waits.
 """
 
@@ -36,9 +36,9 @@ class Asks(Protocol):
 
 
 class Reach(Protocol):
-    """The same worker on other nodes."""
+    """The workers of other nodes that share vShards with this one."""
 
-    async def ask(self, node: int, type_: Type, body: bytes, deadline_ms: int) -> bytes: ...
+    async def ask(self, node: int, worker: int, type_: Type, body: bytes, deadline_ms: int) -> bytes: ...
 
 
 class Host(Protocol):
@@ -68,7 +68,7 @@ class Relay:
         self._begin(self._said(question), reply)
 
     def on_lane(self, arrival: Arrival, reply: Callable[[bytes], None]) -> None:
-        """Answers the question of the same worker on another node."""
+        """Answers the question of a worker on another node."""
         said = self._said(DECODER.decode(arrival.body))
         self._begin(said, lambda error, answer: reply(msgspec.msgpack.encode((error, answer))))
 
@@ -91,22 +91,22 @@ class Relay:
         match question:
             case TellShared(number, version, data):
                 others = [node.number for node in self._host.boot.others]
-                return await all_told(self._relayed(node, AdoptShared(number, version, data)) for node in others)
+                return await all_told(self._relayed(node, 0, AdoptShared(number, version, data)) for node in others)
             case AdoptShared(number, version, data):
                 return await self._sessions.local_admin.shared[number].tell(version, data)
         request = cast(Routed, question)
         if request.share.node != self._host.boot.node_number:
-            return await self._relayed(request.share.node, request)
+            return await self._relayed(request.share.node, request.share.worker, request)
         return await self._router.answer(request)
 
-    async def _relayed(self, node: int, question: Request | Routed) -> msgspec.Raw:
-        """The answer of this worker on another node; raises ReplyError."""
+    async def _relayed(self, node: int, worker: int, question: Request | Routed) -> msgspec.Raw:
+        """The answer of a worker of another node; raises ReplyError."""
         if self._host.reach is None:
             raise resp.ReplyError(f"TRYAGAIN node {node} cannot be reached yet: try again in a moment")
         from nodedb_node.rpc.messages import Type  # a node that is alone does without
 
         deadline_ms = self._host.boot.config.clients.deadline_ms
-        body = await self._host.reach.ask(node, Type.INDEX, msgspec.msgpack.encode(question), deadline_ms)
+        body = await self._host.reach.ask(node, worker, Type.INDEX, msgspec.msgpack.encode(question), deadline_ms)
         error, answer = msgspec.msgpack.decode(body, type=tuple[str, bytes])
         if error:
             raise resp.ReplyError(error)

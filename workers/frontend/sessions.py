@@ -33,7 +33,7 @@ from nodedb_node.native.shm import SharedMemory
 from nodedb_node.native.store import Store
 from nodedb_node.native.tracking import Receiver, Tracking, Tracks
 from nodedb_node.routing import view
-from nodedb_node.routing.partition import groups_of_worker, vshards_of_group
+from nodedb_node.routing.partition import bounds
 from nodedb_node.routing.table import Route
 from workers import resp
 from workers.acl.access import Access, Client
@@ -296,12 +296,14 @@ class CommandContext:
         tls = self.access.speaks_tls(self._command.conn, self._command.gen)
         both = tls and bool(boot.ports.tls_workers)
         ports = boot.ports.tls_workers if both else boot.ports.workers
-        places = [view.Place(boot.node_number, boot.node_id, name, ports, up)]
+        places = [view.Place(boot.node_number, boot.node_id, name, ports, up, bounds(boot.groups, boot.workers))]
         heard = peers_up(boot) if boot.others else set()
         for node in boot.others:
             first = node.tls_workers if both else node.workers
-            serve = [(node.node_id, worker + 1) in heard for worker in range(boot.workers)]
-            places.append(view.Place(node.number, node.node_id, node.host, range(first, first + boot.workers), serve))
+            starts = boot.cluster.bounds(node) if boot.cluster else ()
+            serve = [(node.node_id, worker + 1) in heard for worker in range(len(starts))]
+            theirs = range(first, first + len(starts))
+            places.append(view.Place(node.number, node.node_id, node.host, theirs, serve, starts))
         return view.members(sorted(places, key=lambda place: place.number), host.page.routes(), tls)
 
     def client_line(self) -> str:
@@ -417,8 +419,7 @@ class Sessions:
         """The answer of each of these workers; the first error is raised."""
         argv = [b"nd.ask", msgspec.msgpack.encode(question)]
         boot = self.host.boot
-        groups = [groups_of_worker(Worker(worker), boot.groups, boot.workers)[0] for worker in workers]
-        vshards = [vshards_of_group(group, boot.groups)[0] for group in groups]
+        vshards = [bounds(boot.groups, boot.workers)[worker] for worker in workers]
         replies = await asyncio.gather(*map(self.call, workers, vshards, itertools.repeat(argv)))
         return [msgspec.msgpack.decode(resp.whole(reply), type=answer) for reply in replies]
 

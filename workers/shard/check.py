@@ -17,7 +17,7 @@ from nodedb_node.ids import GroupId
 from nodedb_node.membership import levels
 from nodedb_node.native.engine import Engine
 from nodedb_node.native.store import Store
-from nodedb_node.routing.partition import group_of_vshard, vshards_of_group, worker_of_group
+from nodedb_node.routing.partition import ranges, worker_of_vshard
 from nodedb_node.storage.check import check_slice, is_repairable
 from workers import resp
 
@@ -30,6 +30,11 @@ class Workers(Protocol):
 
     def call(self, worker: int, vshard: int, argv: list[bytes]) -> Awaitable[bytes]: ...
     def ask(self, workers: Iterable[int], question: Any, answer: Any) -> Awaitable[list[Any]]: ...
+
+
+def slice_end(boot: Boot, vshard: int) -> int:
+    """The vShard before which a slice that begins at this one must end; all of them are in one store."""
+    return next(run.stop for run in ranges(boot.groups, boot.bound_splits).values() if vshard in run)
 
 
 class Checks:
@@ -50,9 +55,7 @@ class Checks:
 
     def own_slice(self, order: Check) -> Checked:
         """Checks a slice of one of this worker's groups."""
-        groups = self._boot().groups
-        group = group_of_vshard(order.cursor.vshard, groups)
-        return check_slice(self._store, order.cursor, vshards_of_group(group, groups)[-1] + 1)
+        return check_slice(self._store, order.cursor, slice_end(self._boot(), order.cursor.vshard))
 
     async def carry_out(self, order: Check | Resume) -> Checked | str:
         """Returns the result, or why there is none."""
@@ -82,7 +85,7 @@ class Checks:
 
     def _worker_of(self, vshard: int) -> int:
         boot = self._boot()
-        return worker_of_group(group_of_vshard(vshard, boot.groups), boot.groups, boot.workers)
+        return worker_of_vshard(vshard, boot.groups, boot.workers)
 
     def damaged_groups(self) -> dict[GroupId, str]:
         """Returns the groups that are halted here because of damage, with the reason, and logs what has changed."""

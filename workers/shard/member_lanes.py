@@ -1,14 +1,14 @@
 """The worker's lanes to the other members of its groups: sends and receives Raft frames, and runs Raft's timers.
 
 Invariant: incoming frames are queued and processed together in a separate turn, so one append and one frame reply to
-all of them, and Raft's exceptions never reach the lane's code. A member is identified by its number here, and on the
-lane by its authenticated (node id, process). World file: the event loop.
+all of them, and Raft's exceptions never reach the lane's code. There is a lane to each worker of another node whose
+vShards overlap this one's. `member` is such a lane's number here; the transport knows it by its authenticated (node id,
+process). World file: the event loop.
 """
 
 from __future__ import annotations
 
 import asyncio
-from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from typing import Protocol
@@ -19,13 +19,14 @@ from nodedb_node import log
 from nodedb_node._native import lib
 from nodedb_node.ids import GroupId, NodeId, NodeNumber, Process
 from nodedb_node.membership import levels, placement
-from nodedb_node.membership.cluster import Cluster, Node, node_of
+from nodedb_node.membership.cluster import Cluster, Node, lane_number, node_of, worker_of
 from nodedb_node.multiraft import splits, wire
 from nodedb_node.multiraft.log import RaftLog
 from nodedb_node.multiraft.snapshot import messages as snapshot
 from nodedb_node.native.engine import Engine
 from nodedb_node.native.frame import BadBytes
 from nodedb_node.native.wake import Left
+from nodedb_node.routing.partition import vshards_of_worker
 from nodedb_node.rpc.frame import Kind
 from nodedb_node.rpc.messages import Type
 from nodedb_node.rpc.status import AnyStatus
@@ -88,7 +89,7 @@ class MemberLanes:
         self,
         cluster: Cluster,
         own: int,
-        worker: int,
+        vshards: range,
         raft_log: RaftLog,
         turns: Turns,
         loop: asyncio.AbstractEventLoop,
@@ -97,13 +98,14 @@ class MemberLanes:
         engine: Engine,
         notifications: Notifications,
     ) -> None:
-        """own: this node's number; explain: called with what groups without a leader lack."""
-        self._own, self._worker, self._log, self._turns = own, worker, raft_log, turns
+        """own: this node's number; vshards: this worker's; explain: called with what groups without a leader lack."""
+        self._own, self._vshards, self._log, self._turns = own, vshards, raft_log, turns
         self._loop, self._now_us = loop, now_us
         self._transport: Transport | None = None
         self._defer: Callable[[Callable[[], None]], object] = loop.call_soon
         self._lanes: dict[NodeNumber, tuple[NodeId, Process]] = {}
         self._places: dict[NodeNumber, Address] = {}
+        self._ranges: dict[NodeNumber, range] = {}  # the vShards of each lane's worker
         self._numbers: dict[tuple[NodeId, Process], NodeNumber] = {}
         self._explain, self._up = explain, set[NodeNumber]()
         self._silent_us: dict[NodeNumber, int] = {}  # since when there is no lane to it
@@ -119,6 +121,7 @@ class MemberLanes:
         self._working = False  # snapshots have work for the next turns of the loop
         self._splits = raft_log.children.known if raft_log.children else {}
         self._splits_seen = self._eager_until_us = 0
+        self._first_child = next((child for child, first in cluster.children.items() if first == vshards.start), 0)
         raft_log.connect(self)
         self.follow(cluster)
         self._arm()
@@ -139,11 +142,11 @@ class MemberLanes:
 
     def _reach(self) -> None:
         """Have lanes to the other nodes, and to no more."""
-        before, process = self._lanes, Process(self._worker + 1)
-        nodes = [*self._nodes, *self._leaving]
-        others = {node.member(self._worker): node for node in nodes if node.number != self._own}
-        self._lanes = {member: (NodeId(node.node_id), process) for member, node in others.items()}
-        self._places = {member: Address(node.host, node.peer_workers + self._worker) for member, node in others.items()}
+        before, nodes = self._lanes, {node.number: node for node in (*self._nodes, *self._leaving)}
+        self._ranges = {member: run for node in nodes.values() for member, run in self._overlapping(node)}
+        others = [(member, nodes[node_of(member)], worker_of(member)) for member in self._ranges]
+        self._lanes = {member: (NodeId(node.node_id), Process(worker + 1)) for member, node, worker in others}
+        self._places = {member: Address(node.host, node.peer_workers + worker) for member, node, worker in others}
         self._numbers = {lane: number for number, lane in self._lanes.items()}
         now_us = self._now_us()
         silent = self._lanes.keys() - self._up
@@ -151,10 +154,26 @@ class MemberLanes:
         for member in before.keys() - self._lanes.keys():
             if member in self._up:
                 self._down(member)
-            if self._transport is not None:
+            if self._transport is not None and node_of(member) in nodes:
+                self._transport.part(*before[member])
+            elif self._transport is not None:
                 self._transport.forget(before[member][0])
+        for member in self._up:
+            self._engine.remote_range(member, self._ranges[member])
         self._meet()
+        new = {self._lanes[member] for member in self._lanes.keys() - before.keys()}
+        for lane in self._transport.lanes() if self._transport is not None and new else ():
+            if lane.up and (lane.peer, lane.lane) in new:  # it dialled before this worker knew of it
+                self.on_peer(PeerUp(lane.peer, lane.lane, lane.generation))
         self._explain(self._lacking())
+
+    def _overlapping(self, node: Node) -> Iterator[tuple[NodeNumber, range]]:
+        """The lanes to the node, each with the vShards of its worker."""
+        workers = 0 if node.number == self._own else self._cluster.workers_of(node)
+        for worker in range(workers):
+            run = vshards_of_worker(worker, self._cluster.groups, workers)
+            if run.start < self._vshards.stop and self._vshards.start < run.stop:
+                yield lane_number(node.number, worker), run
 
     def opened(self, transport: Transport, defer: Callable[[Callable[[], None]], object]) -> None:
         """The worker's lane is there: stay connected to the members' from now on."""
@@ -235,9 +254,9 @@ class MemberLanes:
         wrote, self._took, self._wrote = self._wrote, False, False
         self._turns.on_remote(wrote)
 
-    async def ask(self, node: int, type_: Type, body: bytes, deadline_ms: int) -> bytes:
-        """The answer of this worker on another node; raises ReplyError."""
-        member = next((one.member(self._worker) for one in self._nodes if one.number == node), NodeNumber(0))
+    async def ask(self, node: int, worker: int, type_: Type, body: bytes, deadline_ms: int) -> bytes:
+        """The answer of a worker of another node; raises ReplyError."""
+        member = lane_number(node, worker)
         if self._transport is None or member not in self._up:
             raise resp.ReplyError(f"TRYAGAIN node {node} cannot be reached: try again in a moment")
         done: asyncio.Future[Answer | AnyStatus] = self._loop.create_future()
@@ -281,6 +300,8 @@ class MemberLanes:
         inbox, self._inbox = self._inbox, []
         self._changed = False
         for member, what in inbox:
+            if member not in self._lanes:
+                continue  # its node has left, or has another number of workers by now
             if isinstance(what, PeerUp):
                 self._up.add(member)
                 self._told.pop(member, None)
@@ -289,6 +310,7 @@ class MemberLanes:
                 self._log.lane_up(member, what.generation)
                 if self._transport is not None:
                     self._turns.lane(member, self._transport.line(what.peer, what.lane))
+                self._engine.remote_range(member, self._ranges[member])
                 self._engine.remote_up(member, True)
             elif isinstance(what, PeerDown):
                 self._down(member)
@@ -299,7 +321,7 @@ class MemberLanes:
         self._go_on()
 
     def silent(self, longer_than_us: int) -> frozenset[int]:
-        """Numbers of nodes whose worker nobody here has reached for so long."""
+        """Numbers of nodes with a worker that nobody here has reached for so long."""
         since_us = self._now_us() - longer_than_us
         return frozenset(node_of(member) for member, at_us in self._silent_us.items() if at_us < since_us)
 
@@ -325,9 +347,8 @@ class MemberLanes:
 
     def _voters(self) -> Iterator[set[int]]:
         """The voters of each group of this worker; its planned holders if it has no replica here."""
-        bounds = self._cluster.bounds(self._cluster.node(self._own))
         for group, (first, _) in enumerate(self._cluster.ranges()):
-            if bisect_right(bounds, first) - 1 != self._worker:
+            if first not in self._vshards:
                 continue
             if group in self._log.groups and self._log.holds(GroupId(group)):
                 yield {node_of(member.node) for member in self._log.raft(GroupId(group)).configs[-1][1].voters}
@@ -343,7 +364,7 @@ class MemberLanes:
             elif arrival.type == Type.LEADERS:
                 self._log.hear_led(member, _decode_led(arrival.body))
             elif arrival.type == Type.SPLITS:
-                self._log.hear_splits(splits.decode(arrival.body))
+                self._log.hear_splits([row for row in splits.decode(arrival.body) if row[1] in self._vshards[1:]])
             elif arrival.type == Type.NOTIFY:
                 self._notifications.hear(*_decode_wanted(arrival.body))
             elif arrival.type == Type.MAXMEMORY:
@@ -378,7 +399,7 @@ class MemberLanes:
         """Tells the other members which groups are led here, and which changes of keys clients here want to hear of. A
         member without a replica of a group can only send its commands to where it is led; and a key's changes are told
         by its leader to the subscribers of all nodes."""
-        news: dict[Type, object] = {Type.SPLITS: sorted(self._splits.items())} if self._splits else {}
+        news: dict[Type, object] = {Type.SPLITS: known} if (known := self._committed_splits()) else {}
         news |= {Type.LEADERS: self._log.led(), Type.NOTIFY: self._notifications.wanted}
         if any(self._notifications.memory[::2]):  # older versions do not know it
             news[Type.MAXMEMORY] = self._notifications.memory
@@ -387,6 +408,12 @@ class MemberLanes:
             for kind, what in news.items():
                 if told.get(kind) != what and self._send(member, Kind.CONTROL, kind, _encode(what)):
                     told[kind] = what
+
+    def _committed_splits(self) -> list[tuple[int, int]]:
+        """This worker may begin with a child before its split is committed. A term of that group proves that it is."""
+        child = self._first_child
+        proven = [(child, self._vshards.start)] if child and self._log.raft(GroupId(child)).term else []
+        return sorted([*self._splits.items(), *proven])
 
     # ---- time ----
 

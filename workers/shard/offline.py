@@ -26,6 +26,7 @@ def engine_for_replay(boot: Boot, store: Store) -> Engine:
         forward_bytes_max=MIB,
         gather_bytes_max=MIB,
         moved=False,
+        bound_splits=boot.bound_splits,
     )
     return Engine(config, store, build_cmdtab(), ffi.new("nd_metrics *"))
 

@@ -35,7 +35,6 @@ class Reconciler:
     def __init__(
         self,
         cluster: Cluster,
-        worker: int,
         raft_log: RaftLog,
         groups: Sequence[GroupId],
         idle: Callable[[Callable[[], None]], None],
@@ -46,7 +45,7 @@ class Reconciler:
     ) -> None:
         """idle: runs what it is given when no append is in flight; lost: nodes that were silent for very long."""
         self.cluster, self.reporter = cluster, reporter
-        self._worker, self._log, self._groups = worker, raft_log, groups
+        self._log, self._groups = raft_log, groups
         self._idle, self._lost, self._loop, self._now_us = idle, lost, loop, now_us
         self._said: dict[GroupId, str] = {}
         self._handover_at = loop.time() + HANDOVER_S
@@ -78,7 +77,7 @@ class Reconciler:
     def _step(self) -> None:
         """Does what every group led here needs next."""
         done = sum(move.group in self._groups for move in self.cluster.moves)  # a hand-over may bring it here
-        lost, absent = self._lost(), self._absent()
+        lost = self._lost()
         for group in self._groups:
             raft = self._log.raft(group)
             if raft.role is not LEADER:
@@ -86,12 +85,12 @@ class Reconciler:
                 self._said.pop(group, None)
             elif not self._log.busy:
                 self._led.setdefault(group, self._loop.time())
-                done += self._step_of(group, raft, lost, absent)
+                done += self._step_of(group, raft, lost)
         self.reporter.report(self.cluster, self._groups, self._said)
         self._next.cancel()
         self._next = self._loop.call_later(LOOK_S if done else CALM_S, self._look)
 
-    def _step_of(self, group: GroupId, raft: Raft, lost: frozenset[int], absent: frozenset[int]) -> bool:
+    def _step_of(self, group: GroupId, raft: Raft, lost: frozenset[int]) -> bool:
         """Whether it is not as it should be."""
         index, configuration = raft.configs[-1]
         if index > raft.commit or configuration.outgoing or self._awaits_split(group, lost):
@@ -104,9 +103,9 @@ class Reconciler:
             learners=frozenset(node_of(member.node) for member in configuration.learners),
             reached=frozenset(node_of(peer.node) for peer in raft.peers.values() if self._answers(raft, peer)),
             lost=lost,
-            absent=absent,
+            absent=self._absent(group),
             behind=frozenset(node_of(peer.node) for peer in raft.peers.values() if not self._is_near(raft, peer)),
-            declining=frozenset(node for node, member in numbers.items() if self._log.declines(member)),
+            declining=frozenset(node for node, member in numbers.items() if self._log.declines(group, member)),
         )
         wanted = placement.step(view, self.cluster)
         if wanted is None:
@@ -117,7 +116,7 @@ class Reconciler:
         if wanted == Change():
             return True
         self._handover_at = self._loop.time() + MOVED_S
-        numbers |= {node.number: node.member(self._worker) for node in self.cluster.nodes}
+        numbers |= {node.number: self.cluster.member(node, self._rows(group).start) for node in self.cluster.nodes}
         refusal = self._log.change(group, self._change(wanted, numbers))
         if refusal is None:
             self._said.pop(group, None)
@@ -132,8 +131,11 @@ class Reconciler:
         child is not moved along, unless a lost node has to be replaced."""
         if group >= self.cluster.count:
             return True
+        return not lost and self._rows(group).stop > self.cluster.ranges()[group][1] + 1
+
+    def _rows(self, group: GroupId) -> range:
         assert self._log.children is not None
-        return not lost and self._log.children.engine.rows(group).stop > self.cluster.ranges()[group][1] + 1
+        return self._log.children.engine.rows(group)
 
     def _change(self, wanted: Change, numbers: Mapping[int, NodeNumber]) -> ConfigChange:
         rows = (wanted.promote, wanted.demote, wanted.remove)
@@ -146,7 +148,7 @@ class Reconciler:
         to one that declines."""
         now = self._loop.time()
         calm = now >= self._handover_at and now - self._led[group] >= LED_S
-        if at_once or ((calm or asked) and not self._log.declines(to)):
+        if at_once or ((calm or asked) and not self._log.declines(group, to)):
             self._handover_at = now + HANDOVER_S
             self._log.transfer(group, to)
         return at_once
@@ -155,10 +157,15 @@ class Reconciler:
         """This node is to hold the group no more."""
         return view.leader not in placement.holders(self.cluster, view.group, view.lost)
 
-    def _absent(self) -> frozenset[int]:
-        """Nodes whose worker has no lane to this one."""
-        others = {node.number: node.member(self._worker) for node in self.cluster.nodes}
-        return frozenset(node for node, member in others.items() if not self._log.reaches(member))
+    def _absent(self, group: GroupId) -> frozenset[int]:
+        """Nodes that cannot take a replica now: there is no lane, or the group must first split between two workers."""
+        rows, cluster = self._rows(group), self.cluster
+        return frozenset(
+            node.number
+            for node in cluster.nodes
+            if not self._log.reaches(group, cluster.member(node, rows.start))
+            or any(bound in rows[1:] for bound in cluster.bounds(node))
+        )
 
     def _is_near(self, raft: Raft, peer: Progress) -> bool:
         """Whether a learner could vote."""

@@ -19,13 +19,14 @@ from nodedb_node.host.system import process_bytes, read_text
 from nodedb_node.ids import Group, NodeNumber
 from nodedb_node.multiraft import start
 from nodedb_node.multiraft.log import RaftLog
+from nodedb_node.multiraft.names import ClusterNames
 from nodedb_node.multiraft.snapshot.files import SnapshotFiles
 from nodedb_node.multiraft.splits import SplitTable
 from nodedb_node.multiraft.start import Held, LogConfig
 from nodedb_node.native.engine import Engine
 from nodedb_node.native.splits import SplitEngine
 from nodedb_node.native.store import SPLITS_HEADER, GroupCut, Store, StoreConfig
-from nodedb_node.routing.partition import group_of_vshard, ranges, worker_of_vshard
+from nodedb_node.routing.partition import group_of_vshard, groups_of_worker
 from nodedb_node.storage.directory import LogDirectory
 from workers.shard.checkpoint import Checkpointer, Limits
 
@@ -68,8 +69,7 @@ def splits_of(store: Store) -> SplitTable:
 
 def own_groups(boot: Boot, splits: Mapping[int, int]) -> dict[Group, range]:
     """The worker's groups after these splits, with their vShards."""
-    found = ranges(boot.groups, splits).items()
-    return {group: run for group, run in found if worker_of_vshard(run.start, boot.groups, boot.workers) == boot.worker}
+    return groups_of_worker(boot.worker, boot.groups, boot.workers, boot.bound_splits | dict(splits))
 
 
 def memory_of(boot: Boot) -> Budget:
@@ -127,6 +127,7 @@ def open_log(boot: Boot, store: Store, engine: Engine, now_us: Callable[[], int]
         may_found=boot.cluster is None,
         forsakes_others=boot.forsakes_others,
         began_us=boot.spawned_us,
+        names=ClusterNames(NodeNumber(boot.member), boot.cluster, split.first),
     )
     snapshots = SnapshotFiles(os.path.join(boot.worker_dir, "snapshots"), store, split.rows, wal.floor_bytes)
     for number in table.own:  # the last process may have ended before it had deleted the rows of an empty child

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import NamedTuple
 
 from nodedb_node.native.engine import Engine
-from nodedb_node.routing.partition import group_of_vshard, worker_of_group
+from nodedb_node.routing.partition import worker_of_vshard
 
 AGAIN_S = 0.5
 
@@ -73,5 +73,5 @@ class Rules:
         return (await self._run(debt.source_vshard, paid)).startswith(b":")
 
     async def _run(self, vshard: int, argv: list[bytes]) -> bytes:
-        worker = worker_of_group(group_of_vshard(vshard, self._groups), self._groups, self._workers)
+        worker = worker_of_vshard(vshard, self._groups, self._workers)
         return await self._call(int(worker), vshard, argv)

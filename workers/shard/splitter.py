@@ -14,7 +14,7 @@ LOOK_S = 0.05
 
 
 class Splitter:
-    """The splitter of one worker; `vshards` are the worker's."""
+    """The splitter of one worker; `vshards` are those at which its groups can split."""
 
     def __init__(
         self, raft_log: RaftLog, turns: Turns, vshards: Container[int], loop: asyncio.AbstractEventLoop

@@ -12,7 +12,7 @@ import msgspec
 
 from nodedb_node.native.engine import Engine
 from nodedb_node.native.feed import FeedEngine
-from nodedb_node.routing.partition import VSHARDS
+from nodedb_node.routing.partition import VSHARDS, worker_of_vshard
 from nodedb_node.routing.table import Route
 from workers.sidecar.link import Refused
 from workers.sidecar.manager import Host, Sidecar
@@ -162,6 +162,10 @@ class Router(Generic[C]):
         return self._shares
 
     async def ask(self, worker: int, request: Routed) -> bytes:
+        boot, node = self._host.boot, request.share.node
+        if boot.cluster is not None and node != boot.node_number:  # the worker that relays it needs a lane to that one
+            starts = next((boot.cluster.bounds(one) for one in boot.others if one.number == node), ())
+            worker = worker_of_vshard(starts[worker] if worker < len(starts) else 0, boot.groups, boot.workers)
         return bytes((await self._calls.ask([worker], request, msgspec.Raw))[0])
 
     async def call(self, worker: int, vshard: int, argv: list[bytes]) -> bytes:

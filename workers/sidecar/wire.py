@@ -24,8 +24,8 @@ class Begin(Struct, frozen=True):
 
 
 class Share(Struct, frozen=True, array_like=True):
-    """The vShards that one worker leads, as 1024 bits. The worker with the same number on any node can relay a request
-    to it."""
+    """The vShards that one worker leads, as 1024 bits. On any other node, a worker whose vShards overlap its
+    own can relay a request to it."""
 
     node: int
     worker: int

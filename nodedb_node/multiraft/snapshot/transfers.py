@@ -14,6 +14,7 @@ import msgspec
 from nodedb_node.ids import GroupId, NodeNumber
 from nodedb_node.marks import mark
 from nodedb_node.multiraft import books
+from nodedb_node.multiraft.names import Names
 from nodedb_node.multiraft.snapshot import receiver, sender
 from nodedb_node.multiraft.snapshot.limits import SnapshotLimits
 from nodedb_node.multiraft.snapshot.messages import Chunk, Manifest, Message, Offer, Reason
@@ -49,9 +50,11 @@ class Transfers:
         touch: Callable[[GroupId], None],
         applied: Callable[[GroupId, LogIndex], None],
         now_us: Micros,
+        names: Names,
     ) -> None:
         """touch: called with each group whose Raft was told something. applied: called with the group and index of each
         snapshot that the store has taken."""
+        self._member = names.member  # a peer is a lane here
         self.changed = False  # something may be there to hand out
         self.installing: dict[GroupId, Installing] = {}
         self.limits, self._rafts, self._touch, self._applied = limits, rafts, touch, applied
@@ -99,7 +102,7 @@ class Transfers:
                 del self._wishes[peer]
 
     def _grant(self, now_us: Micros, raft: Raft, peer: NodeNumber) -> None:
-        member = raft.peers.get(peer)
+        member = raft.peers.get(self._member(raft.group, peer))
         if member is None or member.flow is not SNAPSHOT:
             mark("multi-snapshot-wish-of-the-past")
         elif not self._start_again(now_us, raft, peer):
@@ -148,7 +151,7 @@ class Transfers:
 
     def _failed(self, now_us: Micros, raft: Raft, peer: NodeNumber) -> None:
         """Raft asks again after a while."""
-        raft.snapshot_failed(now_us, peer)
+        raft.snapshot_failed(now_us, self._member(raft.group, peer))
         self._touch(raft.group)
 
     def _replace(self, group: GroupId, manifest: Manifest) -> None:
@@ -158,7 +161,7 @@ class Transfers:
         self._cuts[group] = manifest
 
     def _start(self, now_us: Micros, raft: Raft, peer: NodeNumber, manifest: Manifest) -> None:
-        member = raft.peers.get(peer)
+        member = raft.peers.get(self._member(raft.group, peer))
         if member is None:
             return  # no leader any more, or no member of its
         if peer not in self._up:
@@ -169,7 +172,7 @@ class Transfers:
         if number is None:
             mark("multi-snapshot-crowd")
             self._failed(now_us, raft, peer)
-        elif raft.offer_snapshot(now_us, peer, manifest.index, manifest.entry_term, number) is not None:
+        elif raft.offer_snapshot(now_us, member.node, manifest.index, manifest.entry_term, number) is not None:
             mark("multi-snapshot-not-needed")
             self._sender.stop(now_us, raft.group, peer)
             self._failed(now_us, raft, peer)
@@ -194,7 +197,7 @@ class Transfers:
     def led(self, now_us: Micros, raft: Raft) -> None:
         """Role, term or members changed: only a leader sends, in its term, to members."""
         for peer, term in self._sender.of_group(raft.group):
-            if raft.role is not Role.LEADER or term != raft.term or peer not in raft.peers:
+            if raft.role is not Role.LEADER or term != raft.term or self._member(raft.group, peer) not in raft.peers:
                 mark("multi-transfer-of-the-past")
                 self._sender.stop(now_us, raft.group, peer)
                 self.changed = True
@@ -273,7 +276,8 @@ class Transfers:
         if offer.term < raft.term or offer.manifest.index <= raft.applied:
             return True
         known, manifest = self._announced.get(raft.group), offer.manifest
-        if known is None or (known.sender, known.term, known.transfer) != (peer, offer.term, offer.transfer):
+        member = self._member(raft.group, peer)
+        if known is None or (known.sender, known.term, known.transfer) != (member, offer.term, offer.transfer):
             return False
         place = (known.snapshot_index, known.snapshot_term, _packed(known.config_index, known.configuration))
         return place == (manifest.index, manifest.entry_term, manifest.config)
@@ -412,7 +416,7 @@ class Transfers:
         if row.retry_us:
             self._not_before[group, peer] = now_us + min(row.retry_us, self.limits.quarantine_us)
         raft = self._rafts.get(group)
-        progress = raft.peers.get(peer) if raft is not None and raft.role is Role.LEADER else None
+        progress = raft.peers.get(self._member(group, peer)) if raft and raft.role is Role.LEADER else None
         if progress is not None and progress.offer is not None and progress.offer.transfer == row.transfer:
             assert raft is not None
             self._failed(now_us, raft, peer)

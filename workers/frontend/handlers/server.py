@@ -189,7 +189,7 @@ def _mapped(ctx: Context, shown: Callable[[Sequence[view.Member]], view.Value]) 
 
 
 def cluster_slots(ctx: Context, argv: list[bytes]) -> bytes:
-    anywhere = ctx.stale_ms and len(ctx.members()) <= REPLICAS * ctx.workers
+    anywhere = ctx.stale_ms and sum(member.worker == 0 for member in ctx.members()) <= REPLICAS
     return _mapped(ctx, view.slots_read_anywhere if anywhere else view.slots)
 
 

@@ -1,0 +1,89 @@
+"""Translates between the members of a group and the lanes that reach them. Pure.
+
+Raft names a member by a number that never changes. A lane is named by the process at its other end, and which process
+of a node has a group depends on that node's number of workers. Invariant: a group has at most one member and one lane
+on each node. An outdated translation therefore loses messages, but never takes one member for another.
+"""
+
+from collections.abc import Callable
+
+from nodedb_node.ids import GroupId, NodeNumber
+from nodedb_node.membership.cluster import Cluster, Node, lane_number, node_of
+from nodedb_node.raft.messages import NOBODY
+from nodedb_node.routing.partition import worker_of_vshard
+
+
+class Names:
+    """For processes that have the same number in every group, which is also that of their lane."""
+
+    def __init__(self, process: NodeNumber) -> None:
+        self._process = process
+
+    def own(self, group: int) -> NodeNumber:
+        """This process as a member of the group."""
+        return self._process
+
+    def lane(self, group: int, member: NodeNumber) -> NodeNumber:
+        """The lane to a member of the group."""
+        return member
+
+    def member(self, group: int, lane: NodeNumber) -> NodeNumber:
+        """The member of the group at the other end of the lane. NOBODY if another process of that node has it."""
+        return lane
+
+    def node(self, number: int) -> int:
+        """The node of a member or a lane."""
+        return number
+
+
+class ClusterNames(Names):
+    """For a worker. Its own lane has the number `process`, by which it signs its heartbeats."""
+
+    def __init__(self, process: NodeNumber, cluster: Cluster | None, first: Callable[[GroupId], int]) -> None:
+        """cluster: None while the node is alone. first: a group's first vShard, or 0 if the group is not known."""
+        super().__init__(process)
+        self._first, self._cluster = first, cluster
+        self._nodes: dict[int, Node] = {}  # also former ones, which configurations may still name
+        self._lanes: dict[tuple[int, NodeNumber], NodeNumber] = {}
+        if cluster is not None:
+            self.follow(cluster)
+
+    def follow(self, cluster: Cluster) -> set[int]:
+        """Returns the nodes whose groups are now reached by other lanes."""
+        self._cluster = cluster
+        changed = {node.number for node in cluster.nodes if self._workers(node.number) != cluster.workers_of(node)}
+        changed.discard(node_of(self._process))
+        self._nodes |= {node.number: node for node in cluster.nodes}
+        self._lanes.clear()
+        return changed
+
+    def _workers(self, node: int) -> int:
+        assert self._cluster is not None
+        return self._cluster.workers_of(self._nodes[node]) if node in self._nodes else self._cluster.workers
+
+    def own(self, group: int) -> NodeNumber:
+        return self._process if self._cluster is None else self.of_node(group, node_of(self._process))
+
+    def of_node(self, group: int, node: int) -> NodeNumber:
+        """The number that this node has, or would have, as a member of the group."""
+        assert self._cluster is not None
+        return self._cluster.member(self._nodes[node], self._first(GroupId(group)))
+
+    def lane(self, group: int, member: NodeNumber) -> NodeNumber:
+        if (lane := self._lanes.get((group, member))) is not None:
+            return lane
+        node, first = node_of(member), self._first(GroupId(group))
+        if self._cluster is None or member == NOBODY:
+            return member
+        lane = lane_number(node, worker_of_vshard(first, self._cluster.groups, self._workers(node)))
+        lane = self._process if node == node_of(self._process) else lane
+        if first or not group:
+            self._lanes[group, member] = lane
+        return lane
+
+    def member(self, group: int, lane: NodeNumber) -> NodeNumber:
+        node = node_of(lane)
+        return self.of_node(group, node) if node in self._nodes and self.lane(group, lane) == lane else NOBODY
+
+    def node(self, number: int) -> int:
+        return node_of(number)

@@ -1,0 +1,74 @@
+"""Nodes with their own numbers of workers: bounds, member numbers, lanes, and the refusals of `node workers`."""
+
+import pytest
+from msgspec.structs import replace
+
+from nodedb_node.membership import levels, rules
+from nodedb_node.membership.cluster import lane_number
+from nodedb_node.membership.rules import Refused
+from nodedb_node.multiraft.names import ClusterNames
+from nodedb_node.placement import workers
+from nodedb_node.routing.partition import VSHARDS, bounds, worker_of_vshard
+from tests.placement.world import World
+
+
+def cluster_of(*counts, founded=2):
+    cluster = World(" " * len(counts), workers=founded).cluster
+    for node, count in zip(cluster.nodes, counts, strict=True):
+        node = replace(node, host=f"h{node.number}", worker_count=count, was_alone=node.number == 1)
+        cluster = workers.with_bounds(rules.with_changed(cluster, node), node, count)
+    return cluster
+
+
+@pytest.mark.parametrize("groups", [8, 16, 64])
+def test_up_to_one_worker_for_each_group_the_bounds_are_those_of_earlier_versions(groups):
+    for count in range(1, groups + 1):
+        starts = range(0, VSHARDS, VSHARDS // groups)
+        assert [worker_of_vshard(v, groups, count) for v in starts] == [v * count // VSHARDS for v in starts]
+        assert set(bounds(groups, count)) <= set(starts)
+
+
+def test_no_group_spans_two_workers_of_any_node():
+    cluster = cluster_of(2, 3, 9)
+    assert cluster.count == 16 and len(cluster.places) == 16
+    for node in cluster.nodes:
+        assert set(cluster.bounds(node)) <= {first for first, _ in cluster.ranges()}
+    assert cluster.splits_at_bounds(3) == {} and len(cluster.splits_at_bounds(9)) == 8
+
+
+def test_members_keep_their_numbers_and_lanes_follow_the_workers():
+    cluster = cluster_of(2, 1, 3)
+    names = ClusterNames(lane_number(2, 0), cluster, lambda group: 128 * group)
+    assert [names.own(group) for group in (0, 7)] == [65, 66]
+    assert [names.lane(group, 1) for group in (0, 7)] == [1, 2], "all workers of the founder are member 1"
+    assert (names.member(7, 2), names.member(7, 1), names.member(7, 131)) == (1, 0, 130)
+    assert names.follow(cluster_of(2, 1, 8)) == {3} and (names.lane(7, 130), names.member(7, 136)) == (136, 130)
+
+
+def test_a_joiner_has_the_workers_of_its_host_once_the_cluster_is_upgraded():
+    cluster = cluster_of(2, 2, 2)
+    assert [workers.of_joiner(cluster, *asked) for asked in ((4, 4), (0, 15), (0, 0))] == [4, 15, 2]
+    older = replace(cluster, level=levels.PLACES - 1)
+    assert workers.of_joiner(older, 0, 15) == 2
+    with pytest.raises(Refused, match="has 2 workers until its upgrade is finished"):
+        workers.of_joiner(older, 4, 4)
+
+
+def test_refusals_of_a_change():
+    cluster = cluster_of(2, 1, 3)
+    changing = workers.wanted(cluster, 2, 4)
+    assert workers.wanted(changing, 2, 4) == changing
+    neighbours = rules.with_changed(cluster, replace(cluster.node(3), host="h2", clients=9, peers=9, workers=4))
+    for of, number, count, why in (
+        (cluster, 4, 2, "there is no node 4"),
+        (cluster, 2, 65, "a node has 1 to 64 workers"),
+        (changing, 3, 4, "node 2 is changing to 4 workers"),
+        (changing, 2, 5, "node 2 is changing to 4 workers"),
+        (neighbours, 2, 3, "node 3 is at h2 with the same ports"),
+        (replace(cluster, nodes=cluster.nodes[:2]), 2, 2, "fewer than 3 nodes cannot lose one"),
+        (replace(cluster, level=levels.PLACES - 1), 2, 2, "upgrade finish"),
+    ):
+        with pytest.raises(Refused, match=why):
+            workers.wanted(of, number, count)
+    with pytest.raises(Refused, match="one worker of the cluster would need"):
+        cluster_of(1, 64, 64, 64, 64, 64)
