@@ -26,6 +26,7 @@ streams, scan, and read from followers (tools/readers.py). Checked are: every ke
 transactions is strictly serializable, the accounts have the same sum at any moment, an answer of a search is whole,
 that of a statement is duckdb's on all rows, every key can be read at the end, and all replicas hold the same rows
 (`nodedb-node hash compare`).
+In `mixed`, clients also write rows of one array, which must lose no cells and never show half an assignment.
 The nodes have tiny limits (tools/tiny.py); settings in the environment (NODEDB_...) override them.
 Told is the longest time in which a group acknowledged no write. Exit code 1 with the shortest history that shows what
 is wrong; the nodes' directory stays.
@@ -68,6 +69,7 @@ from nodedb_node.cli.ask import Asked
 from nodedb_node.errors import StartError
 from nodedb_node.membership.cluster import REPLICAS
 from nodedb_node.placement.overview import GroupRow, Overview
+from tools.array_writers import ArrayWriters
 from tools.bench.servers import free_ports
 from tools.cluster import Failed, Local, counts, down, run_verb, wait_for
 from tools.histories import Clients, Finding, judge, now_us
@@ -87,6 +89,7 @@ WHOLE_S = 90.0
 FIGURES_S = 1.0  # as old may be what a node tells of its groups
 FINDINGS_SHOWN = 3
 QUERIES_BETWEEN = 100
+ARRAY_WRITERS = 2
 TRANSFERRING = SEARCHING = QUERYING = 3  # clients
 CLONE_NEWNET = 0x40000000
 
@@ -416,6 +419,7 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
     searches = Searches(shared, SEARCHING, seed, not options.no_sql)
     readers = Readers(shared, seed)
     queries = Queries(shared, QUERYING if options.queries else 0, seed)
+    arrays = ArrayWriters(shared, ARRAY_WRITERS if options.fault == "mixed" and not options.no_arrays else 0, seed)
     run = Drill(cluster, seed)
     queries.start()
     deadline = time.monotonic() + 60 * (options.minutes or math.inf)
@@ -430,6 +434,7 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
     transfers.start()
     searches.start()
     readers.start()
+    arrays.start()
     clients.start()
     try:
         silences = run.run(FAULTS[options.fault], clients, options.times, over)
@@ -438,6 +443,7 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
         transfers.stop()
         searches.stop()
         readers.stop()
+        arrays.stop()
         queries.stop()
     clients.read_all()
     findings, undecided = judge(clients.histories)
@@ -447,11 +453,14 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
     became = ", ".join(f"{count} {what}" for what, count in sorted(transfers.done.items()))
     print(f"transactions over several groups: {became}; {tangled} sets of keys too tangled to judge")
     print("answered: " + ", ".join(f"{count} {what}" for what, count in sorted((searches.done + readers.done).items())))
+    if arrays.done:
+        print(f"{arrays.done} aggregates of arrays were answered")
     if options.queries:
         print(f"{queries.done} SQL statements were answered; asked again after {dict(queries.refused)}")
     print(f"longest time without an acknowledged write in a group: {max(silences):.2f} s")
     wrong = [told(finding) for finding in findings[:FINDINGS_SHOWN]]
     wrong += [line for one in (clients, transfers, searches, readers, queries) for line in one.strange[:FINDINGS_SHOWN]]
+    wrong += arrays.strange[:FINDINGS_SHOWN]
     try:
         print(run_verb("hash", "compare", "--data-dir", str(cluster.data_dir(1)), "--peers", cluster.peers), end="")
     except Failed as error:
@@ -466,6 +475,7 @@ def main() -> int:
     parser.add_argument("--times", type=int, default=20, help="faults")
     parser.add_argument("--minutes", type=float, default=0, help="end after so long, if that is sooner")
     parser.add_argument("--queries", type=int, default=0, help="clients also ask SQL; end after so many answers")
+    parser.add_argument("--no-arrays", action="store_true", help="no client uses arrays, whose processes start slowly")
     parser.add_argument("--no-sql", action="store_true", help="declare no table, so that nodes start faster")
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--workers", type=counts, default=[1], help="of all nodes, or of each one, such as 2,1,3")

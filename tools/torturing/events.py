@@ -58,6 +58,12 @@ class Declare(msgspec.Struct, frozen=True, tag=True):
     tables: bool
 
 
+class Arrays(msgspec.Struct, frozen=True, tag=True):
+    """The round's dataset is compared with numpy, and changed by random commands."""
+
+    salt: int
+
+
 class Listen(msgspec.Struct, frozen=True, tag=True):
     """Until the next disruption a client subscribes to all keyspace events, so the node inspects each write."""
 
@@ -80,7 +86,7 @@ class Drain(msgspec.Struct, frozen=True, tag=True):
     """All keys are deleted one by one, after which the node must count no bytes of data."""
 
 
-Event = Batch | Expiry | Declare | Listen | Audit | Drain | Disruption
+Event = Arrays | Batch | Expiry | Declare | Listen | Audit | Drain | Disruption
 
 
 class Finding(Exception):

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from tools.torturing import bulk, classic, extended, keys
 from tools.torturing.events import (
     DATABASES,
+    Arrays,
     Audit,
     Batch,
     Command,
@@ -91,6 +92,7 @@ class Plan:
             for _ in range(AUDITS):
                 yield from self._traffic()
                 yield Audit()
+            yield from self._arrays(phase)
             yield from (self._batch() for _ in range(10))  # the disruption meets a checkpoint under way
             name = self._disruptions[(self._number * PHASES + phase) % len(self._disruptions)]
             if name == "resize":
@@ -98,6 +100,11 @@ class Plan:
             in_flight = self._in_flight(phase) if name in TOTAL[self._nodes] else ()
             yield Disruption(name, rng.getrandbits(30), in_flight)
             yield Audit()
+        yield from self._arrays(PHASES)
+
+    def _arrays(self, phase: int) -> list[Arrays]:
+        """Array processes are slow to start, so they run only on both sides of one disruption in each round."""
+        return [Arrays(self._rng.getrandbits(30))] if phase - self._number % PHASES in (0, 1) else []
 
     def _traffic(self) -> Iterator[Event]:
         rng = self._rng

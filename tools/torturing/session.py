@@ -5,10 +5,11 @@ import time
 from collections import Counter
 from typing import assert_never
 
-from tools.torturing import derived, keys, ways
+from tools.torturing import arrays, derived, keys, ways
 from tools.torturing.audit import audit_keys, data_bytes, drain
 from tools.torturing.client import Client
 from tools.torturing.events import (
+    Arrays,
     Audit,
     Batch,
     Command,
@@ -41,6 +42,7 @@ class Session:
         self._listener = Client(subject.cluster.port(1), REPLY_S)
         self._mark = b""
         self._empty_bytes = 0
+        self._dataset = arrays.Dataset(0)
         self._field_expired = False  # since indexes and tables were last compared
         self._indexes = self._tables = False
 
@@ -48,6 +50,7 @@ class Session:
         """Empty the node and the witnesses."""
         self._connect()
         self._mark = keys.families(number).round
+        self._dataset = arrays.Dataset(number)
         self._witnesses.reset()
         derived.drop(self._clients[0])
         self._indexes = self._tables = False
@@ -86,6 +89,8 @@ class Session:
                 derived.declare(self._clients[0], event.tables)
                 self._tables, self._indexes = self._tables or event.tables, self._indexes or not event.tables
                 self._await_declarations()
+            case Arrays():
+                self._dataset.exercise(self._clients[event.salt % len(self._clients)], event.salt)
             case Listen():
                 self._listen()
             case Audit():

@@ -1,0 +1,39 @@
+"""Arrays in the torture test: random commands whose witness is numpy (tools/array_model.py)."""
+
+from typing import Any
+
+from tests.process.wire import ErrorReply, Reply
+from tools.array_model import Difference, Model
+from tools.torturing.client import Client
+from tools.torturing.events import Finding
+from tools.torturing.link import ARRAY, ERROR, elements, text
+
+OPERATIONS = 40  # of one event
+
+
+def _value(reply: bytes) -> Reply:
+    if reply[0] == ARRAY:
+        return [_value(one) for one in elements(reply)]
+    if reply[0] == ERROR:
+        return ErrorReply(reply[1:-2].decode())
+    return int(reply[1:-2]) if reply.startswith(b":") else text(reply)
+
+
+class Dataset:
+    """The dataset of one round."""
+
+    def __init__(self, number: int) -> None:
+        self._model = Model(f"round{number}", self._call)
+        self._client: Client
+
+    def _call(self, *words: Any) -> Reply:
+        return _value(self._client.call(*(str(word).encode() for word in words)))
+
+    def exercise(self, client: Client, salt: int) -> None:
+        """Compares all cells, which have outlived the disruptions since the last call, and changes some."""
+        self._client = client
+        try:
+            self._model.check()
+            self._model.run(salt, OPERATIONS)
+        except Difference as difference:
+            raise Finding("an array differs from numpy", str(difference)) from None
