@@ -22,7 +22,8 @@ from nodedb_node.arrays.layout import PART_BYTES, Blob
 T = TypeVar("T")
 
 SCRIPT = files("nodedb_node.arrays").joinpath("catalog.lua").read_bytes()
-SCRIPT_SHA = hashlib.sha1(SCRIPT).hexdigest()
+SCRIPT_BEYOND_MAXMEMORY = b"#!lua flags=allow-oom\n" + SCRIPT
+SHAS = {script: hashlib.sha1(script).hexdigest() for script in (SCRIPT, SCRIPT_BEYOND_MAXMEMORY)}
 READ_VERBS = frozenset({"find", "list", "when", "history"})
 UNLIST = "if redis.call('EXISTS', KEYS[1]) == 0 then redis.call('SREM', KEYS[2], ARGV[1]) end"
 STEP = 100  # changes in one call of the script
@@ -77,14 +78,15 @@ class Dataset:
         self.client, self.name = client, layout.checked_name(name)
 
     async def step(self, verb: str, view: View, *arguments: Word) -> Any:
-        """One call of the script."""
+        """One call of the script. Beyond maxmemory only new blobs are refused, so commits end and space is freed."""
+        script = SCRIPT if verb in READ_VERBS or verb == "announce" else SCRIPT_BEYOND_MAXMEMORY
         suffix, words = "_RO" * (verb in READ_VERBS), (1, layout.head_key(self.name), verb, *view, *arguments)
         try:
-            return await self.client.call("EVALSHA" + suffix, SCRIPT_SHA, *words)
+            return await self.client.call("EVALSHA" + suffix, SHAS[script], *words)
         except ArrayError as error:
             if error.code != "NOSCRIPT":
                 raise
-        return await self.client.call("EVAL" + suffix, SCRIPT, *words)
+        return await self.client.call("EVAL" + suffix, script, *words)
 
     async def _call(self, verb: str, view: View, *arguments: Word) -> Any:
         """Each AGAIN has advanced the commit under way, whoever began it."""

@@ -293,6 +293,17 @@ def test_pruning_refuses_old_versions_and_a_drop_leaves_no_keys(store, link, ask
         sync(last.exists("zarr.json"))
 
 
+def test_beyond_maxmemory_tiles_are_refused_and_space_can_be_freed(store, link, ask):
+    ask("ARRAY.CREATE @/t int8 SHAPE 2 TILE 1"), ask("ARRAY.SET @/t : 1"), ask("CONFIG SET maxmemory 1")
+    try:
+        wait_for(lambda: refused(ask("ARRAY.SET @/t : 1"), "OOM"), "the limit to count")
+        assert isinstance(ask("ARRAY.DEL @/t 0"), int) and ask("ARRAY.GET @/t :") == [b"0", b"1"]
+        assert ask("ARRAY.KEEP @ 0") == ask("ARRAY.DROP @") == b"OK" and not link.call("KEYS", f"array:{store.name}:*")
+    finally:
+        ask("CONFIG SET maxmemory 0")
+        wait_for(lambda: ask("ARRAY.CREATE @/u int8 SHAPE 1 TILE 1") == b"OK", "the limit to go")
+
+
 def test_an_array_that_was_replaced_is_not_read_or_written_through_its_old_handle(store):
     old = counters(store, 2)
     zarr.create_array(store, name="t", shape=(2,), chunks=(1,), dtype="f4", overwrite=True)

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.process, pytest.mark.cluster, pytest.mark.filterwarnin
 
 
 # Proves: M2, M12
-def test_aggregates_count_each_tile_once_through_a_split_and_the_loss_of_a_node(tmp_path):
+def test_aggregates_count_each_tile_once_through_a_split_a_new_leader_and_the_loss_of_a_node(tmp_path):
     cells = np.random.default_rng(1).integers(1000, size=(6, 40, 40))
     ds, wanted = xarray.Dataset({"t": (("time", "y", "x"), cells)}), [[b"1600", b"%d" % day.sum()] for day in cells]
     answers, stopping = [], threading.Event()
@@ -42,6 +42,8 @@ def test_aggregates_count_each_tile_once_through_a_split_and_the_loss_of_a_node(
             for node in cluster.numbers:
                 wait_for(lambda node=node: getattr(cluster.document(node).arrays, "tiles_read", 0), "each node's part")
             run_verb("group", "split", "1", "--data-dir", str(cluster.data_dir(1)))
+            go_on()
+            run_verb("group", "transfer", "0", "3", "--data-dir", str(cluster.data_dir(1)))
             go_on()
             cluster.signal(3, signal.SIGKILL)
             go_on()

@@ -21,7 +21,7 @@ from workers.sidecar.link import ENDED, Ended, Refused
 from workers.sidecar.router import Peers
 from workers.sidecar.wire import Share
 
-BASE_BYTES = 56 << 20  # with numpy and zarr
+BASE_BYTES = 40 << 20  # with numpy and zarr
 START_S = 15.0  # the process may take this long to start and import zarr; it keeps the deadline itself afterwards
 PRUNE_S = 60.0
 DATASETS, DATASETS_VSHARD = b"array:datasets", 659  # the set of nodedb_node/arrays/layout.py
