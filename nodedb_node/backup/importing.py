@@ -44,9 +44,11 @@ class Import:
         streams: bool,
         tell: Callable[[Progress], None],
         skip: Callable[[Unsupported], None] | None,
+        expiry: Callable[[int], int] = lambda time_ms: time_ms,
     ) -> None:
-        """skip: is told of each key that the node cannot take; without it such a key ends the import."""
-        self._skip = skip
+        """skip: is told of each key that the node cannot take; without it such a key ends the import. expiry: gives
+        the node's expiry time for the dump's."""
+        self._skip, self._expiry = skip, expiry
         self._data, self._connection, self._replace, self._tell = data, connection, replace, tell
         self._streams = streams
         self._batch: list[Entry] = []
@@ -66,6 +68,8 @@ class Import:
             kind = kind_of(entry.type)
             if kind == KIND_STREAM and not self._streams:
                 continue
+            if entry.expire_ms:
+                entry = entry._replace(expire_ms=self._expiry(entry.expire_ms))
             if entry.expire_ms and entry.expire_ms <= now_ms:
                 self._expired += 1
                 continue

@@ -25,7 +25,8 @@ LOOK_S = 0.5
 
 
 @click.command("import")
-@click.argument("path", metavar="FILE")
+@click.argument("path", metavar="[FILE]", required=False)
+@click.option("--follow", metavar="URL", help="Instead of a file, follow the Redis at redis://HOST:PORT until Ctrl-C.")
 @click.option("--to", "address", metavar="HOST:PORT", help="The node's Redis address (default: as configured).")
 @click.option(
     "--config", "config_file", metavar="FILE", help="The node's TOML configuration file (or set $NODEDB_CONFIG)."
@@ -33,6 +34,7 @@ LOOK_S = 0.5
 @click.option("--user", default="default", show_default=True, help="A user who may write all keys.")
 @click.option("--password-file", metavar="FILE", help="File whose first line is that user's password.")
 @click.option("--replace", is_flag=True, help="Overwrite keys that already exist.")
+@click.option("--discard", is_flag=True, help="With --follow: delete all keys of the node, and copy everything anew.")
 @click.option("--without-streams", is_flag=True, help="Dump: skip streams.")
 @click.option("--skip-unsupported", is_flag=True, help="Dump: list the keys that cannot be imported, import the rest.")
 @click.option("--prefix", metavar="TEXT", help="Rows: the beginning of each key, such as user:.")
@@ -49,24 +51,32 @@ LOOK_S = 0.5
 @click.option("--text", metavar="COLUMN", multiple=True, help="CSV: keep this column as it is written.")
 @click.option("--null", metavar="TEXT", multiple=True, help="CSV: a value that means none, such as n/a.")
 def command(
-    path: str,
+    path: str | None,
+    follow: str | None,
     address: str | None,
     config_file: str | None,
     user: str,
     password_file: str | None,
     replace: bool,
+    discard: bool,
     without_streams: bool,
     skip_unsupported: bool,
     **for_rows: Any,
 ) -> int:
-    """Import a Redis dump, or the rows of a CSV, TSV, JSON Lines or Parquet file.
+    """Import a Redis dump, a running Redis, or the rows of a CSV, TSV, JSON Lines or Parquet file.
 
     A dump is an RDB file from Redis (up to 8.8) or Valkey (up to 9), with all databases, expiry times and functions.
     Rows need --prefix; each becomes a hash or a JSON document, and the file may be gzipped.
 
     The whole file is checked first. The node keeps serving meanwhile, and each key appears atomically."""
     to_node = partial(connect, address, config_file, user, password_file)
-    if for_rows["prefix"] is not None:
+    if follow is not None:
+        if path is not None or without_streams or skip_unsupported or any(for_rows.values()):
+            raise click.UsageError("--follow copies all keys: it takes neither a file nor the options for files")
+        _follow(follow, to_node, replace, discard)
+    elif path is None or discard:
+        raise click.UsageError("--discard applies to --follow" if path else "name a FILE, or a Redis with --follow")
+    elif for_rows["prefix"] is not None:
         if without_streams or skip_unsupported:
             raise click.UsageError("--without-streams and --skip-unsupported apply to dumps, and --prefix to rows")
         import_rows(request_of(path, replace, for_rows), to_node)
@@ -75,6 +85,12 @@ def command(
     else:
         _import_dump(path, to_node, replace, without_streams, skip_unsupported)
     return Exit.OK.value
+
+
+def _follow(url: str, to_node: Callable[[], Connection], replace: bool, discard: bool) -> None:
+    from nodedb_node.cli.import_follow import Follower, login_of
+
+    Follower(login_of(url), to_node, replace, discard).run()
 
 
 def _import_dump(

@@ -1,0 +1,138 @@
+"""Redis's replication stream, as units of commands that a node can run. Pure.
+
+A replica must not expire keys by its own clock: a key could go just before its renewal arrives. So every expiry is
+postponed while the follower runs, and Redis's own DEL removes the key. Postponed times lie in a range of their own,
+thousands of years ahead. That makes restoring them safe to repeat, also beside keys that applications write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+Command = list[bytes]
+
+POSTPONEMENT_MS = 1 << 47
+POSTPONED = range(POSTPONEMENT_MS, POSTPONEMENT_MS + (1 << 42))  # of times before the year 2109; later ones can stay
+NO_DATA = frozenset({b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH", b"SCRIPT", b"PFCOUNT"})
+SCRIPTS = frozenset({b"EVAL", b"EVALSHA", b"FCALL"})
+# Milliseconds in the unit of each way to give an expiry, and whether it counts from now.
+OPTIONS = {b"PXAT": (1, False), b"EXAT": (1000, False), b"PX": (1, True), b"EX": (1000, True)}
+EXPIRES = {b"PEXPIREAT": b"PXAT", b"EXPIREAT": b"EXAT", b"PEXPIRE": b"PX", b"EXPIRE": b"EX"}
+SETS = {b"SETEX": b"EX", b"PSETEX": b"PX"}
+COMPARISONS = frozenset({b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"})  # options of SET that take any value
+
+
+class CannotFollow(Exception):
+    """The node can no longer stay equal to Redis. The message is one line."""
+
+
+class Unit(NamedTuple):
+    """One command or transaction of Redis, each command with its database. `offset` and `db` hold after it."""
+
+    commands: list[tuple[int, Command]]
+    offset: int
+    db: int
+
+
+def postponed(time_ms: int) -> int:
+    if time_ms in POSTPONED:
+        raise CannotFollow(f"a key expires at {time_ms} ms, in the range that the follower uses for postponed times")
+    return max(0, time_ms) + POSTPONEMENT_MS if time_ms < len(POSTPONED) else time_ms
+
+
+def _time(option: bytes, value: bytes, now_ms: int) -> bytes:
+    unit_ms, relative = OPTIONS[option]
+    return b"%d" % postponed(int(value) * unit_ms + now_ms * relative)
+
+
+def _with_postponed_option(command: Command, at: int, now_ms: int) -> Command:
+    while at < len(command) - 1:
+        option = command[at].upper()
+        if option in OPTIONS:
+            return [*command[:at], b"PXAT", _time(option, command[at + 1], now_ms), *command[at + 2 :]]
+        at += 2 if option in COMPARISONS else 1
+    return command
+
+
+def _without_limit(command: Command) -> Command:
+    """Redis turns approximate trimming into exact trimming, but leaves LIMIT, which only its replicas ignore."""
+    at = 2
+    while at < len(command) - 1:
+        option = command[at].upper()
+        if option == b"LIMIT":
+            return command[:at] + command[at + 2 :]
+        if option in (b"MAXLEN", b"MINID"):
+            at += 3 if command[at + 1] in (b"=", b"~") else 2
+        elif option in (b"NOMKSTREAM", b"KEEPREF", b"DELREF", b"ACKED"):
+            at += 1
+        else:
+            break
+    return command
+
+
+def rewritten(name: bytes, command: Command, now_ms: int) -> Command:
+    """The command for the node. Redis 7 sends absolute times; older versions also send relative ones."""
+    if name == b"SET":
+        return _with_postponed_option(command, 3, now_ms)
+    if name in EXPIRES:  # a condition such as GT has held at Redis
+        return [b"PEXPIREAT", command[1], _time(EXPIRES[name], command[2], now_ms)]
+    if name in SETS:
+        return [b"SET", command[1], command[3], b"PXAT", _time(SETS[name], command[2], now_ms)]
+    if name == b"MSETEX":
+        return _with_postponed_option(command, 2 + 2 * int(command[1]), now_ms)
+    if name in (b"RESTORE", b"RESTORE-ASKING"):
+        options = [word for word in command[4:] if word.upper() != b"ABSTTL"]
+        option = b"PX" if len(options) == len(command[4:]) else b"PXAT"
+        time = _time(option, command[2], now_ms) if int(command[2]) else b"0"
+        return [b"RESTORE", command[1], time, command[3], b"ABSTTL", *options]
+    if name in (b"XADD", b"XTRIM"):
+        return _without_limit(command)
+    if name in SCRIPTS:
+        raise CannotFollow("Redis sends scripts instead of their effects: set lua-replicate-commands yes there")
+    return command
+
+
+def _parse(data: bytearray, at: int) -> tuple[Command, int] | None:
+    """The command that begins at `at`, and its end; None if it is incomplete."""
+    end = data.find(b"\r\n", at)
+    if end < 0:
+        return None
+    if data[at] != ord("*"):
+        raise CannotFollow(f"Redis sent {bytes(data[at : at + 40])!r} instead of a command")
+    command = []
+    for _ in range(int(data[at + 1 : end])):
+        at = end + 2
+        line_end = data.find(b"\r\n", at)
+        if line_end < 0 or (end := line_end + 2 + int(data[at + 1 : line_end])) + 2 > len(data):
+            return None
+        command.append(bytes(data[line_end + 2 : end]))
+    return command, end + 2
+
+
+class Stream:
+    """The stream from a position between two units."""
+
+    def __init__(self, offset: int, db: int) -> None:
+        self._offset, self._db = offset, db
+        self._data = bytearray()
+        self._commands = list[tuple[int, Command]]()
+        self._in_transaction = False
+
+    def feed(self, data: bytes, now_ms: int) -> Iterator[Unit]:
+        """The units that these bytes complete. Raises CannotFollow."""
+        self._data += data
+        at = 0
+        while parsed := _parse(self._data, at):
+            command, end = parsed
+            name, self._offset, at = command[0].upper(), self._offset + end - at, end
+            if name == b"SELECT":
+                self._db = int(command[1])
+            elif name in (b"MULTI", b"EXEC"):
+                self._in_transaction = name == b"MULTI"
+            elif name not in NO_DATA:
+                self._commands.append((self._db, rewritten(name, [name, *command[1:]], now_ms)))
+            if not self._in_transaction:
+                yield Unit(self._commands, self._offset, self._db)
+                self._commands = []
+        del self._data[:at]
