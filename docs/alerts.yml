@@ -59,6 +59,13 @@ groups:
         annotations:
           summary: '{{ $value }} moves of groups are blocked'
           runbook: docs/runbook.md#nodedbmovestuck
+      - alert: NodedbMirrorBehind
+        expr: 'nodedb_mirror_lag_seconds > 60 or nodedb_mirrors_not_following > 0'
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'a mirror lacks the latest writes'
+          runbook: docs/runbook.md#nodedbmirrorbehind
       - alert: NodedbArchiveBehind
         expr: 'nodedb_archive_lag_seconds > 300'
         for: 5m

@@ -106,14 +106,14 @@ class Local:
 
     # ---- the whole cluster ----
 
-    def up(self) -> None:
+    def up(self, *first: str) -> None:
         """Start all nodes, as a user would; returns when the cluster serves. New nodes join the first one in
-        order, so the cluster gives them the numbers that they have here."""
+        order, so the cluster gives them the numbers that they have here. first: more options for the first node."""
         deadline = time.monotonic() + READY_S + JOIN_S * self.nodes
         new = [node for node in self.numbers if not (self.data_dir(node) / "node.json").exists()]
         for node in self.numbers:
             if node == 1 or node not in new:
-                self.spawn(node)
+                self.spawn(node, *first * (node == 1))
         if joining := [node for node in new if node != 1]:
             self.wait_serves(1, deadline)
             line = run_verb("token", "create", "--uses", str(len(joining)), "--data-dir", str(self.data_dir(1)))
@@ -255,6 +255,7 @@ class Local:
         ours |= {f"NODEDB_CLIENTS_{name}": str(port) for name, port in tls.items()}
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("NODEDB_")}
         sql = {"NODEDB_SQL_PORT": str(self.port(node, 5))} if "NODEDB_SQL_PORT" in self.settings else {}
+        sql |= {"NODEDB_MIRROR_PORT": str(self.port(node, 6))} if sql else {}  # by default it would have that port
         return inherited | ours | self.settings | sql | {"PYTHONPATH": self.checkout}
 
     def wait_serves(self, node: int, deadline: float) -> None:

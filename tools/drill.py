@@ -18,6 +18,8 @@
     tools/drill resize                      a node gets another number of workers, and may be killed meanwhile; in
                                             `mixed` only with unequal --workers, such as 2,1,3
     tools/drill mixed --minutes 10          all of these, in random order; half of them right after a split
+    tools/drill mirror --times 100          a second cluster mirrors the first; both are broken, and they swap roles
+                                            after every five faults (tools/mirror_drill.py)
     tools/drill kill-worker --queries 10000 any of them, until so many random SQL statements are answered
 
 Clients set and read registers, count, append to lists, move money between accounts of several groups, run other
@@ -69,6 +71,7 @@ from nodedb_node.cli.ask import Asked
 from nodedb_node.errors import StartError
 from nodedb_node.membership.cluster import REPLICAS
 from nodedb_node.placement.overview import GroupRow, Overview
+from tools import mirror_drill
 from tools.array_writers import ArrayWriters
 from tools.bench.servers import free_ports
 from tools.cluster import Failed, Local, counts, down, run_verb, wait_for
@@ -468,10 +471,35 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
     return wrong
 
 
+def drill_mirror(source: Local, options: argparse.Namespace, seed: int) -> list[str]:
+    base = free_ports(100 * (source.nodes + 1)) - 100
+    mirror = Local(f"{source.directory}/mirror", source.nodes, source.workers + 1, base, "mtls", source.settings)
+    rng, end = random.Random(seed), time.monotonic() + (options.minutes * 60 or math.inf)
+
+    def fault(how: Callable[[Drill], str]) -> mirror_drill.Fault:
+        def run(cluster: Local) -> str:
+            one = Drill(cluster, rng.getrandbits(32))
+            what = how(one)
+            one.whole()
+            return what
+
+        return run
+
+    hows = [Drill.kill_process, Drill.restart_all, lambda one: mirror_drill.kill_mirror_process(one.cluster)]
+    hows += [Drill.kill_leader, Drill.pause_leader, Drill.split, Drill.wipe] if source.nodes >= REPLICAS else []
+    hows += [Drill.move] if source.nodes > REPLICAS else []
+    try:
+        return mirror_drill.drill(
+            source, mirror, list(map(fault, hows)), lambda done: done >= options.times or time.monotonic() > end, seed
+        )
+    finally:
+        down(mirror)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="tools/drill", formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.description = __doc__
-    parser.add_argument("fault", choices=FAULTS)
+    parser.add_argument("fault", choices=[*FAULTS, "mirror"])
     parser.add_argument("--times", type=int, default=20, help="faults")
     parser.add_argument("--minutes", type=float, default=0, help="end after so long, if that is sooner")
     parser.add_argument("--queries", type=int, default=0, help="clients also ask SQL; end after so many answers")
@@ -504,7 +532,7 @@ def main() -> int:
             raise Failed("only root can drop packets")
         try:
             cluster.up()
-            wrong = drill(cluster, options, seed)
+            wrong = (drill_mirror if options.fault == "mirror" else drill)(cluster, options, seed)
         finally:
             down(cluster)
     except (Failed, StartError) as error:

@@ -126,6 +126,10 @@ def _liveness(facts: NodeFacts) -> Iterator[Metric]:
 
 def _mirroring(facts: NodeFacts) -> Iterator[Metric]:
     yield _simple(registry.ARCHIVE_LAG, [([], facts.mirroring.archive.lag_ms / 1000)])
+    mirror = facts.mirroring.mirror
+    states = [mirror.state] if mirror.role == "mirror" else [row.state for row in mirror.mirrors]
+    yield _simple(registry.MIRROR_LAG, [([], (mirror.lag_ms or 0) / 1000)])
+    yield _simple(registry.MIRRORS_AILING, [([], sum(state != "following" for state in states))])
     yield _simple(registry.KEPT_LOG, [([], facts.kept_log_bytes)])
 
 

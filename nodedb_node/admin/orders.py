@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from nodedb_node.mirror.state import ArchiveStatus, Status
+from nodedb_node.mirror.state import ArchiveStatus, MirrorStatus, Status
 from nodedb_node.routing.partition import VSHARDS
 
 
@@ -207,12 +207,97 @@ class AskStatus(Struct, frozen=True, tag="mirror status"):
     """Asks the node that leads group 0 for the status of the archive and the mirrors."""
 
 
+class CreateMirrorToken(Struct, frozen=True, tag="create mirror token"):
+    """For one new mirror of this cluster."""
+
+
+class MirrorToken(Struct, frozen=True):
+    """The secret is told once."""
+
+    host: str
+    port: int
+    token: str
+
+
+class RemoveMirror(Struct, frozen=True, tag="remove mirror"):
+    """The mirror, or the unused token of that name, gets nothing more."""
+
+    name: str
+
+
+class FollowSource(Struct, frozen=True, tag="follow source"):
+    """This cluster becomes a mirror of the one at this address."""
+
+    host: str
+    port: int
+    token: str
+    discard: bool = False
+
+
+class WaitForMirror(Struct, frozen=True, tag="wait for mirror"):
+    """Waits at most so long for the writes from before the first request, which `run` and `since_s` continue."""
+
+    seconds: float
+    run: str = ""
+    since_s: float = 0.0
+
+
+class Waited(Struct, frozen=True):
+    """`run` and `since_s` are for the next request."""
+
+    done: bool
+    run: str
+    since_s: float
+    status: MirrorStatus
+
+
+class Promote(Struct, frozen=True, tag="promote mirror"):
+    """This mirror takes writes from now on."""
+
+
+class Promoted(Struct, frozen=True):
+    """It has every write of its source from before this time; 0 if it had not begun to follow."""
+
+    moment_ms: int
+
+
+class Switch(Struct, frozen=True, tag="switch to mirror"):
+    """Swaps the roles with the mirror of this name, or with the only one."""
+
+    name: str = ""
+
+
+class RoleSwitch(Struct, frozen=True):
+    """It has not begun while the mirror lags."""
+
+    name: str
+    begun: bool
+
+
 class Done(Struct, frozen=True):
     """The cluster has decided so."""
 
 
-MirrorOrder = StartArchive | StopArchive | AskStatus
-ANSWERS: dict[type[Struct], type[Struct]] = {StopArchive: ArchiveStatus, AskStatus: Status}  # of the others: Done
+MirrorOrder = (
+    StartArchive
+    | StopArchive
+    | AskStatus
+    | CreateMirrorToken
+    | RemoveMirror
+    | FollowSource
+    | WaitForMirror
+    | Promote
+    | Switch
+)
+# The answer to the others is Done.
+ANSWERS: dict[type[Struct], type[Struct]] = {
+    StopArchive: ArchiveStatus,
+    AskStatus: Status,
+    CreateMirrorToken: MirrorToken,
+    WaitForMirror: Waited,
+    Promote: Promoted,
+    Switch: RoleSwitch,
+}
 
 AnyOrder = (
     MirrorOrder

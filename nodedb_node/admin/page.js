@@ -117,6 +117,11 @@
       const reach = now.archive.until_ms ? `, complete up to ${Math.round(now.archive.lag_ms / 1000)} s ago` : "";
       found.push([`The archive at ${now.archive.url} is ${now.archive.state}${reach}. ${now.archive.problem}`, now.archive.state === "failing"]);
     }
+    const mirrors = now.mirror.role === "mirror" ? [{ ...now.mirror, name: "This mirror" }] : now.mirror.mirrors.map((one) => ({ ...one, name: `Mirror ${one.name}` }));
+    for (const one of mirrors) {
+      const lag = one.lag_ms === null ? "" : `, with a lag of ${(one.lag_ms / 1000).toFixed(1)} s`;
+      found.push([`${one.name} is ${one.state}${lag}. ${one.problem || ""}`, one.state !== "following" && one.state !== "copying"]);
+    }
     if (now.paused) found.push(["Balancing is paused: nodedb-node placement resume starts it again.", false]);
     for (const move of now.moves) if (move.blocked) found.push([`The move of group ${move.group} is blocked: ${move.blocked}`, true]);
     const shown = children(byId("notes"), found.length, () => made("p"));

@@ -21,7 +21,7 @@ from nodedb_node.ids import NodeId
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import node_of
 from nodedb_node.membership.swim.messages import State as Liveness
-from nodedb_node.mirror.state import ArchiveStatus
+from nodedb_node.mirror.state import ArchiveStatus, MirrorStatus
 from nodedb_node.multiraft.messages import REASON_TEXT, Reason
 from nodedb_node.native.metrics import GraphRow, Histogram, IndexRow
 from nodedb_node.placement.overview import VShardRow
@@ -251,6 +251,7 @@ class Document(Struct, frozen=True, kw_only=True):
     moves: tuple[Progress, ...] = ()  # of the whole cluster
     busiest: tuple[VShardRow, ...] = ()  # likewise
     archive: ArchiveStatus = ArchiveStatus()
+    mirror: MirrorStatus = MirrorStatus()
 
 
 def document(now: NodeFacts, earlier: NodeFacts | None, loops: Iterable[LoopMetrics] = ()) -> Document:
@@ -313,6 +314,7 @@ def document(now: NodeFacts, earlier: NodeFacts | None, loops: Iterable[LoopMetr
         moves=now.moves,
         busiest=now.busiest,
         archive=now.mirroring.archive,
+        mirror=now.mirroring.mirror,
     )
 
 

@@ -21,6 +21,7 @@ VERBS = {
     "backup": "Back up a node, running or stopped.",
     "archive": "Keep a continuous backup in a folder or bucket.",
     "restore": "Create a data directory from a backup or an archive.",
+    "mirror": "Keep a read-only copy in another cluster, and take over there.",
     "verify": "Verify a backup.",
     "compact": "Shrink the files of a stopped node.",
     "import": "Import a Redis dump, or a CSV, JSON Lines or Parquet file.",

@@ -27,9 +27,12 @@ from nodedb_node.supervisor.run import run
 @click.option("--cores", metavar="LIST", help="Cores that the node may use, such as 2-5,8 (default: all).")
 @click.option("--join", metavar="HOST:PORT", help="Join the cluster of this node. At later starts, use it as a seed.")
 @click.option("--zone", metavar="NAME", help="Rack or availability zone. A key's replicas go to different zones.")
-@click.option("--token", metavar="TOKEN", help="Join token, from nodedb-node token create on a member.")
+@click.option("--mirror", metavar="HOST:PORT", help="Become a read-only mirror of the cluster of this node.")
+@click.option("--token", metavar="TOKEN", help="From nodedb-node token create, or from nodedb-node mirror token.")
 @click.option("--log-level", metavar="LEVEL", help="debug, info, warning or error (default info).")
-def command(config_file: str | None, join: str | None, token: str | None, **options: str | None) -> int:
+def command(
+    config_file: str | None, join: str | None, mirror: str | None, token: str | None, **options: str | None
+) -> int:
     """Start a node in the foreground. SIGTERM or Ctrl-C stops it gracefully; a second signal stops it at once."""
     started_us = time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1000
     config = load_config(config_file, flags(options))
@@ -41,7 +44,15 @@ def command(config_file: str | None, join: str | None, token: str | None, **opti
             "the data directory is in a folder literally named ~, not in the home directory: move it there",
             data_dir=config.node.data_dir,
         )
-    if join is not None or token is not None:
+    if mirror is not None:
+        if join is not None or token is None:
+            raise StartError(
+                Exit.USAGE, "--mirror needs --token, and no --join: nodedb-node mirror token prints the line"
+            )
+        from nodedb_node.mirror.founding import found_mirror
+
+        log.info(found_mirror(config, mirror, token))
+    elif join is not None or token is not None:
         config = _join(config, join or "", token or "")
     return run(config, started_us)
 

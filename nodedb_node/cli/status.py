@@ -30,7 +30,7 @@ from nodedb_node.config import Config
 from nodedb_node.errors import UNREADABLE, Exit, StartError
 from nodedb_node.host.datadir import holder
 from nodedb_node.host.pinplan import core_list
-from nodedb_node.mirror.texts import archive_line
+from nodedb_node.mirror.texts import archive_line, mirror_lines
 from nodedb_node.transport.lane import LaneStatus
 
 ANSWER_SECONDS = 5
@@ -214,6 +214,8 @@ def lines(document: Document) -> Iterator[str]:
     )
     if document.archive.state != "off":
         yield archive_line(document.archive)
+    if document.mirror.state is not None:
+        yield from mirror_lines(document.mirror)
     if document.subsystems:
         ailing = [f"{one.name} {one.state} ({one.detail})" for one in document.subsystems if one.state != "ok"]
         yield f"subsystems: {'; '.join(ailing) or 'all ok'}"

@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -34,6 +34,7 @@ from nodedb_node.mirror.link import READ_BYTES, Link
 from nodedb_node.mirror.state import State, Status, aged
 from nodedb_node.supervisor.run import spawn
 
+T = TypeVar("T")
 LOOK_S = 1.0
 STATUS_S = 3.0
 IDLE_S = 5.0  # after the last order, until a process that has no other use ends
@@ -60,9 +61,10 @@ class Mirroring:
     def _on_document(self) -> None:
         """Segments are kept from now on, before any receiver hears of the same document."""
         self._state = self._users.documents.read(documents.MIRRORS, State) or State()
-        if self._state.has_receivers(self._owner):
+        if self._state.receivers(self._owner):
             with suppress(OSError):  # a full disk; the next look tries again
                 retention.begin(self._logs)
+        self._users.are_mirrored = self._state.upstream is not None
         self._changed.set()
 
     @property
@@ -85,7 +87,7 @@ class Mirroring:
                     await self._changed.wait()
 
     async def _look(self) -> None:
-        config, keeps = self._boot.config, self._state.has_receivers(self._owner)
+        config, keeps = self._boot.config, bool(self._state.receivers(self._owner))
         if keeps:
             retention.begin(self._logs)
             limits = config.mirror.log_bytes_max, config.wal.floor_bytes
@@ -113,6 +115,7 @@ class Mirroring:
                     self._pid = spawn("nodedb_node.mirror", self._boot_of(other.fileno()), "boot-mirror")
                 reader, writer = await asyncio.open_unix_connection(sock=own, limit=READ_BYTES)
                 self._link = Link(reader, writer, self._answer)
+                self._status_s = self._status_s if self._status != Status() else time.monotonic()
             return self._link
 
     def _boot_of(self, link_fd: int) -> Boot:
@@ -132,7 +135,7 @@ class Mirroring:
             os.kill(pid, signal.SIGKILL)
             await asyncio.to_thread(os.waitpid, pid, 0)
 
-    async def _answer(self, body: bytes) -> msgspec.Raw | wire.View:
+    async def _answer(self, body: bytes) -> msgspec.Raw | wire.View | None:
         request = msgspec.msgpack.decode(body, type=wire.ToControl)
         if isinstance(request, wire.AskWorker):
             ended: asyncio.Future[bytes | None] = asyncio.get_running_loop().create_future()
@@ -140,6 +143,12 @@ class Mirroring:
             if (reply := await ended) is None:
                 raise Refused(f"worker {request.worker} of this node is not running: try again in a moment")
             return msgspec.Raw(reply)
+        if isinstance(request, wire.SetUsers):
+            stored: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+            self._users.adopt_mirrored(request.users, partial(_end, stored))
+            if why := await stored:
+                raise Refused(f"the source's users cannot be stored: {why}")
+            return None
         cluster, shared = self._cluster(), self._users.documents
         return wire.View(
             version=shared.version(documents.MIRRORS),
@@ -185,6 +194,6 @@ class Mirroring:
             self._changed.set()
 
 
-def _end(ended: asyncio.Future[bytes | None], reply: bytes | None) -> None:
+def _end(ended: asyncio.Future[T], reply: T) -> None:
     if not ended.done():
         ended.set_result(reply)

@@ -25,6 +25,7 @@ from nodedb_node.acl.book import Book, Letter
 from nodedb_node.acl.denials import Denials
 from nodedb_node.control.documents import SharedDocuments
 from nodedb_node.control.memory import Memory
+from nodedb_node.errors import Kind
 from nodedb_node.host.boot import Boot
 from nodedb_node.ids import CONTROL
 from nodedb_node.membership import documents
@@ -60,6 +61,7 @@ class UserSync:
         self._alive: set[int] = set()
         self._mirror_requests: dict[int, tuple[int, Callable[[bytes | None], None]]] = {}  # with the process asked
         self._mirror_request = 0
+        self.are_mirrored = False  # the users come from another cluster
         self.worker_states: dict[int, WorkerState] = {}  # by process, of the workers that run
         self._rings = NativeRingSet(memory.shared, CONTROL, boot.bell_fds, boot.config.ring.overflow_bytes)
         self.bell = self._rings.bell
@@ -122,7 +124,9 @@ class UserSync:
 
     def _change(self, worker: int, request: int, change: messages.Change) -> None:
         try:
-            if self.cluster is None or change.settles or change.expected != self._book.version:
+            if self.are_mirrored and not change.settles:
+                self._send([Letter(worker, messages.Result(False, Kind.READONLY.value), request)])
+            elif self.cluster is None or change.settles or change.expected != self._book.version:
                 self._send(self._book.change(worker, request, change))
                 self._own |= dict(change.puts) if change.settles else {}
                 self._share()
@@ -201,6 +205,23 @@ class UserSync:
     def records(self) -> dict[bytes, bytes]:
         """Each user's record by name."""
         return self._book.users
+
+    def adopt_mirrored(self, users: dict[bytes, bytes], ended: Callable[[str], None]) -> None:
+        """Replaces all users by the source's; `ended` gets why not, or "". A source without a record of its default
+        user does not take away the mirror's password."""
+        users = {name: record for name, record in self._book.users.items() if name == b"default"} | users
+        if users == self._book.users:
+            ended("")
+        elif self.cluster is not None:
+            wanted = documents.Users(users)
+            self.documents.replace(documents.USERS, wanted, lambda how: ended("" if how.done else how.why or "a race"))
+        else:
+            try:
+                self._send(self._book.adopt(users))
+                self._rings.publish()
+                ended("")
+            except CannotStore as error:
+                ended(str(error))
 
     def ask_for_mirror(self, worker: int, request: bytes, ended: Callable[[bytes | None], None]) -> None:
         """Passes on a request of the mirror process. `ended` gets the reply, or None if the worker does not serve."""

@@ -13,5 +13,5 @@ NICENESS = 5  # with the lowest priority, a busy machine would leave its mirrors
 if __name__ == "__main__":
     boot = child.enter(sys.argv, "mirror")
     os.nice(NICENESS)
-    uvloop.run(Process(boot).main())
-    os._exit(0)  # a thread may still wait for storage
+    uvloop.new_event_loop().run_until_complete(Process(boot).main())
+    os._exit(0)  # tasks need no cleanup, and a thread may still wait for storage

@@ -127,6 +127,8 @@ class Archiver:
         try:
             while True:
                 await self._write_object(stream, merge, copying)
+                if mark.ended_for:
+                    raise Refused("the cluster has become a mirror")
                 if copying is not None and self._is_ready(copying, merge):
                     await self._complete_base(copying.result())
                     copying = None
@@ -152,8 +154,10 @@ class Archiver:
                 due_s = min(due_s, time.monotonic() + AFTER_FLUSH_S)
             ready = complete is not None and copying is not None and self._is_ready(copying, merge)
             awaited = complete is not None and self.written_s < self.wanted_s <= complete.sent_s
-            if ready or awaited or size >= OBJECT_BYTES or time.monotonic() >= due_s:
+            if ready or awaited or merge.mark.ended_for or size >= OBJECT_BYTES or time.monotonic() >= due_s:
                 break
+        if merge.mark.ended_for and complete is not None:  # no write follows
+            complete = complete._replace(time_ms=max(complete.time_ms, self._latest_ms))
         name, before, users = self._history.name, self._history.head, self._node.view.users
         head = Head(before.last, max(before.until_ms, complete.time_ms if complete else 0))
         behind = stream.passed != {group: at.index for group, at in merge.mark.groups.items()}

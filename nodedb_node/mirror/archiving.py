@@ -51,11 +51,13 @@ class Archiving:
     def look(self, leads: bool, may_go_on: bool) -> None:
         """leads: a writer may begin here. may_go_on: one that runs need not end yet."""
         archive = self._archive
+        may_go_on = may_go_on and 0 in self._node.state.receivers(self._node.owner)
         settings = (archive.url, archive.keep_s) if archive is not None and may_go_on else None
         if self._task is not None and settings != self._settings:
             self._task.cancel()
             self._task = self._writer = None
-        if archive is not None and leads and (self._task is None or self._task.done()) and find_spec("obstore"):
+        may_begin = leads and self._node.state.upstream is None
+        if archive is not None and may_begin and (self._task is None or self._task.done()) and find_spec("obstore"):
             from nodedb_node.mirror.archiver import Archiver
 
             self._writer = Archiver(self._source, archive, self._writer.status() if self._writer else ArchiveStatus())
@@ -86,6 +88,8 @@ class Archiving:
 
         def decide(state: State) -> State:
             running = state.archive_of(self._node.owner)
+            if state.upstream is not None:
+                raise Refused("this cluster is a mirror: start the archive at its source")
             if running is not None and running.url != url:
                 raise Refused(f"the cluster already archives to {running.url}: run nodedb-node archive stop first")
             new = Archive(url, keep_s, self._node.owner, time.time_ns() // 1_000_000)
@@ -112,7 +116,7 @@ class Archiving:
         began_s = time.monotonic()
         while (writer := self._writer) is not None and time.monotonic() < began_s + LAST_WRITE_S:
             writer.wanted_s = began_s
-            if writer.written_s >= began_s or writer.status().state == "failing":
+            if writer.written_s >= began_s or self._node.state.upstream or writer.status().state == "failing":
                 break
             await asyncio.sleep(LOOK_S)
         last = self.status()

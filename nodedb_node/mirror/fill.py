@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import msgspec
@@ -18,23 +18,51 @@ from msgspec.structs import replace
 from nodedb_node.backup.targets import publish, refuse_taken
 from nodedb_node.config import Config
 from nodedb_node.errors import Exit, StartError
-from nodedb_node.host.datadir import DataDir, open_data_dir, replace_file
+from nodedb_node.host.datadir import DataDir, locked, open_data_dir, replace_file
 from nodedb_node.metadata.catalog import Catalog
 from nodedb_node.mirror.records import LENGTH
 from nodedb_node.supervisor.run import planned_workers, run_offline
 
+Commands = Callable[[str], Iterable[bytes]]  # gets the new cluster's id
+WITHIN = "new.partial"
+NOT_OURS = ("LOCK", "lost+found")
+
 
 def fill(
-    config: Config,
-    commands: Callable[[str], Iterable[bytes]],
-    users: Callable[[], Mapping[bytes, bytes]],
-    folders: tuple[str, ...],
+    config: Config, commands: Commands, users: Callable[[], Mapping[bytes, bytes]], folders: tuple[str, ...]
 ) -> None:
-    """commands: gets the new cluster's id. users: is asked after the last command. folders: where the samples in object
-    storage are that the rows name."""
+    """users: is asked after the last command. folders: where the samples in object storage are that the rows name."""
     path = os.path.abspath(config.node.data_dir)
-    partial = path + ".partial"
     refuse_taken(path)
+    with _made(config, path + ".partial", commands, folders) as partial:
+        if found := users():
+            with Catalog.open(Path(partial) / "catalog") as catalog:
+                catalog.put_users(sorted(found.items()), [], 1)
+        if os.path.isdir(path):
+            os.rmdir(path)
+        publish(partial, path)
+
+
+def fill_in_place(config: Config, commands: Commands, folders: tuple[str, ...], files: Mapping[str, bytes]) -> None:
+    """The same for a directory that may be a mount point. node.json arrives last, and until then WITHIN marks the other
+    files as remains of this function."""
+    path = Path(os.path.abspath(config.node.data_dir))
+    with locked(str(path)):
+        found = [one for one in path.iterdir() if one.name not in (*NOT_OURS, WITHIN)]
+        if found and ((path / "node.json").exists() or not (path / WITHIN).exists()):
+            raise StartError(Exit.DATA, f"{path} holds '{found[0].name}': choose an empty --data-dir")
+        for one in found:
+            (shutil.rmtree if one.is_dir() else os.unlink)(one)
+        with _made(config, str(path / WITHIN), commands, folders) as partial:
+            for name, content in files.items():
+                replace_file(partial, name, content)
+            for name in sorted(set(os.listdir(partial)) - set(NOT_OURS), key=lambda name: name == "node.json"):
+                publish(os.path.join(partial, name), str(path / name))
+
+
+@contextmanager
+def _made(config: Config, partial: str, commands: Commands, folders: tuple[str, ...]) -> Iterator[str]:
+    """A complete data directory. What is left of it after the block is removed."""
     shutil.rmtree(partial, ignore_errors=True)
     try:
         data = open_data_dir(partial, planned_workers(config))
@@ -44,15 +72,9 @@ def fill(
             replace_file(partial, "node.json", msgspec.json.encode(node))
         finally:
             data.close()
-        if found := users():
-            with Catalog.open(Path(partial) / "catalog") as catalog:
-                catalog.put_users(sorted(found.items()), [], 1)
-        if os.path.isdir(path):
-            os.rmdir(path)
-        publish(partial, path)
-    except BaseException:
+        yield partial
+    finally:
         shutil.rmtree(partial, ignore_errors=True)
-        raise
 
 
 def _apply(config: Config, data: DataDir, commands: Iterable[bytes]) -> None:

@@ -18,7 +18,7 @@ from nodedb_node.membership import documents
 from nodedb_node.membership.rules import Refused
 from nodedb_node.mirror import wire
 from nodedb_node.mirror.link import Link
-from nodedb_node.mirror.state import State
+from nodedb_node.mirror.state import Address, State
 from nodedb_node.mirror.wire import Position, View
 
 TRIES = 50
@@ -43,6 +43,14 @@ class Node:
     def history(self) -> str:
         """Changes whenever the logs may go on differently from what a receiver has seen."""
         return f"{self.owner}-{self.view.recoveries}-{self.state.history}"
+
+    def addresses(self) -> dict[str, Address]:
+        """Those of the nodes that have opened their mirror ports."""
+        hosts, ports = self.view.hosts or {self.boot.node_id: self.boot.host}, self.state.ports
+        return {node: (host, ports[node]) for node, host in hosts.items() if node in ports}
+
+    async def set_users(self, users: dict[bytes, bytes]) -> None:
+        await self._control.call(wire.SetUsers(users), None)
 
     async def look(self) -> None:
         self.view = await self._control.call(wire.Look(), View)

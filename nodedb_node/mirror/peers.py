@@ -7,15 +7,18 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
+from collections.abc import Callable
+from contextlib import closing
 from typing import Any, Protocol
 
+from nodedb_node.membership.rules import Refused
 from nodedb_node.mirror import secure, wire
 from nodedb_node.mirror.link import Broken, Link
 from nodedb_node.mirror.source import Copies, Source
+from nodedb_node.mirror.state import Address, Upstream
 
 SILENT_S = 10.0
 LOOK_S = 1.0
-Address = tuple[str, int]
 
 
 class Peers(Protocol):
@@ -91,3 +94,39 @@ class OwnPeers:
     def close(self) -> None:
         self._connections.close()
         self._copies.close()
+
+
+class SourcePeers:
+    """The nodes of a mirror's source. The address that the operator gave is tried first for the node that it led to."""
+
+    def __init__(self, upstream: Upstream, addresses: Callable[[], dict[str, Address]]) -> None:
+        self._upstream, self._addresses, access = upstream, addresses, upstream.access
+        self._connections = Connections(access.fingerprint, wire.Hello(access.id, access.secret))
+
+    def nodes(self) -> list[str]:
+        return list(self._addresses()) or [self._upstream.seed_node]
+
+    async def call(self, node: str, request: wire.ToNode, kind: Any) -> Any:
+        known = (self._upstream.seed if node == self._upstream.seed_node else None, self._addresses().get(node))
+        return await self._connections.call(node, [one for one in dict.fromkeys(known) if one], request, kind)
+
+    def close(self) -> None:
+        self._connections.close()
+
+
+async def greet(upstream: Upstream, owner: str) -> wire.Welcome:
+    """The answer of the first node that gives one. Raises Refused."""
+    with closing(SourcePeers(upstream, lambda: upstream.addresses)) as peers:
+        calls = [asyncio.ensure_future(peers.call(node, wire.Greet(owner), wire.Welcome)) for node in peers.nodes()]
+        failures = []
+        try:
+            for call in asyncio.as_completed(calls):
+                try:
+                    welcome: wire.Welcome = await call
+                    return welcome
+                except Refused as error:
+                    failures.append(error)
+        finally:
+            for task in calls:
+                task.cancel()
+    raise failures[0]

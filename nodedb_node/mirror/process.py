@@ -7,10 +7,10 @@ World file: tasks, the listening socket and the clock.
 from __future__ import annotations
 
 import asyncio
-import hmac
 import socket
 import time
 from contextlib import closing, suppress
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -23,11 +23,13 @@ from nodedb_node.host.boot import Boot
 from nodedb_node.lograte import LineRate
 from nodedb_node.membership import levels
 from nodedb_node.membership.rules import Refused
-from nodedb_node.mirror import secure, wire
+from nodedb_node.mirror import secure, transitions, wire
 from nodedb_node.mirror.archiving import Archiving
+from nodedb_node.mirror.downstream import Downstream
 from nodedb_node.mirror.link import READ_BYTES, Broken, Link
 from nodedb_node.mirror.node import Node
 from nodedb_node.mirror.peers import OwnPeers
+from nodedb_node.mirror.roles import Roles
 from nodedb_node.mirror.source import Copies, Source
 from nodedb_node.mirror.state import UNREACHED, Identity, State, Status
 
@@ -44,6 +46,7 @@ class Process:
     def __init__(self, boot: Boot) -> None:
         self._boot = boot
         self._server: asyncio.Server | None = None
+        self._opening = asyncio.Lock()
         self._port_problem = ""
         self._led_s = -DEPOSED_S
         self._released_s = 0.0
@@ -58,7 +61,8 @@ class Process:
         control = Link(reader, writer, self._on_order)
         self._node = Node(self._boot, control)
         self._source = Source(self._node)
-        self._archiving = Archiving(self._source)
+        self._archiving, self._downstream = Archiving(self._source), Downstream(self._source)
+        self._roles = Roles(self._source, self._downstream)
         while not control.ended.done():
             try:
                 await self._look()
@@ -73,11 +77,14 @@ class Process:
             return
         leads = await self._leads()
         self._archiving.look(leads, self._is_receiver)
+        self._roles.look(leads, self._is_receiver)
         if time.monotonic() > self._released_s + RELEASE_S:
             self._released_s = time.monotonic()
-            self._source.release([0] if node.state.archive_of(node.owner) else [])
-        if len(node.view.hosts) > 1:
+            self._source.release(node.state.receivers(node.owner))
+        if len(node.view.hosts) > 1 or node.state.mirrors or node.state.upstream:
             await self._listen()
+        if leads:
+            await self._downstream.drop_expired()
 
     async def _leads(self) -> bool:
         leads = await self._node.leads()
@@ -90,12 +97,12 @@ class Process:
 
     # ---- the port ----
 
-    async def _listen(self) -> None:
-        """Opens the port, and tells the other nodes its number."""
+    async def _listen(self) -> int:
+        """Opens the port, tells the other nodes its number, and returns it."""
         boot, identity = self._boot, self._node.state.identity
         if identity is None:
-            return
-        if self._server is None:
+            raise Refused("the cluster has no identity for its mirror port yet")
+        async with self._opening:
             fixed = boot.config.mirror.port or (boot.config.peers.port and boot.config.peers.port + PORT_OFFSET)
             for wanted in [fixed] if fixed else [self._node.state.ports.get(boot.node_id, 0), 0]:
                 self._server = self._server or await self._open(wanted, identity)
@@ -108,6 +115,7 @@ class Process:
 
         if self._node.state.ports.get(boot.node_id) != port:
             await self._node.change(announce)
+        return int(port)
 
     async def _open(self, port: int, identity: Identity) -> asyncio.Server | None:
         host, context = self._boot.ports.peers_host, secure.server_context(identity)
@@ -122,27 +130,27 @@ class Process:
             self._port_problem = problem
             return None
 
-    def _judge(self, hello: wire.Hello) -> str:
-        identity = self._node.state.identity
-        known = identity is not None and hello.receiver == 0 and hmac.compare_digest(hello.secret, identity.secret)
-        return "" if known else "this token is not known"
-
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        address = (writer.get_extra_info("peername") or ("",))[0]
         with closing(writer), closing(Copies(self._source)) as copies:
             try:
-                hello = await secure.admit(reader, writer, self._judge)
+                hello = await secure.admit(reader, writer, self._downstream.judge)
             except Refused as error:
                 if (suppressed := self._lines.take(0, time.monotonic_ns() // 1000)) is not None:
-                    address = writer.get_extra_info("peername")
                     log.warning("a mirror connection was refused", address=address, why=error, suppressed=suppressed)
                 return
-            await Link(reader, writer, lambda body: self._answer(hello, copies, body)).ended
+            await Link(reader, writer, partial(self._answer, hello, copies, address)).ended
 
-    async def _answer(self, hello: wire.Hello, copies: Copies, body: bytes) -> Any:
+    async def _answer(self, hello: wire.Hello, copies: Copies, address: str, body: bytes) -> Any:
         match request := msgspec.msgpack.decode(body, type=wire.ToNode):
+            case wire.Greet():
+                return self._downstream.greet(hello, request)
+            case wire.Fetch() if hello.receiver:
+                return await self._downstream.fetch(hello, request, address)
             case wire.Fetch():
-                return await self._source.fetch(hello.receiver, request)
+                return await self._source.fetch(0, request)
             case wire.Copy():
+                self._downstream.check_copy(hello)
                 return await copies.copy(request)
             case wire.Forward() if hello.receiver == 0:
                 order = msgspec.msgpack.decode(request.order, type=orders.MirrorOrder)
@@ -155,12 +163,17 @@ class Process:
         """An order from control. One that concerns a receiver goes to the node that leads group 0."""
         order = msgspec.msgpack.decode(body, type=orders.MirrorOrder)
         await self._node.look()
-        if isinstance(order, orders.StartArchive):
+        if isinstance(order, orders.StartArchive | orders.CreateMirrorToken | orders.FollowSource):
             await self._prepare()
+            return await self._carry_out(order)
+        if isinstance(order, orders.RemoveMirror):
             return await self._carry_out(order)
         end_s = time.monotonic() + (0 if isinstance(order, orders.AskStatus) else LEADER_S)
         while not await self._leads():
             if (answer := await self._forward(body)) is not None:
+                if not isinstance(order, orders.AskStatus):
+                    with suppress(Refused):  # so that this node's status shows the outcome at once
+                        await self._node.change()
                 return msgspec.Raw(answer)
             if time.monotonic() > end_s and isinstance(order, orders.StopArchive):
                 break
@@ -195,10 +208,25 @@ class Process:
 
     async def _carry_out(self, order: orders.MirrorOrder) -> Struct:
         match order:
+            case orders.AskStatus():
+                self._archiving.look(True, True)
+                self._roles.look(True, True)
+                return Status(self._archiving.status(), self._roles.status())
             case orders.StartArchive():
                 await self._archiving.start(order.url, order.keep_s)
-                return orders.Done()
             case orders.StopArchive():
                 return await self._archiving.stop()
-        self._archiving.look(True, True)
-        return Status(self._archiving.status())
+            case orders.CreateMirrorToken():
+                host = self._node.view.hosts.get(self._boot.node_id) or self._boot.host or socket.gethostname()
+                return orders.MirrorToken(host, await self._listen(), await self._downstream.create_token())
+            case orders.RemoveMirror(name):
+                await self._node.change(lambda state: transitions.without_mirror(state, name))
+            case orders.FollowSource():
+                await self._roles.follow(order)
+            case orders.WaitForMirror():
+                return await self._roles.wait(order)
+            case orders.Promote():
+                return await self._roles.promote()
+            case orders.Switch(name):
+                return await self._roles.switch(name)
+        return orders.Done()

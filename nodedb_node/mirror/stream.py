@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import suppress
 from typing import NamedTuple, Self
 
@@ -59,12 +59,18 @@ class _Missing(NamedTuple):
 class Stream:
     """An asynchronous context manager, within which the nodes are polled."""
 
-    def __init__(self, peers: Peers, history: str, judge: Callable[[wire.Fetched], None] = lambda _: None) -> None:
-        """history: what the source must have. judge: sees each reply first, and may raise Refused to drop it."""
-        self._peers, self._history, self._judge = peers, history, judge
+    def __init__(
+        self,
+        peers: Peers,
+        history: str,
+        judge: Callable[[wire.Fetched], None] = lambda _: None,
+        asking: Callable[[wire.Fetch], wire.Fetch] = lambda fetch: fetch,
+    ) -> None:
+        """history: what the source must have. judge: sees each reply first, and may raise Refused to drop it. asking:
+        completes each request."""
+        self._peers, self._history, self._judge, self._asking = peers, history, judge, asking
         self.passed: dict[int, int] | None = None  # what the source may forget
         self.problems: dict[str, Refused] = {}  # by node
-        self.answered_s = time.monotonic()
         self.copy_problem = ""
         self._merge: Merge | None = None
         self._ticks = itertools.count(1)
@@ -117,7 +123,6 @@ class Stream:
             try:
                 pause_s = 0.0 if await self._fetch(node) else POLL_S
                 self.problems.pop(node, None)
-                self.answered_s = time.monotonic()
             except Refused as error:
                 self.problems[node], pause_s = error, RETRY_S
                 self._routes = {group: other for group, other in self._routes.items() if other != node}
@@ -134,7 +139,7 @@ class Stream:
         wanted = merge.wanted(QUEUED_BYTES_MAX) if merge else {}
         after = {group: index for group, index in wanted.items() if self._node_of(group) == node}
         known = {group: self._led[group].at.index for group in after if group in self._led}
-        reply: wire.Fetched = await self._peers.call(node, wire.Fetch(after, self.passed), wire.Fetched)
+        reply: wire.Fetched = await self._peers.call(node, self._asking(wire.Fetch(after, self.passed)), wire.Fetched)
         if reply.history != self._history:
             raise Diverged("the source was restored, recovered or promoted since it was copied")
         self._judge(reply)
@@ -183,7 +188,7 @@ class Stream:
                 return {at.group: Cursor(at.first, at.stop, at.index) for at in found}
             await self._wait()
 
-    async def copy(self, mark: Bookmark) -> AsyncIterator[list[Record]]:
+    async def copy(self, mark: Bookmark) -> AsyncGenerator[list[Record], None]:
         """The rows of the vShards that the bookmark lacks. It is valid after each batch, and gets `ready_at` before the
         last one. vShard 0 comes first and the others from later checkpoints, so that no later slice lacks its order."""
         copier = Copier(mark)
@@ -220,8 +225,13 @@ class Stream:
 
     def follow(self, mark: Bookmark) -> Merge:
         """Entries are fetched from this bookmark on."""
+        self.forget()
         self._merge = Merge(mark)
         return self._merge
+
+    def forget(self) -> None:
+        """No entries are fetched until `follow` is called again."""
+        self._merge, self._missing, self._routes = None, {}, {}
 
     async def round(self) -> Round:
         """The next units, or none after a moment. The bookmark stands behind them. Raises Gap and Diverged."""
@@ -248,4 +258,4 @@ class Stream:
     @property
     def problem(self) -> str:
         """Why some part of the source does not arrive, if anything is known."""
-        return self.copy_problem or next((str(problem) for problem in self.problems.values()), "")
+        return next((str(problem) for problem in self.problems.values()), self.copy_problem)

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import datetime
+from collections.abc import Iterator
 
 from nodedb_node.membership.rules import Refused
-from nodedb_node.mirror.state import ArchiveStatus
+from nodedb_node.mirror.state import ArchiveStatus, MirrorStatus
 from nodedb_node.routing.partition import VSHARDS
 
 EPOCH = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
@@ -39,3 +40,17 @@ def archive_line(found: ArchiveStatus) -> str:
     if found.state == "copying":
         parts.append(f"{found.copied_vshards} of {VSHARDS} vShards")
     return ", ".join(parts) + (f": {found.problem}" if found.problem else "")
+
+
+def _lag(lag_ms: int | None) -> str:
+    return "" if lag_ms is None else f", lag {lag_ms / 1000:.2f} s"
+
+
+def mirror_lines(found: MirrorStatus) -> Iterator[str]:
+    problem = f": {found.problem}" if found.problem else ""
+    if found.role == "mirror":
+        copied = f", {found.copied_vshards} of {VSHARDS} vShards" if found.state in ("copying", "behind") else ""
+        yield f"mirror: {found.state}{copied}{_lag(found.lag_ms)}{problem}"
+        return
+    yield f"source of {len(found.mirrors)} mirror{'' if len(found.mirrors) == 1 else 's'}{problem}"
+    yield from (f"  {row.name}: {row.state}{_lag(row.lag_ms)}" for row in found.mirrors)

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from nodedb_node.mirror.copying import Piece
 from nodedb_node.mirror.merge import Entry
-from nodedb_node.mirror.state import State
+from nodedb_node.mirror.state import Access, Address, Handover, State
 
 # ---- to a worker, by way of control ----
 
@@ -51,7 +51,11 @@ class ReadDocument(Struct, frozen=True, tag=True):
     number: int
 
 
-ToWorker = Positions | Spool | Call | ReadDocument
+class ReadFence(Struct, frozen=True, tag=True):
+    """Reply: the state of the fence of vShard 0, at least as new as the leader's."""
+
+
+ToWorker = Positions | Spool | Call | ReadDocument | ReadFence
 
 
 class WorkerReply(Struct, frozen=True, array_like=True):
@@ -86,7 +90,13 @@ class View(Struct, frozen=True, kw_only=True):
     users: dict[bytes, bytes] = {}
 
 
-ToControl = AskWorker | Look
+class SetUsers(Struct, frozen=True, tag=True):
+    """These are the cluster's users from now on. Reply: None."""
+
+    users: dict[bytes, bytes]
+
+
+ToControl = AskWorker | Look | SetUsers
 
 # ---- to the mirror process of another node ----
 
@@ -98,12 +108,43 @@ class Hello(Struct, frozen=True):
     secret: bytes
 
 
+class Greet(Struct, frozen=True, tag=True):
+    """`owner` names the cluster that asks; "" for one that does not exist yet. Reply: a Welcome."""
+
+    owner: str
+
+
+class Welcome(Struct, frozen=True, kw_only=True):
+    """The node that answers, and its cluster."""
+
+    node: str
+    owner: str
+    folders: tuple[str, ...]
+    history: str
+    level: int
+    addresses: dict[str, Address]
+    is_mirror: bool
+    handover: Handover | None
+
+
+class Report(Struct, frozen=True):
+    """What a mirror says of itself, and how its source could follow it. An empty host is the one that it calls from."""
+
+    owner: str
+    state: str
+    lag_ms: int | None
+    back: Access | None
+    addresses: dict[str, Address]
+
+
 class Fetch(Struct, frozen=True, tag=True):
     """Asks for the entries behind these indexes, by group. The receiver needs none up to `passed` any more; None: it
     does not say. Reply: a Fetched."""
 
     after: dict[int, int]
     passed: dict[int, int] | None = None
+    report: Report | None = None  # of a mirror
+    users_digest: bytes = b""  # of the users that it has
 
 
 class Fetched(Struct, frozen=True, kw_only=True):
@@ -114,6 +155,9 @@ class Fetched(Struct, frozen=True, kw_only=True):
     positions: list[Position]  # of the groups that it leads
     entries: dict[int, list[Entry]]
     busy: bool
+    addresses: dict[str, Address] = {}  # for a mirror
+    users_digest: bytes = b""  # likewise, from the node that leads group 0
+    users: dict[bytes, bytes] | None = None  # if the mirror has others
 
 
 class Copy(Struct, frozen=True, tag=True):
@@ -136,4 +180,4 @@ class Forward(Struct, frozen=True, tag=True):
     order: bytes
 
 
-ToNode = Fetch | Copy | Forward
+ToNode = Greet | Fetch | Copy | Forward

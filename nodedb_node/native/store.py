@@ -38,6 +38,8 @@ class GroupCut(NamedTuple):
 
 
 GROUP_STATE_BYTES_MAX = 1 << 20
+FENCE_OPEN: int = lib.ND_FENCE_OPEN
+FENCE_LOADING: int = lib.ND_FENCE_LOADING
 SPLITS_HEADER: int = lib.ND_STORE_SPLITS  # in place of a group's number
 
 
@@ -107,6 +109,10 @@ class Store:
 
     def document_version(self, number: int) -> int:
         return check(lib.nd_state_get(self.handle, number, self._data, self._length), "shared document")
+
+    def fence(self, vshard: int) -> int:
+        """One of the FENCE_* states of a mirror's vShard."""
+        return check(lib.nd_store_fence(self.handle, vshard), "fence")
 
     def count(self, vshard: int) -> int:
         return int(lib.nd_store_count(self.handle, vshard))

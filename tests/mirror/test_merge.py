@@ -30,6 +30,7 @@ def follow(rng, kind=Merge):
     return receiver
 
 
+# Proves: M28
 def test_every_state_is_consistent_and_the_last_one_is_the_source():
     for rng in histories(40):
         receiver = follow(rng)

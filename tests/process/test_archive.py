@@ -48,7 +48,7 @@ def contents(client):
     with client.pipeline(transaction=False) as pipe:
         for key in keys:
             pipe.dump(key).pexpiretime(key)
-        found = pipe.execute()
+        found = list(map(repr, pipe.execute(raise_on_error=False)))  # a graph cannot be dumped
     return dict(zip(keys, zip(found[::2], found[1::2], strict=True), strict=True))
 
 

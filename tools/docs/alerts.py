@@ -45,6 +45,10 @@ ALERTS = (
     Alert("NodedbNodeDead", '{nodes}{{state="dead"}} > 0', 2, "warning", "{{ $value }} nodes of the cluster are down"),
     Alert("NodedbLinkCut", "{nodes_indirect} > 0", 10, "warning", "{{ $value }} living nodes cannot be reached"),
     Alert("NodedbMoveStuck", "{moves_blocked} > 0", 5, "warning", "{{ $value }} moves of groups are blocked"),
+    Alert(
+        "NodedbMirrorBehind", "{mirror_lag_seconds} > 60 or {mirrors_not_following} > 0", 5, "warning",
+        "a mirror lacks the latest writes",
+    ),
     Alert("NodedbArchiveBehind", "{archive_lag_seconds} > 300", 5, "warning", "the archive lacks the latest writes"),
     Alert("NodedbMovesUndone", "{moves_undone_recently} > 2", 0, "warning", "moves of groups keep being undone"),
     Alert(

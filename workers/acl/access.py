@@ -219,6 +219,8 @@ class Access:
             if answer is None:
                 raise NodeError(Kind.UNKNOWN)
             result = msgspec.msgpack.decode(answer, type=messages.Result)
+            if result.refused == Kind.READONLY.value:
+                raise NodeError(Kind.READONLY)
             if result.refused:
                 raise NodeError(Kind.INTERNAL, what=result.refused)
             if result.done:

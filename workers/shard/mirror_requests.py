@@ -61,13 +61,20 @@ class MirrorRequests:
             case wire.ReadDocument(number):
                 await self._catch_up()
                 return worker.store.document(number)
+            case wire.ReadFence():
+                await self._catch_up()
+                return worker.store.fence(0)
             case wire.Call(argv):
                 reply = await worker.sessions.call(0, 0, argv)
-                assert worker.documents is not None, "only worker 0 is asked"
-                worker.documents.look()
-                for shared in worker.sessions.local_admin.shared.values():
-                    shared.look()
+                self._tell_documents()
                 return reply
+
+    def _tell_documents(self) -> None:
+        """Control and the other workers hear of changed documents before the mirror process gets its reply."""
+        assert self._worker.documents is not None, "only worker 0 is asked"
+        self._worker.documents.look()
+        for shared in self._worker.sessions.local_admin.shared.values():
+            shared.look()
 
     def _positions(self) -> list[wire.Position]:
         engine, time_ms, found = self._worker.engine, self._worker.time_ms(), []
@@ -87,6 +94,7 @@ class MirrorRequests:
             if time.monotonic() > end_s:
                 raise Refused("this node has not caught up with the cluster yet: try again in a moment")
             await asyncio.sleep(LOOK_S)
+        self._tell_documents()
 
     def _led_group(self, vshard: int) -> wire.Position:
         """A leader's rows are not being deleted or replaced."""

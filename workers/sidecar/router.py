@@ -12,12 +12,14 @@ import msgspec
 
 from nodedb_node.native.engine import Engine
 from nodedb_node.native.feed import FeedEngine
+from nodedb_node.native.store import FENCE_LOADING, Store
 from nodedb_node.routing.partition import VSHARDS, worker_of_vshard
 from nodedb_node.routing.table import Route
 from workers.sidecar.link import Refused
 from workers.sidecar.manager import Host, Sidecar
 from workers.sidecar.wire import Routed, Share
 
+LOADING = "LOADING this mirror is still copying its source: see nodedb-node mirror status"
 NO_LEADER = "CLUSTERDOWN some keys have no leader now: try again in a moment"
 
 C = TypeVar("C")
@@ -74,6 +76,7 @@ class Feedless(Protocol):
 class RouterHost(Host, Protocol):
     """The part of the worker that the router needs."""
 
+    store: Store
     engine: Engine
 
 
@@ -144,6 +147,9 @@ class Router(Generic[C]):
 
     async def answer(self, request: Routed) -> Any:
         """The reply of the service that declared the request's type. Raises Refused."""
+        bits = int.from_bytes(request.share.vshards, "little")
+        if bits and self._host.store.fence(bits.bit_length() - 1) == FENCE_LOADING:
+            raise Refused(LOADING)
         return await self._by_request[type(request)].answer(request)
 
     # ---- Peers ----

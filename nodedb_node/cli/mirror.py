@@ -1,0 +1,164 @@
+"""nodedb-node mirror: a read-only copy in another cluster. World file: HTTP requests, the clock and the terminal."""
+
+from __future__ import annotations
+
+import math
+import time
+from contextlib import suppress
+
+import click
+import msgspec
+
+from nodedb_node.admin import orders
+from nodedb_node.cli.ask import Asked, asks_a_node
+from nodedb_node.cli.backup import Progress
+from nodedb_node.cli.status import printable
+from nodedb_node.config import host_and_port
+from nodedb_node.errors import Exit, StartError
+from nodedb_node.mirror.state import MirrorStatus, Status
+from nodedb_node.mirror.texts import mirror_lines, time_text
+
+LOOK_S = 0.05
+REQUEST_S = 1.0
+SILENT_S = 30.0  # for which the asked node may fail to answer during a wait
+CATCH_UP_S = 30.0
+HANDOVER_S = 60.0
+
+
+@click.group("mirror")
+def command() -> None:
+    """Keep a read-only copy of a cluster in another place, and take over there."""
+
+
+def _status(asked: Asked) -> MirrorStatus:
+    return asked.order(orders.AskStatus(), Status).mirror
+
+
+@command.command("token")
+@asks_a_node
+def token(**where: str | None) -> int:
+    """At the source: print the line that starts a new mirror. It admits one mirror, within a day."""
+    made = Asked(**where).order(orders.CreateMirrorToken(), orders.MirrorToken)
+    host = f"[{made.host}]" if ":" in made.host else made.host
+    click.echo(f"nodedb-node start --mirror {host}:{made.port} --token {made.token}")
+    return Exit.OK.value
+
+
+@command.command("status")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@asks_a_node
+def status(as_json: bool, **where: str | None) -> int:
+    """Show the cluster's role, and the state and the lag of each mirror."""
+    found = _status(Asked(**where))
+    click.echo(msgspec.json.encode(found) if as_json else "\n".join(map(printable, mirror_lines(found))))
+    return Exit.OK.value
+
+
+@command.command("wait")
+@click.option(
+    "--timeout", type=click.FloatRange(0), metavar="SECONDS", help="Give up with exit code 75 (default: never)."
+)
+@asks_a_node
+def wait(timeout: float | None, **where: str | None) -> int:
+    """At the mirror: wait until everything that the source has acknowledged so far is visible."""
+    asked, progress, answered_s = Asked(**where), Progress(), time.monotonic()
+    end_s = math.inf if timeout is None else answered_s + timeout
+    last = orders.Waited(False, "", 0.0, _status(asked))
+    try:
+        while not last.done:
+            line = printable(next(mirror_lines(last.status)))
+            if last.status.role != "mirror":
+                raise StartError(Exit.UNAVAILABLE, "this cluster is not a mirror: run this at the mirror")
+            if last.status.state == "diverged":
+                raise StartError(Exit.DATA, line)
+            if time.monotonic() > end_s:
+                raise StartError(Exit.TEMPORARY, f"the time is up; {line}")
+            progress.tell(line)
+            try:
+                seconds = max(0.0, min(REQUEST_S, end_s - time.monotonic()))
+                last = asked.order(orders.WaitForMirror(seconds, last.run, last.since_s), orders.Waited)
+                answered_s = time.monotonic()
+            except StartError:
+                if time.monotonic() > answered_s + SILENT_S:
+                    raise
+                time.sleep(REQUEST_S)
+    finally:
+        progress.end()
+    return Exit.OK.value
+
+
+@command.command("promote")
+@asks_a_node
+def promote(**where: str | None) -> int:
+    """At the mirror, after a disaster: stop following, and take writes.
+
+    This does not stop the old source. If it still runs, the two clusters diverge."""
+    moment_ms = Asked(**where).order(orders.Promote(), orders.Promoted).moment_ms
+    reach = f", and has every write that the source acknowledged before {time_text(moment_ms)}" if moment_ms else ""
+    click.echo(f"promoted: this cluster takes writes{reach}")
+    return Exit.OK.value
+
+
+@command.command("switch")
+@click.argument("name", default="")
+@asks_a_node
+def switch(name: str, **where: str | None) -> int:
+    """At the source: swap the roles with the mirror. Nothing is lost or copied.
+
+    Writes are refused from the moment that the source is fenced until the mirror has applied the last one."""
+    asked, progress, end_s = Asked(**where), Progress(), time.monotonic() + CATCH_UP_S
+    try:
+        while not (found := asked.order(orders.Switch(name), orders.RoleSwitch)).begun:
+            if time.monotonic() > end_s:
+                line = f"nothing was changed, because mirror {found.name} does not follow within a second"
+                raise StartError(Exit.TEMPORARY, f"{line}: see nodedb-node mirror status")
+            progress.tell(f"waiting for mirror {found.name} to catch up")
+            time.sleep(4 * LOOK_S)
+        progress.tell(f"handing over to mirror {found.name}")
+        _await_handover(asked)
+    finally:
+        progress.end()
+    click.echo(f"switched: {found.name} takes writes, and this cluster is its mirror")
+    return Exit.OK.value
+
+
+def _await_handover(asked: Asked) -> None:
+    end_s, now = time.monotonic() + HANDOVER_S, MirrorStatus()
+    while time.monotonic() < end_s:
+        with suppress(StartError):  # the cluster goes on without this node
+            now = _status(asked)
+            if now.role == "mirror" and not now.switching:
+                return
+        time.sleep(LOOK_S)
+    line = f"this cluster is fenced, but the mirror has not confirmed that it took over ({printable(now.problem)})"
+    advice = "the switch goes on when it is back; if it is lost, nodedb-node mirror promote reopens this cluster"
+    raise StartError(Exit.TEMPORARY, f"{line}: {advice}")
+
+
+@command.command("remove")
+@click.argument("name")
+@asks_a_node
+def remove(name: str, **where: str | None) -> int:
+    """At the source: stop serving a mirror, or revoke its token. The mirror keeps its data."""
+    Asked(**where).order(orders.RemoveMirror(name), orders.Done)
+    click.echo(f"removed mirror {name}")
+    return Exit.OK.value
+
+
+@command.command("follow")
+@click.argument("address", metavar="HOST:PORT")
+@click.option("--token", "written", required=True, metavar="TOKEN", help="From nodedb-node mirror token at the source.")
+@click.option("--discard", is_flag=True, help="Replace all data of this cluster by the source's.")
+@asks_a_node
+def follow(address: str, written: str, discard: bool, **where: str | None) -> int:
+    """Make this cluster a mirror of another one.
+
+    It refuses writes at once, and serves its old data until it has fetched a complete copy. A mirror that only needs
+    another address or token of the same source keeps its data, and needs no --discard."""
+    try:
+        host, port = host_and_port(address)
+    except ValueError as error:
+        raise StartError(Exit.USAGE, f"{address}: expected HOST:PORT, as nodedb-node mirror token prints it") from error
+    Asked(**where).order(orders.FollowSource(host, port, written, discard), orders.Done)
+    click.echo(f"this cluster is a mirror of {address}; next: nodedb-node mirror wait")
+    return Exit.OK.value

@@ -1,0 +1,131 @@
+"""A source's mirrors: their tokens, their admission on the mirror port, and what they report. World file: the clock.
+
+Invariant: every request is judged by the newest document known here, so a mirror that was removed gets nothing more.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import secrets
+import time
+
+import msgspec
+from msgspec.structs import replace
+
+from nodedb_node.membership.rules import Refused
+from nodedb_node.mirror import secure, tokens, transitions, wire
+from nodedb_node.mirror.source import Source
+from nodedb_node.mirror.state import SILENT_S, Access, Mirror, MirrorRow, MirrorStatus, State, source_status
+
+TOKEN_S = 86_400
+ID_MIN = 1 << 28  # so that every name has eight digits
+UNKNOWN = "this token is not known, has expired or was removed: make another with nodedb-node mirror token"
+TAKEN = "this token belongs to another mirror: make another with nodedb-node mirror token"
+
+
+class Downstream:
+    """The mirrors, as one node serves them."""
+
+    def __init__(self, source: Source) -> None:
+        self._source, self._node = source, source.node
+        self._heard: dict[int, tuple[float, wire.Report]] = {}
+        self._began_s = time.monotonic()
+
+    async def create_token(self) -> str:
+        number, secret = ID_MIN + secrets.randbelow((1 << 32) - ID_MIN), secrets.token_bytes(secure.SECRET_BYTES)
+        mirror = Mirror(number, tokens.digest(secret), self._node.owner, expires_s=int(time.time()) + TOKEN_S)
+        identity = (await self._node.change(lambda state: transitions.with_token(state, mirror))).identity
+        assert identity is not None
+        return tokens.written(Access(number, secret, secure.fingerprint_of(identity)))
+
+    async def drop_expired(self) -> None:
+        def decide(state: State) -> State:
+            return transitions.without_expired(state, int(time.time()))
+
+        if decide(self._node.state) != self._node.state:
+            await self._node.change(decide)
+
+    # ---- requests ----
+
+    def _mirror(self, hello: wire.Hello) -> Mirror | None:
+        digest = tokens.digest(hello.secret)
+        known = (one for one in self._node.state.mirrors if one.id == hello.receiver)
+        return next((one for one in known if hmac.compare_digest(one.digest, digest)), None)
+
+    def judge(self, hello: wire.Hello) -> str:
+        """Why a client is refused, or "". A mirror admits its source too, which will follow it after a switch."""
+        identity, upstream = self._node.state.identity, self._node.state.upstream
+        if hello.receiver == 0:
+            return "" if identity is not None and hmac.compare_digest(hello.secret, identity.secret) else UNKNOWN
+        is_source = upstream is not None and hmac.compare_digest(hello.secret, upstream.back_secret)
+        return "" if is_source or self._mirror(hello) else UNKNOWN
+
+    def check_copy(self, hello: wire.Hello) -> None:
+        """Only the cluster's own nodes and its mirrors get a copy, and only of a source."""
+        if hello.receiver and self._mirror(hello) is None:
+            raise Refused(UNKNOWN)
+        if self._node.state.upstream is not None:
+            raise Refused("the source has become a mirror")
+
+    def greet(self, hello: wire.Hello, asked: wire.Greet) -> wire.Welcome:
+        node, mirror = self._node, self._mirror(hello)
+        if why := self.judge(hello):
+            raise Refused(why)
+        if mirror is not None and mirror.owner not in ("", asked.owner):
+            raise Refused(TAKEN)
+        return wire.Welcome(
+            node=node.boot.node_id,
+            owner=node.owner,
+            folders=node.boot.folders,
+            history=node.history,
+            level=node.view.level,
+            addresses=self._addresses(),
+            is_mirror=node.state.upstream is not None,
+            handover=node.state.handover,
+        )
+
+    def _addresses(self) -> dict[str, tuple[str, int]]:
+        """A node that is alone is where its mirror has found it."""
+        return self._node.addresses() if self._node.view.hosts else {}
+
+    async def fetch(self, hello: wire.Hello, asked: wire.Fetch, seen_as: str) -> wire.Fetched:
+        """seen_as: the address that the request comes from."""
+        mirror, report = self._mirror(hello), asked.report
+        if mirror is None or report is None:
+            raise Refused(UNKNOWN)
+        if not mirror.owner:
+            await self._node.change(lambda state: transitions.bound(state, hello.receiver, report.owner))
+            return await self.fetch(hello, asked, seen_as)
+        if mirror.owner != report.owner:
+            raise Refused(TAKEN)
+        addresses = {node: (host or seen_as, port) for node, (host, port) in report.addresses.items()}
+        self._heard[mirror.id] = time.monotonic(), replace(report, addresses=addresses)
+        reply = replace(await self._source.fetch(mirror.id, asked), addresses=self._addresses())
+        if not any(at.group == 0 for at in reply.positions):
+            return reply
+        await self._node.look()  # the users are at least as new as the closed indexes
+        users = self._node.view.users
+        digest = hashlib.sha256(msgspec.msgpack.encode(sorted(users.items()))).digest()
+        return replace(reply, users=None if digest == asked.users_digest else users, users_digest=digest)
+
+    # ---- status ----
+
+    def heard(self, mirror: Mirror) -> wire.Report | None:
+        """Its last report, if that is recent, with the lag as of now."""
+        at_s, report = self._heard.get(mirror.id, (0.0, None))
+        age_s = time.monotonic() - at_s
+        if report is None or age_s > SILENT_S:
+            return None
+        return report if report.lag_ms is None else replace(report, lag_ms=report.lag_ms + int(age_s * 1000))
+
+    def status(self) -> MirrorStatus:
+        rows = []
+        for mirror in self._node.state.mirrors_of(self._node.owner):
+            if (report := self.heard(mirror)) is not None:
+                rows.append(MirrorRow(mirror.name, report.state, report.lag_ms))
+                continue
+            at_s, last = self._heard.get(mirror.id, (self._began_s, None))
+            lag_ms = ((last and last.lag_ms) or 0) + int((time.monotonic() - at_s) * 1000)
+            rows.append(MirrorRow(mirror.name, "disconnected", lag_ms))
+        return source_status(rows)

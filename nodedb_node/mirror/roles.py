@@ -1,0 +1,237 @@
+"""Changes a cluster's role between source and mirror, and keeps its follower running on the leader of group 0.
+
+Invariant: each change first notes its phase in the shared document, and every later step can be repeated. So the next
+leader completes what this one began. In a switch the source is fenced before the mirror opens, and the mirror opens
+only after it has applied the source's last write. World file: tasks and the clock.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import time
+from collections.abc import Callable
+
+from nodedb_node import log
+from nodedb_node.admin import orders
+from nodedb_node.membership.rules import Refused
+from nodedb_node.mirror import secure, tokens, transitions, wire
+from nodedb_node.mirror.downstream import Downstream
+from nodedb_node.mirror.fence import Fence, Saved
+from nodedb_node.mirror.follower import ADVICE, Follower, wall_ms
+from nodedb_node.mirror.localcopy import remove_copies
+from nodedb_node.mirror.merge import Bookmark, Cursor
+from nodedb_node.mirror.peers import OwnPeers, greet
+from nodedb_node.mirror.records import DATA_DOCUMENTS
+from nodedb_node.mirror.source import Source
+from nodedb_node.mirror.state import Access, Handover, MirrorStatus, Phase, State, Upstream
+from nodedb_node.mirror.stream import Diverged, Stream
+from nodedb_node.native.store import FENCE_LOADING, FENCE_OPEN
+from nodedb_node.routing.partition import VSHARDS
+
+RETRY_S = 0.5
+DIVERGED_S = 10.0
+GREET_S = 0.1
+LOOK_S = 0.02
+WAIT_S_MAX = 5.0  # of one request
+SWITCH_LAG_MS = 1000
+NOBODY = 1  # in place of a mirror's id: no mirror takes over
+NOT_A_MIRROR = "this cluster is not a mirror"
+
+
+class Roles:
+    """The role, as one mirror process sees to it."""
+
+    def __init__(self, source: Source, downstream: Downstream) -> None:
+        self._source, self._node, self._downstream = source, source.node, downstream
+        self._task: asyncio.Task[None] | None = None
+        self._follower: Follower | None = None
+        self._key: object = None  # of the upstream that the task works for
+        self._failure: Refused | None = None  # of a step other than following
+        self._promoting = asyncio.Lock()
+        self._run = secrets.token_hex(8)
+
+    def status(self) -> MirrorStatus:
+        upstream = self._node.state.upstream
+        if upstream is None:
+            return self._downstream.status()
+        if upstream.phase is Phase.FOLLOWING and self._follower is not None:
+            return self._follower.status()
+        waiting = "diverged" if isinstance(self._failure, Diverged) else "disconnected"
+        return MirrorStatus(role="mirror", state=waiting, problem=str(self._failure or f"it is {upstream.phase}"))
+
+    def look(self, leads: bool, may_go_on: bool) -> None:
+        """leads: the task may begin here. may_go_on: one that runs need not end yet."""
+        upstream = self._node.state.upstream
+        key = _key(upstream) if may_go_on else None
+        if self._task is not None and key != self._key:
+            self._stop()
+            remove_copies(self._node.boot)
+        if upstream and leads and not self._promoting.locked() and (self._task is None or self._task.done()):
+            self._task, self._key = asyncio.create_task(self._work()), key
+
+    def _stop(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+        self._task = self._follower = self._failure = None
+
+    async def _work(self) -> None:
+        try:
+            while (upstream := (await self._node.change()).upstream) is not None and _key(upstream) == self._key:
+                await self._step(upstream)
+                self._failure = None
+        except Refused as error:
+            if str(self._failure) != str(error):
+                log.warning("the mirror cannot go on; will retry", why=error)
+            self._fail(error)
+        except Exception as error:  # noqa: BLE001 - it is shown, and the next run may go well
+            log.exception("the mirror cannot go on; will retry", error=error)
+            self._fail(Refused(repr(error)))
+        await asyncio.sleep(DIVERGED_S if isinstance(self._failure, Diverged) else RETRY_S)
+
+    def _fail(self, error: Refused) -> None:
+        self._failure = error
+        if self._follower is not None:
+            self._follower.failure = str(error)
+
+    async def _step(self, upstream: Upstream) -> None:
+        match upstream.phase:
+            case Phase.CLOSING:
+                await Fence(self._node).close(NOBODY)
+                await self._node.change(lambda state: transitions.following(state, upstream, upstream.history))
+            case Phase.SWITCHING:
+                await self._hand_over(upstream)
+            case Phase.PROMOTING:
+                await self._open(upstream)
+            case Phase.FOLLOWING:
+                if self._follower is None:
+                    self._follower = Follower(self._node, upstream, self._report)
+                if not await self._follower.run():
+                    raise Refused("this cluster takes writes: run nodedb-node mirror promote, or mirror follow again")
+                await self._take_over(upstream)
+
+    def _report(self, status: MirrorStatus) -> wire.Report:
+        node, upstream, identity = self._node, self._node.state.upstream, self._node.state.identity
+        back = None
+        if upstream is not None and identity is not None:
+            back = Access(upstream.access.id, upstream.back_secret, secure.fingerprint_of(identity))
+        return wire.Report(node.owner, status.state or "", status.lag_ms, back, node.addresses())
+
+    # ---- promotion ----
+
+    async def promote(self) -> orders.Promoted:
+        async with self._promoting:
+            upstream = (await self._node.change()).upstream
+            fence, known_ms = Fence(self._node), self.status().moment_ms
+            if upstream is None and await fence.state() == FENCE_OPEN:
+                raise Refused(f"{NOT_A_MIRROR}: it takes writes already")
+            self._stop()
+            saved = await fence.take() or Saved()
+            is_ready = saved.mark is not None and saved.mark.ready and upstream and saved.epoch == upstream.epoch
+            if await fence.state() == FENCE_LOADING and not is_ready:
+                raise Refused("the mirror has no complete copy yet, so its rows are of no use: see mirror status")
+            await self._node.change(lambda state: transitions.promoting(state, secrets.token_hex(8), None))
+            await self._open(upstream, fence)
+        return orders.Promoted(max(known_ms, saved.moment_ms) if is_ready else 0)
+
+    async def _open(self, upstream: Upstream | None, taken: Fence | None = None) -> None:
+        fence = taken or Fence(self._node)
+        if (taken is not None or await fence.take() is not None) and await fence.state() != FENCE_OPEN:
+            await fence.set(b"open")
+        await self._node.change(lambda state: transitions.promoted(state, upstream))
+        log.info("this cluster is a source now, and takes writes")
+
+    # ---- the switch ----
+
+    async def switch(self, name: str) -> orders.RoleSwitch:
+        """Begins it. The mirror's lag must be below a second."""
+        state = await self._node.change()
+        mirror = transitions.chosen(state, self._node.owner, name)
+        heard = self._downstream.heard(mirror)
+        is_near = heard and heard.state == "following" and heard.lag_ms is not None and heard.lag_ms < SWITCH_LAG_MS
+        if heard is None or heard.back is None or not heard.addresses or not is_near:
+            return orders.RoleSwitch(mirror.name, begun=False)
+        upstream = Upstream(
+            epoch=secrets.token_hex(8),
+            phase=Phase.SWITCHING,
+            access=heard.back,
+            back_secret=secrets.token_bytes(secure.SECRET_BYTES),
+            owner=heard.owner,
+            addresses=heard.addresses,
+        )
+        try:
+            welcome = await greet(upstream, self._node.owner)
+        except Refused as error:
+            raise Refused(f"nothing was changed, because this cluster could not follow the mirror: {error}") from error
+        if welcome.level != self._node.view.level:
+            raise Refused("nothing was changed: both clusters need the same version, with their upgrades finished")
+        await self._node.change(lambda now: transitions.switching(now, mirror, upstream))
+        self.look(True, True)
+        return orders.RoleSwitch(mirror.name, begun=True)
+
+    async def _hand_over(self, upstream: Upstream) -> None:
+        """The old source fences itself, and follows as soon as the mirror says from where."""
+        fence = Fence(self._node)
+        if await fence.state() == FENCE_OPEN:
+            await fence.close(upstream.access.id)
+        while (welcome := await greet(upstream, self._node.owner)).is_mirror:
+            self._failure = None
+            await asyncio.sleep(GREET_S)
+        handover = welcome.handover
+        if handover is None or handover.of_history != self._node.history:
+            raise Diverged(f"the mirror was promoted without the last writes: {ADVICE}")
+        groups = {group: Cursor(*at) for group, at in handover.groups.items()}
+        mark = Bookmark(groups, versions=handover.versions, ready=True, fenced=set(range(VSHARDS)))
+        await fence.take()
+        await fence.apply([], Saved(upstream.epoch, mark, wall_ms(), wall_ms()))
+        await self._node.change(lambda state: transitions.following(state, upstream, welcome.history))
+        log.info("this cluster has handed over, and is a mirror now")
+
+    async def _take_over(self, upstream: Upstream) -> None:
+        """The mirror notes where its logs stand while its rows still equal the source's."""
+        async with Stream(OwnPeers(self._source), self._node.history) as stream:
+            closed = await stream.closed()
+        groups = {group: (at.first, at.stop, at.index) for group, at in closed.items()}
+        versions = {number: (await self._node.document(number))[0] for number in DATA_DOCUMENTS}
+        handover = Handover(upstream.history, groups, versions)
+
+        def decide(state: State) -> State:
+            transitions.check_unchanged(state, upstream)
+            return transitions.promoting(state, secrets.token_hex(8), handover, self._node.owner)
+
+        await self._node.change(decide)
+
+    # ---- other orders ----
+
+    async def follow(self, order: orders.FollowSource) -> None:
+        upstream = Upstream(
+            epoch=secrets.token_hex(8),
+            phase=Phase.CLOSING,
+            access=tokens.parse(order.token),
+            back_secret=secrets.token_bytes(secure.SECRET_BYTES),
+            seed=(order.host, order.port),
+        )
+        welcome = await greet(upstream, self._node.owner)
+        upstream = transitions.welcomed(upstream, welcome, self._node.owner, self._node.view.level)
+        await self._node.change(lambda state: transitions.closing(state, upstream, order.discard))
+        await Fence(self._node).close(NOBODY)
+
+    async def wait(self, order: orders.WaitForMirror) -> orders.Waited:
+        """The first request notes the moment. A receiver that did not note it begins again."""
+        if (await self._node.change()).upstream is None:
+            raise Refused(f"{NOT_A_MIRROR}: run this at the mirror")
+        since_s = order.since_s if order.run == self._run else time.monotonic()
+        done = await _until(lambda: bool(self._follower and self._follower.synced_s > since_s), order.seconds)
+        return orders.Waited(done, self._run, since_s, self.status())
+
+
+def _key(upstream: Upstream | None) -> object:
+    """What a running task cannot adapt to."""
+    return None if upstream is None else (upstream.epoch, upstream.access, upstream.seed)
+
+
+async def _until(condition: Callable[[], bool], seconds: float) -> bool:
+    end_s = time.monotonic() + min(seconds, WAIT_S_MAX)
+    while not condition() and time.monotonic() < end_s:
+        await asyncio.sleep(LOOK_S)
+    return condition()

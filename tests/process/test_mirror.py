@@ -1,0 +1,170 @@
+"""A mirror of a node: its first copy, what it refuses, a gap, the switch, and a promotion."""
+
+import json
+import random
+import threading
+
+import pytest
+import redis
+
+from tests.process.node import Node, wait_for
+from tests.process.test_archive import LIBRARY, balance, contents, some_more, transfers, verb, write_some
+from tests.process.test_three_nodes import three_nodes
+from tests.seeds import run_seed
+
+pytestmark = [pytest.mark.process]
+SHORT_LOG = {"store.log_bytes_max": 1 << 20, "wal.segment_bytes": 20 << 20, "mirror.log_bytes_max": 1}
+
+
+def at(node):
+    return "--data-dir", node.data_dir
+
+
+def status(node):
+    return json.loads(verb("mirror", "status", "--json", *at(node)))
+
+
+def new_node(directory, settings=None, workers=1):
+    """Its mirror port is the same at every start, and lies among the ports that the node has reserved."""
+    directory.mkdir()
+    node = Node(directory, settings, workers=workers)
+    node.settings["mirror.port"] = node.port + 15
+    return node
+
+
+def is_equal(source, mirror):
+    verb("mirror", "wait", "--timeout", 120, *at(mirror))
+    return contents(mirror.client()) == contents(source.client())
+
+
+def refuses_writes(client):
+    script = "redis.call('set', KEYS[1], 1); redis.call('set', KEYS[2], 1)"
+    for command in (
+        ("SET", "a", 1),
+        ("MSET", "a", 1, "b", 2),
+        ("RENAME", "person:1", "a"),
+        ("EVAL", script, 2, "a", "b"),
+        ("EVAL", script, 2, "{a}1", "{a}2"),
+        ("FLUSHALL",),
+        ("GRAPH.QUERY", "town", "CREATE (:Person)"),
+        ("FUNCTION", "FLUSH"),
+        ("FT.DROPINDEX", "names"),
+        ("ACL", "SETUSER", "other"),
+    ):
+        with pytest.raises(redis.ResponseError, match="read only replica"):
+            client.execute_command(*command)
+
+
+# Proves: M28
+def test_a_mirror_follows_switches_twice_and_is_promoted(tmp_path):
+    rng = random.Random(run_seed())
+    with new_node(tmp_path / "a", workers=2) as source, new_node(tmp_path / "b", workers=3) as mirror:
+        one = source.start().client()
+        write_some(one, rng, 100)
+        one.function_load(LIBRARY)
+        one.execute_command("FT.CREATE", "names", "PREFIX", 1, "person:", "SCHEMA", "name", "TAG")
+        one.hset("person:1", "name", "ada")
+        one.execute_command("GRAPH.QUERY", "town", "CREATE (:Person {name: 'ada'})")
+        _, _, _, address, _, token = verb("mirror", "token", *at(source)).split()
+        for wrong, why in ((token[:-8] + "0" * 8, "not the cluster"), ("0" * 8 + token[8:], "not known")):
+            assert why in verb("start", "--mirror", address, "--token", wrong, *at(mirror), fails=True)
+        assert "its own mirror" in verb(
+            "mirror", "follow", address, "--token", token, "--discard", *at(source), fails=True
+        )
+
+        other = mirror.start("--mirror", address, "--token", token).client()
+        write_some(one, rng, 100)
+        one.execute_command("GRAPH.QUERY", "town", "MATCH (a) CREATE (a)-[:KNOWS]->(:Person {name: 'bob'})")
+        one.acl_setuser("auditor", enabled=True, passwords=["+secret"], commands=["+ping"])
+        one.set("large", rng.randbytes(9 << 20))  # more than one transaction of the mirror takes at once
+        assert is_equal(source, mirror)
+        one.delete("large")
+        assert other.fcall("seven", 0) == 7 and "auditor" in other.acl_users()
+        assert "person:1" in str(other.execute_command("FT.SEARCH", "names", "@name:{ada}"))
+        assert "bob" in str(other.execute_command("GRAPH.RO_QUERY", "town", "MATCH ()-[:KNOWS]->(b) RETURN b.name"))
+        refuses_writes(other)
+        assert [row["state"] for row in status(source)["mirrors"]] == ["following"]
+
+        for old, new in ((source, mirror), (mirror, source)):
+            verb("mirror", "switch", *at(old))
+            write_some(new.client(), rng, 40)
+            new.client().function_load(LIBRARY.replace("7", str(new.workers)), replace=True)
+            assert is_equal(new, old) and old.client().fcall("seven", 0) == new.workers
+        refuses_writes(other)
+
+        source.kill_all()
+        mirror.kill_all()
+        mirror.start("--mirror", address, "--token", token)
+        wait_for(lambda: status(mirror)["state"] == "disconnected", "the mirror to miss its source")
+        assert "acknowledged before" in verb("mirror", "promote", *at(mirror))
+        assert other.set("after", 1) and status(mirror)["role"] == "source"
+
+        assert source.start().client().set("diverged", 1)
+        line = verb("mirror", "token", *at(mirror)).split()[3:]
+        assert "--discard" in verb("mirror", "follow", *line, *at(source), fails=True)
+        verb("mirror", "follow", *line, "--discard", *at(source))
+        assert is_equal(mirror, source)
+        verb("mirror", "remove", status(mirror)["mirrors"][0]["name"], *at(mirror))
+        wait_for(lambda: "was removed" in status(source)["problem"], "the mirror to be refused")
+
+
+def test_a_mirror_loads_before_it_serves_recovers_from_a_gap_and_refuses_a_restored_source(tmp_path):
+    rng = random.Random(run_seed())
+    slow = SHORT_LOG | {"mirror.rate_bytes_per_s": 64 << 10}
+    with new_node(tmp_path / "a", slow) as source, new_node(tmp_path / "b") as mirror:
+        one = source.start().client()
+        one.mset({f"key:{number}": rng.randbytes(20_000) for number in range(500)})
+        line = verb("mirror", "token", *at(source)).split()[2:]
+        other = mirror.start(*line).client(retry=None)
+        with pytest.raises(redis.BusyLoadingError):
+            other.get("key:1")
+        assert "no complete copy" in verb("mirror", "promote", *at(mirror), fails=True)
+        wait_for(lambda: status(mirror)["copied_vshards"], "the copy to begin")
+        source.stop()
+        del source.settings["mirror.rate_bytes_per_s"]
+        assert is_equal(source.start(), mirror)
+        assert "another mirror" in verb("start", *line, "--data-dir", tmp_path / "c", fails=True)
+
+        mirror.stop()
+        one.delete("key:1")
+        (log,) = source.data_dir.glob("layout-*/worker-0/wal")
+        needed = {path.name for path in log.glob("wal-*")}
+        while needed & {path.name for path in log.rglob("wal-*")}:
+            one.set("large", rng.randbytes(1 << 20))
+        assert is_equal(source, mirror.start()) and mirror.find_log("too far behind")
+
+        verb("backup", tmp_path / "backup", *at(source))
+        source.stop()
+        source.data_dir = tmp_path / "restored"
+        verb("restore", tmp_path / "backup", *at(source))
+        source.start().client().set("only there", 1)
+        assert "--discard" in verb("mirror", "wait", "--timeout", 120, *at(mirror), fails=True)
+        assert status(mirror)["state"] == "diverged" and other.exists("key:2") and not other.exists("only there")
+
+
+@pytest.mark.cluster
+def test_a_node_mirrors_a_cluster_that_splits_and_loses_a_node(tmp_path):
+    with three_nodes(tmp_path) as cluster, new_node(tmp_path / "b", workers=2) as mirror:
+        here, sums, stop = ("--data-dir", cluster.data_dir(1)), set(), threading.Event()
+
+        def read():
+            while not stop.wait(0.01):
+                sums.add(balance(mirror.client()))
+
+        with transfers([cluster.port(node) for node in cluster.numbers] + [mirror.port]) as done:
+            mirror.start(*verb("mirror", "token", *here).split()[2:])
+            verb("mirror", "wait", "--timeout", 120, *at(mirror))
+            reader = threading.Thread(target=read)
+            reader.start()
+            try:
+                verb("group", "split", 3, *here)
+                verb("group", "split", 0, *at(mirror))
+                cluster.signal(1, 9)
+                some_more(done)
+                verb("mirror", "switch", "--data-dir", cluster.data_dir(2))
+                some_more(done)
+            finally:
+                stop.set()
+                reader.join()
+        verb("mirror", "wait", "--timeout", 120, "--data-dir", cluster.data_dir(3))
+        assert sums == {0} and contents(redis.Redis(port=cluster.port(3))) == contents(mirror.client())
