@@ -1,5 +1,5 @@
-"""Compiles csrc/: nodedb_node._native, and nodedb_node._quic where its libraries have headers. All else is in
-pyproject.toml."""
+"""Compiles csrc/: nodedb_node._native, and nodedb_node._quic and nodedb_node._verbs where their libraries have
+headers. All else is in pyproject.toml."""
 
 import copy
 import sys
@@ -40,6 +40,8 @@ if BUILDS:
 modules = ["csrc/build_native.py:ffi"]
 if BUILDS and setup_headers.found("ngtcp2/ngtcp2_crypto_gnutls.h"):
     modules.append("csrc/build_quic.py:ffi")
+if BUILDS and setup_headers.declares("infiniband/verbs.h", "ibv_query_gid_ex"):
+    modules.append("csrc/build_verbs.py:ffi")
 # cffi's modules use the stable part of Python's interface: one wheel is good for all later versions.
 options = {"bdist_wheel": {"py_limited_api": "cp311"}}
 setup(cffi_modules=modules, cmdclass={"build_ext": IncrementalBuild}, options=options)

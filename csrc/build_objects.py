@@ -35,8 +35,8 @@ def is_quic(path: Path) -> bool:
 
 
 def core_files(suffix: str = ".c") -> list[Path]:
-    """All files of csrc/ with this suffix, at any depth, except the QUIC carrier."""
-    return [path for path in sorted(CSRC.rglob(f"*{suffix}")) if not is_quic(path)]
+    """All files of csrc/ with this suffix, at any depth, except those of the optional extensions."""
+    return [path for path in sorted(CSRC.rglob(f"*{suffix}")) if not is_quic(path) and path.stem != "verbs"]
 
 
 def quic_sources() -> list[Path]:

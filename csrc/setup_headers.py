@@ -15,10 +15,19 @@ REQUIRED = (
 
 def found(*headers: str) -> bool:
     """Whether a program may include all of them."""
+    return _preprocess(*headers).returncode == 0
+
+
+def declares(header: str, name: str) -> bool:
+    """Whether the header is there, and new enough to have this name."""
+    return name in _preprocess(header).stdout
+
+
+def _preprocess(*headers: str) -> subprocess.CompletedProcess[str]:
     lines = "".join(f"#include <{header}>\n" for header in headers)
     argv = ["cc", "-E", "-x", "c", "-"]
     try:
-        return subprocess.run(argv, input=lines, text=True, capture_output=True, check=False).returncode == 0
+        return subprocess.run(argv, input=lines, text=True, capture_output=True, check=False)
     except OSError:
         sys.exit("nodedb-node is compiled when it is installed, and there is no C compiler: install gcc")
 

@@ -197,6 +197,20 @@ class PeersSection(Struct, frozen=True):
     ] = 30
 
 
+class RdmaSection(Struct, frozen=True):
+    """Snapshots by RDMA, between nodes that both have a device."""
+
+    mode: Annotated[
+        Literal["auto", "on", "off"],
+        about("choice", "auto: use a device if there is one. on: also refuse to start without one."),
+    ] = "auto"
+    device: Annotated[str, about("name", "RDMA device, such as mlx5_0. Empty: the one with the peer address.")] = ""
+    gid_index: Annotated[
+        Annotated[int, Meta(ge=0, le=255)] | Auto,
+        about("index", "Entry of the port's GID table. auto: that of the peer address, preferring RoCE v2."),
+    ] = "auto"
+
+
 class CpuSection(Struct, frozen=True):
     """Which cores the node uses, and how."""
 
@@ -475,6 +489,7 @@ class Config(Struct, frozen=True):
     clients: ClientsSection = ClientsSection()
     http: HttpSection = HttpSection()
     peers: PeersSection = PeersSection()
+    rdma: RdmaSection = RdmaSection()
     cpu: CpuSection = CpuSection()
     wal: WalSection = WalSection()
     store: StoreSection = StoreSection()

@@ -336,6 +336,7 @@ class Worker:
     def _join_members(self, cluster: Cluster) -> None:
         """The groups of this worker have members on other nodes."""
         from nodedb_node.rpc.messages import Type
+        from nodedb_node.transport.rdma.devices import Devices
         from workers.shard.member_lanes import MemberLanes  # with them comes what a node that is alone never needs
         from workers.shard.reconciler import Reconciler
         from workers.shard.reporter import Reporter
@@ -353,8 +354,11 @@ class Worker:
             self._explain_no_leader,
             self.engine,
             self.sessions.local_admin,
+            Devices.of(self.boot.config, self.boot.announced).open,
+            self.metrics,
         )
-        reporter = Reporter(self.log, self.store, self.engine, self.eviction, self.metrics, self.access.send)
+        way = self.members.carrier.way
+        reporter = Reporter(self.log, self.store, self.engine, self.eviction, self.metrics, self.access.send, way)
         idle, lost = self.turns.when_idle, self._lost_nodes
         self.reconciler = Reconciler(cluster, self.log, self.groups, idle, lost, self.loop, now_us, reporter)
         self.lane.answers[Type.STATE_HASHES] = self._state_hashes

@@ -32,6 +32,8 @@ from nodedb_node.native import wal
 from nodedb_node.native.walio import IoConfig, Walio
 from nodedb_node.storage.sectors import sectors
 from nodedb_node.transport.quic import best
+from nodedb_node.transport.rdma.devices import Devices
+from nodedb_node.transport.rdma.verbs import RdmaError
 
 SYNCS = 64
 SYNC_BYTES = 3_000
@@ -86,6 +88,7 @@ def findings(config: Config) -> Iterator[Finding]:
         yield examine.io_uring(syncs["uring"], config.wal.backend)
         yield examine.sync_times(syncs)
     yield examine.lanes(best().name)
+    yield _rdma(config)
     if missing := extras.missing(config):
         yield examine.failed("packages", missing.problem, missing.advice)
     yield _ports(config)
@@ -99,6 +102,14 @@ def _cores(config: Config) -> Iterator[Finding]:
         yield examine.failed("cores", str(error), "change the [cpu] section")
         return
     yield examine.cores(machine, plan)
+
+
+def _rdma(config: Config) -> Finding:
+    try:
+        port = Devices.of(config).find()
+    except RdmaError as error:
+        return examine.no_rdma(config.rdma, str(error), error.advice)
+    return examine.rdma(str(port), resource.getrlimit(resource.RLIMIT_MEMLOCK)[0], os.geteuid() == 0)
 
 
 def _workers(config: Config) -> int:

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from enum import Enum
 from typing import NamedTuple
 
-from nodedb_node.config import StoreSection, WalSection
+from nodedb_node.config import RdmaSection, StoreSection, WalSection
 from nodedb_node.host import descriptors, mounts
 from nodedb_node.host.budget import ROWS_BYTES_MIN, budget, least_bytes
 from nodedb_node.host.pinplan import Machine, Plan
@@ -22,6 +22,7 @@ KERNEL_MIN = (5, 4)
 KERNEL_URING = (5, 6)
 SYNC_US_SLOW = 10_000
 LOCKED_BYTES_MIN = 8 << 20
+RDMA_LOCKED_BYTES_MIN = 16 << 20  # more for a worker's windows: two outgoing, four incoming, and a ping's
 CLOCKS = ("tsc", "kvm-clock", "arch_sys_counter", "hyperv_clocksource_tsc_page", "xen")
 VOLATILE = ("tmpfs", "ramfs")
 LAYERED = ("overlay", "aufs")
@@ -70,6 +71,25 @@ def lanes(carrier: str) -> Finding:
         return passed("lanes", "to other nodes on ngtcp2")
     advice = "install libngtcp2-dev, libngtcp2-crypto-gnutls-dev and libgnutls28-dev, and run tools/setup"
     return warned("lanes", f"to other nodes on {carrier}: several times slower than on ngtcp2", advice)
+
+
+def rdma(port: str, limit: int, privileged: bool) -> Finding:
+    """port: the one that the node would use; limit: on locked memory."""
+    needed = LOCKED_BYTES_MIN + RDMA_LOCKED_BYTES_MIN
+    if privileged or limit < 0 or limit >= needed:
+        return passed("rdma", port)
+    advice = f"ulimit -l {needed >> 10}, or LimitMEMLOCK= in the unit; snapshots without a window go by QUIC"
+    return warned("rdma", f"{port}, but only {limit >> 10} KiB of memory can be locked", advice)
+
+
+def no_rdma(settings: RdmaSection, reason: str, advice: str) -> Finding:
+    """Most machines have no RDMA, so that is a fault only if the settings ask for it."""
+    advice = advice or "change the [rdma] section"
+    if settings.mode == "on":
+        return failed("rdma", reason, advice)
+    if settings.mode == "auto" and settings != RdmaSection():
+        return warned("rdma", f"{reason}: snapshots go by QUIC", advice)
+    return passed("rdma", f"{reason}: snapshots go by QUIC")
 
 
 def python(version: tuple[int, ...], assertions: bool) -> Finding:

@@ -17,7 +17,8 @@ import uvloop
 
 from nodedb_node.cli.load import load_config
 from nodedb_node.cli.start import flags
-from nodedb_node.cli.status import duration
+from nodedb_node.cli.status import duration, printable
+from nodedb_node.config import ANYWHERE, Config
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.host.datadir import identity_of
 from nodedb_node.ids import ClusterId, NodeId, Process, process_name
@@ -31,6 +32,7 @@ from nodedb_node.transport.credentials.reasons import Reason
 from nodedb_node.transport.interface import Address
 from nodedb_node.transport.ping import Pinger, Refused, Report
 from nodedb_node.transport.quic import Credentials
+from nodedb_node.transport.rdma.devices import Devices
 
 
 @click.group("peer")
@@ -73,11 +75,19 @@ def address_of(text: str) -> Address:
     "--mib", default=64, show_default=True, type=click.IntRange(0, 1024), help="Size of the bulk transfer; 0 skips it."
 )
 @click.option("--timeout", default=5.0, show_default=True, help="Seconds to wait for the connection.")
+@click.option("--rdma", is_flag=True, help="Also measure RDMA, or say why it cannot be used.")
 def ping(
-    address: str, config_file: str | None, data_dir: str | None, peers: str | None, count: int, mib: int, timeout: float
+    address: str,
+    config_file: str | None,
+    data_dir: str | None,
+    peers: str | None,
+    count: int,
+    mib: int,
+    timeout: float,
+    rdma: bool,
 ) -> int:
     """Connect to a peer with this node's credentials and report its identity, version and speed. Exits with 69 if
-    refused."""
+    refused, or if --rdma is given and RDMA does not work."""
     config = load_config(config_file, flags({"data_dir": data_dir, "peers": peers}))
     path = os.path.abspath(config.node.data_dir)
     ids = identity_of(path)
@@ -85,8 +95,9 @@ def ping(
     credentials = credentials_of(path, config.peers.security == "insecure", cluster_id, node_id)
 
     async def run() -> Report:
-        pinger = Pinger(credentials, cluster_id, node_id, resolved(address_of(address)))
-        return await pinger.run(count, mib << 20, timeout)
+        target = resolved(address_of(address))
+        pinger = Pinger(credentials, cluster_id, node_id, target)
+        return await pinger.run(count, mib << 20, timeout, _devices(config, target).open if rdma else None)
 
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
@@ -95,7 +106,21 @@ def ping(
         raise StartError(Exit.UNAVAILABLE, f"{address}: no session: {explained(str(error))}") from error
     for line in report_lines(report):
         click.echo(line)
+    if report.rdma_failure:
+        raise StartError(Exit.UNAVAILABLE, f"no RDMA to {address}: {printable(report.rdma_failure)}")
     return Exit.OK.value
+
+
+def _devices(config: Config, target: Address) -> Devices:
+    """If the settings name no address, the node may have a flag for it: then the route to the peer decides."""
+    if config.peers_bind not in (*ANYWHERE, Config().peers_bind):
+        return Devices.of(config)
+    with socket.socket(socket.AF_INET6 if ":" in target.host else socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        try:
+            probe.connect((target.host, target.port))
+        except OSError as error:
+            raise StartError(Exit.UNAVAILABLE, f"{target.host}: {error.strerror}") from error
+        return Devices(config.rdma, probe.getsockname()[0])
 
 
 def explained(failure: str) -> str:
@@ -146,3 +171,5 @@ def report_lines(report: Report) -> Iterator[str]:
     yield f"round trip of 100 B: p50 {p50:.0f} µs, p99 {p99:.0f} µs, of {len(report.round_trips_us)}"
     if report.bulk_bytes_per_s is not None:
         yield f"bulk {report.bulk_bytes_per_s / 1e6:.0f} MB/s"
+    if report.rdma_bytes_per_s is not None:
+        yield f"rdma {report.rdma_bytes_per_s / 1e6:.0f} MB/s"

@@ -13,8 +13,9 @@ from nodedb_node.cli.progress import describe
 from nodedb_node.cli.status import printable, table
 from nodedb_node.errors import Exit
 from nodedb_node.placement.overview import Overview, PlannedStep
+from nodedb_node.placement.tracker import Progress
 
-MOVE_COLUMNS = ("group", "from", "to", "progress", "reason", "blocked")
+MOVE_COLUMNS = ("group", "from", "to", "progress", "carrier", "reason", "blocked")
 STEP_COLUMNS = ("step", "group", "from", "to", "reason")
 UNDONE_SHOWN = 3
 
@@ -65,12 +66,16 @@ def _show(lines: Iterable[str]) -> int:
     return Exit.OK.value
 
 
+def _move_row(move: Progress) -> tuple[str, ...]:
+    carrier = f"{move.carrier} ({move.carrier_reason})" if move.carrier_reason else move.carrier
+    return str(move.group), str(move.source), str(move.target), describe(move), carrier, move.reason, move.blocked
+
+
 def status_lines(found: Overview) -> Iterator[str]:
     status = found.status
     yield ("settled" if status.settled else "not settled") + ("; balancing is paused" if status.paused else "")
     if status.moves:
-        rows = ((str(m.group), str(m.source), str(m.target), describe(m), m.reason, m.blocked) for m in status.moves)
-        yield from table(MOVE_COLUMNS, rows)
+        yield from table(MOVE_COLUMNS, map(_move_row, status.moves))
     if any(not step.paused for step in found.steps):
         yield "more steps are about to begin: nodedb-node placement plan lists them"
     yield from found.waiting

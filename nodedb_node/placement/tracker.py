@@ -36,6 +36,8 @@ class Progress(Struct, frozen=True):
     bytes_total: int
     reason: str
     blocked: str
+    carrier: str = ""  # of the snapshot, while one is sent: "rdma" or "quic"
+    carrier_reason: str = ""  # why not RDMA
 
 
 class Verdict(NamedTuple):
@@ -81,7 +83,8 @@ class Tracker:
             total = learner.snapshot_bytes or group.bytes
             done = {COPY: learner.sent_bytes, CATCH_UP: int(total * learner.log_share), CUT_OVER: total}[phase]
             blocked = self._blocked(survey, move, now_s)
-            found.append(Progress(move.group, move.source, move.target, phase, done, total, move.reason, blocked))
+            way = learner.carrier, learner.carrier_reason
+            found.append(Progress(move.group, move.source, move.target, phase, done, total, move.reason, blocked, *way))
         return found
 
     def verdicts(self, survey: Survey, now_s: float) -> list[Verdict]:

@@ -33,6 +33,8 @@ class Learner(Struct, frozen=True, omit_defaults=True):
     log_share: float = 0.0  # of the group's entries, those that it has
     sent_bytes: int = 0  # of the snapshot that is on its way
     snapshot_bytes: int = 0  # 0 = none is
+    carrier: str = ""  # of that snapshot: "rdma" or "quic"
+    carrier_reason: str = ""  # why not RDMA
 
 
 class GroupState(Struct, frozen=True, kw_only=True, omit_defaults=True):

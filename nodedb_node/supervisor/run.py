@@ -58,6 +58,8 @@ def run(config: Config, started_us: int) -> int:
         raise StartError(Exit.USAGE, "python -O removes the assertions that guard the data; start without it")
     if missing := extras.missing(config):
         raise StartError(Exit.CONFIG, f"{missing.problem}; {missing.advice}")
+    if config.rdma.mode == "on":
+        _require_rdma(config)
     descriptors.raise_limit()
     while (code := _run_once(config, started_us)) is None:
         started_us = now_us()
@@ -219,6 +221,17 @@ def is_loopback(host: str) -> bool:
 def planned_workers(config: Config) -> int:
     """How many workers a new directory gets on this machine."""
     return _plan(config.cpu).workers
+
+
+def _require_rdma(config: Config) -> None:
+    from nodedb_node.transport.rdma.devices import Devices
+    from nodedb_node.transport.rdma.verbs import RdmaError
+
+    try:
+        Devices.of(config).find()
+    except RdmaError as error:
+        advice = f"{error.advice}, or set" if error.advice else "set"
+        raise StartError(Exit.CONFIG, f'[rdma] mode is "on", but: {error}; {advice} the mode to "auto"') from error
 
 
 def _plan(cpu: CpuSection) -> pinplan.Plan:

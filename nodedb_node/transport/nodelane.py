@@ -27,6 +27,7 @@ from nodedb_node.metadata.limits import SESSIONS_RENEWED_S
 if TYPE_CHECKING:
     from nodedb_node.transport.interface import Arrival, Transport
     from nodedb_node.transport.quic import Credentials, Endpoint
+    from nodedb_node.transport.rdma.windows import Windows
     from nodedb_node.transport.services import Services
 
 RETRY_S = 5.0
@@ -51,6 +52,7 @@ class NodeLane:
         self.endpoint: Endpoint | None = None
         self._members: Members | None = None
         self._services: Services | None = None  # of the endpoint
+        self._windows: Windows | None = None  # likewise
         self.answers: dict[int, Callable[[Arrival], bytes]] = {}  # by type of message, what whoever asks is told
         self.later: dict[int, Callable[[Arrival, Callable[[bytes], None]], None]] = {}  # the same, by calling back
         self.share: Callable[[Endpoint], None] | None = None  # told of the endpoint before anything comes by it
@@ -112,6 +114,8 @@ class NodeLane:
     def close(self) -> None:
         if self.endpoint is not None:
             self._copy_figures(self.endpoint)
+            if self._windows is not None:
+                self._windows.close()
             self.endpoint.close()
             self.endpoint = None
 
@@ -152,6 +156,7 @@ class NodeLane:
         services.changed = self._on_peer
         services.answers = self.answers
         services.later = self.later
+        self._answer_rdma(services)
         sock = socket.socket(fileno=os.dup(boot.lane_fd))
         sock.setblocking(False)
         udp = Udp(sock, boot.config.peers.socket_bytes, ALL if boot.config.peers.gso else ERRQUEUE)
@@ -163,6 +168,15 @@ class NodeLane:
         carrier, insecure = self.endpoint.carrier.name, self.credentials.insecure
         log.info("lane open", port=udp.address[1], carrier=carrier, features=udp.stats().features, insecure=insecure)
         self._publish(self.endpoint)
+
+    def _answer_rdma(self, services: Services) -> None:
+        from nodedb_node.rpc.messages import Type
+        from nodedb_node.transport.rdma.devices import Devices
+        from nodedb_node.transport.rdma.windows import Windows
+
+        devices = Devices.of(self._boot.config, self._boot.announced)
+        self._windows = Windows(devices.open, self._loop, self._metrics, secrets.token_bytes, services.on_frame)
+        self.answers[Type.RDMA] = self._windows.answer
 
     def _owned(self, vshard: int) -> int | None:
         """Epoch 1 of the vShards that this worker has by the layout; there is no other routing yet."""
@@ -176,6 +190,8 @@ class NodeLane:
         if self._members is not None:
             self._members.on_peer(event)
         why = getattr(event, "why", None)
+        if why is not None and self._windows is not None:
+            self._windows.peer_down(event.peer, event.lane)
         what = "peer up" if why is None else "peer down"
         on_demand = self._boot.process == CONTROL and event.lane == CONTROL
         (log.debug if on_demand else log.info)(
@@ -200,6 +216,8 @@ class NodeLane:
                 self._not_taken = str(error)
                 log.error("changed certificates are not taken over", why=error)
         self._copy_figures(endpoint)
+        if self._windows is not None:
+            self._windows.tick()
         if self._stale:
             self._stale = False
             self._publish(endpoint)
@@ -249,6 +267,8 @@ def _imported() -> None:
     gc.disable()
     try:
         import nodedb_node.transport.board
+        import nodedb_node.transport.rdma.devices
+        import nodedb_node.transport.rdma.windows
         import nodedb_node.transport.services  # noqa: F401
         from nodedb_node.transport.quic import best
 

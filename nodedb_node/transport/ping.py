@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
+from functools import partial
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from nodedb_node import __version__
 from nodedb_node.config import MIB
@@ -23,6 +24,9 @@ from nodedb_node.rpc.status import AnyStatus, Status
 from nodedb_node.transport.credentials.verify import PeerIdentity
 from nodedb_node.transport.interface import Address, Answer, Arrival, BulkOffer, Full, Message, PeerDown, PeerUp
 from nodedb_node.transport.quic import Credentials, Endpoint
+from nodedb_node.transport.rdma import ping as rdma
+from nodedb_node.transport.rdma.channel import OpenPair
+from nodedb_node.transport.rdma.verbs import RdmaError
 
 CALL_MS = 2_000
 SETTLE_S = 0.25  # for the probes of the datagram size
@@ -46,6 +50,8 @@ class Report(Struct, frozen=True, kw_only=True):
     connect_us: float
     round_trips_us: tuple[float, ...]
     bulk_bytes_per_s: float | None
+    rdma_bytes_per_s: float | None = None
+    rdma_failure: str = ""  # why there is no such rate, if it was asked for
 
     def quantile(self, share: float) -> float:
         times = sorted(self.round_trips_us)
@@ -91,8 +97,9 @@ class Pinger:
     def on_bulk(self, offer: BulkOffer) -> AnyStatus:
         raise AssertionError("nobody sends bulk to a tool")
 
-    async def run(self, count: int, bulk_bytes: int, within_s: float) -> Report:
-        """Refused when there is no session within the time, or when it ends before everything was measured."""
+    async def run(self, count: int, bulk_bytes: int, within_s: float, open_pair: OpenPair | None = None) -> Report:
+        """Refused when there is no session within the time, or when it ends before everything was measured. With
+        `open_pair`, RDMA is measured too."""
         try:
             began = time.perf_counter()
             self._hub.meet(ANYONE, ANY_LANE, self._address)
@@ -103,7 +110,8 @@ class Pinger:
             await asyncio.sleep(SETTLE_S)
             times = [await self._round_trip(up) for _ in range(count)]
             rate = await self._bulk(up, bulk_bytes) if bulk_bytes else None
-            return self._report(up, connect_us, times, rate)
+            report = self._report(up, connect_us, times, rate)
+            return await self._with_rdma(report, up, open_pair, bulk_bytes) if open_pair else report
         finally:
             self._endpoint.close()
 
@@ -119,13 +127,20 @@ class Pinger:
 
     async def _round_trip(self, up: PeerUp) -> float:
         began = time.perf_counter()
-        await self._call(up, Message(Type.ECHO, BODY))
+        _good(await self._call(up, Type.ECHO, BODY))
         return (time.perf_counter() - began) * 1e6
 
-    async def _call(self, up: PeerUp, message: Message) -> bytes:
+    async def _call(self, up: PeerUp, type_: Type, body: bytes) -> Answer | AnyStatus | Full:
         done: asyncio.Future[Answer | AnyStatus] = asyncio.get_running_loop().create_future()
-        taken = self._hub.call(up.peer, up.lane, Kind.QUERY, message, CALL_MS, done.set_result)
-        return _good(taken if isinstance(taken, Full) else await done)
+        taken = self._hub.call(up.peer, up.lane, Kind.QUERY, Message(type_, body), CALL_MS, done.set_result)
+        return taken if isinstance(taken, Full) else await done
+
+    async def _with_rdma(self, report: Report, up: PeerUp, open_pair: OpenPair, size: int) -> Report:
+        try:
+            rate = await rdma.measure(open_pair, partial(self._call, up, Type.RDMA), max(1, size))
+        except RdmaError as error:
+            return structs.replace(report, rdma_failure=f"{error}; {error.advice}" if error.advice else str(error))
+        return structs.replace(report, rdma_bytes_per_s=rate)
 
     async def _bulk(self, up: PeerUp, size: int) -> float:
         done: asyncio.Future[Answer | AnyStatus] = asyncio.get_running_loop().create_future()

@@ -10,7 +10,7 @@ from click.testing import CliRunner, Result
 
 from nodedb_node.cli import doctor, examine
 from nodedb_node.cli.examine import Finding, Syncs, Verdict
-from nodedb_node.config import StoreSection, WalSection
+from nodedb_node.config import RdmaSection, StoreSection, WalSection
 from nodedb_node.host import mounts
 from nodedb_node.host.pinplan import Cpu, Machine, Plan
 from nodedb_node.storage.sectors import Sectors
@@ -31,6 +31,13 @@ READINGS = [
     (examine.python((3, 11, 7), True), Verdict.OK, "3.11.7"),
     (examine.python((3, 10, 1), True), Verdict.FAIL, "3.10.1"),
     (examine.python((3, 12, 0), False), Verdict.FAIL, "without assertions"),
+    (examine.rdma("rxe0 port 1", -1, False), Verdict.OK, "rxe0 port 1"),
+    (examine.rdma("rxe0 port 1", 8 * MIB, True), Verdict.OK, "rxe0 port 1"),
+    (examine.rdma("rxe0 port 1", 8 * MIB, False), Verdict.WARN, "only 8192 KiB of memory can be locked"),
+    (examine.no_rdma(RdmaSection(), "no RDMA device", "x"), Verdict.OK, "no RDMA device: snapshots go by QUIC"),
+    (examine.no_rdma(RdmaSection("off", "mlx5_0"), "mode is off", ""), Verdict.OK, "mode is off"),
+    (examine.no_rdma(RdmaSection(device="mlx5_0"), "no RDMA device", ""), Verdict.WARN, "no RDMA device"),
+    (examine.no_rdma(RdmaSection("on"), "libibverbs is missing", "x"), Verdict.FAIL, "libibverbs is missing"),
     (examine.lanes("ngtcp2"), Verdict.OK, "ngtcp2"),
     (examine.lanes("aioquic"), Verdict.WARN, "several times slower"),
     (examine.kernel("6.1.0-13-amd64"), Verdict.OK, "6.1.0"),
@@ -112,7 +119,7 @@ def test_a_run_on_this_machine_leaves_nothing(tmp_path: Path) -> None:
     assert result.exception is None, result.output
     lines = {line.split()[1]: line for line in result.output.splitlines() if not line.startswith(" ")}
     wanted = "python kernel cores clock hugepages files memlock memory directory space sectors"
-    wanted += " io_uring syncs lanes ports"
+    wanted += " io_uring syncs lanes rdma ports"
     assert list(lines) == wanted.split()
     assert "thread" in lines["syncs"] and "(will be created)" in lines["directory"]
     assert list(tmp_path.iterdir()) == []

@@ -127,7 +127,10 @@ def test_the_phases_of_a_move():
     assert look(leader()) == ("cut-over", 800, 800, 0)
     assert look(leader(voters=(2, 3, 4), learners=())) == ("cut-over", 800, 800, 1)
     fields = list(msgspec.to_builtins(found.progress(world.survey(), 0)[0]))
-    assert fields == ["group", "from", "to", "phase", "bytes", "bytes_total", "reason", "blocked"]
+    assert fields[:8] == ["group", "from", "to", "phase", "bytes", "bytes_total", "reason", "blocked"]
+    seen = world.survey(leader(Learner(4, snapshot_bytes=900, carrier="quic", carrier_reason="no RDMA device")))
+    shown = msgspec.to_builtins(found.progress(seen, 0)[0])
+    assert (shown["carrier"], shown["carrier_reason"]) == ("quic", "no RDMA device")
 
 
 @pytest.mark.parametrize(

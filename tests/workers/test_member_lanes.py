@@ -49,7 +49,7 @@ def test_a_command_that_comes_with_the_lane_is_done() -> None:
     """Its sender waits for the answer: were it lost, until the deadline."""
     stage: Any = Stage()
     cluster = Cluster("c" * 32, 8, 1, (Node(1, "a" * 40, "127.0.0.1", 1, 2, 3, 4), OTHER))
-    lanes = MemberLanes(cluster, 1, range(1024), stage, stage, stage, lambda: 1, lambda why: None, stage, stage)
+    lanes = MemberLanes(cluster, 1, range(1024), stage, stage, stage, lambda: 1, lambda why: None, *[stage] * 4)
     lanes.opened(stage, stage.defer)
     peer, lane = NodeId(OTHER.node_id), Process(1)
     lanes.on_peer(PeerUp(peer, lane, 7))
@@ -66,7 +66,7 @@ def test_clusterdown_counts_the_voters_of_a_group() -> None:
     cluster = Cluster("c" * 32, 8, 1, nodes, places=(Place((1, 2, 3), 1),) * 7 + (Place((4, 5, 6), 4),))
     stage: Any = Stage()
     said: list[str] = []
-    lanes = MemberLanes(cluster, 1, range(1024), stage, stage, stage, lambda: 1, said.append, stage, stage)
+    lanes = MemberLanes(cluster, 1, range(1024), stage, stage, stage, lambda: 1, said.append, *[stage] * 4)
     lanes.opened(stage, stage.defer)
     for up, text in (
         ((2, 3, 4), "its group needs 2 of 3 nodes, and node 5 and node 6 cannot be reached"),

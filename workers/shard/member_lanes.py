@@ -23,6 +23,8 @@ from nodedb_node.membership.cluster import Cluster, Node, lane_number, node_of, 
 from nodedb_node.multiraft import splits, wire
 from nodedb_node.multiraft.log import RaftLog
 from nodedb_node.multiraft.snapshot import messages as snapshot
+from nodedb_node.multiraft.snapshot.carrier import SnapshotCarrier
+from nodedb_node.multiraft.snapshot.limits import SnapshotLimits
 from nodedb_node.native.engine import Engine
 from nodedb_node.native.frame import BadBytes
 from nodedb_node.native.wake import Left
@@ -41,6 +43,7 @@ from nodedb_node.transport.interface import (
     PeerUp,
     Transport,
 )
+from nodedb_node.transport.rdma.channel import CALL_MS, Counters, OpenPair
 from workers import resp
 from workers.shard.turn import Turns
 
@@ -97,6 +100,8 @@ class MemberLanes:
         explain: Callable[[str], None],
         engine: Engine,
         notifications: Notifications,
+        open_pair: OpenPair,
+        counters: Counters,
     ) -> None:
         """own: this node's number; vshards: this worker's; explain: called with what groups without a leader lack."""
         self._own, self._vshards, self._log, self._turns = own, vshards, raft_log, turns
@@ -122,6 +127,7 @@ class MemberLanes:
         self._splits = raft_log.children.known if raft_log.children else {}
         self._splits_seen = self._eager_until_us = 0
         self._first_child = next((child for child, first in cluster.children.items() if first == vshards.start), 0)
+        self.carrier = SnapshotCarrier(SnapshotLimits(), self, open_pair, loop, counters, now_us)
         raft_log.connect(self)
         self.follow(cluster)
         self._arm()
@@ -196,7 +202,19 @@ class MemberLanes:
 
     def send_snapshot(self, member: NodeNumber, messages: Sequence[snapshot.Message]) -> None:
         for message in messages:
-            self._send(member, Kind.QUERY, Type.SNAPSHOT, _encode([message]))
+            self.carrier.send(member, message)
+
+    # ---- snapshot.carrier.Lanes ----
+
+    def send_on_lane(self, member: NodeNumber, body: bytes) -> None:
+        self._send(member, Kind.QUERY, Type.SNAPSHOT, body)
+
+    def ask_rdma(self, member: NodeNumber, body: bytes, done: Callable[[Answer | AnyStatus | Full], None]) -> None:
+        taken: Accepted | Full = Full("no lane", 0)
+        if self._transport is not None and member in self._up:
+            taken = self._transport.call(*self._lanes[member], Kind.QUERY, Message(Type.RDMA, body), CALL_MS, done)
+        if isinstance(taken, Full):
+            done(taken)
 
     def _send(self, member: NodeNumber, kind: Kind, type_: Type, body: bytes) -> bool:
         """False: there is no room now. A message for a member without a lane is lost, and asked for again."""
@@ -332,6 +350,7 @@ class MemberLanes:
         self._unsent = deque(row for row in self._unsent if row[0] != member)
         self._turns.lane(member, None)
         self._log.lane_down(member)
+        self.carrier.peer_down(member)
         self._engine.remote_up(member, False)
         self._serve_soon()  # clients whose commands were lost are answered
 
@@ -372,7 +391,10 @@ class MemberLanes:
             elif kind := REMOTE_KINDS.get(arrival.type):
                 self._take_remote(kind, arrival)
             else:
-                self._log.step_bulk(member, _decode(arrival.body))
+                messages = _decode(arrival.body)
+                for message in messages:
+                    self.carrier.heard(member, message)
+                self._log.step_bulk(member, messages)
         except (BadBytes, msgspec.DecodeError) as error:
             log.warning("could not decode a peer's message", member=member, why=error)
 
@@ -419,6 +441,7 @@ class MemberLanes:
 
     def _tick(self) -> None:
         self._log.tick()
+        self.carrier.tick()
         self._go_on()
         self._tell()
         self._send_rest()

@@ -15,6 +15,7 @@ from nodedb_node.ids import GroupId
 from nodedb_node.membership import documents
 from nodedb_node.membership.cluster import Cluster, node_of
 from nodedb_node.multiraft.log import RaftLog
+from nodedb_node.multiraft.snapshot.carrier import Way
 from nodedb_node.native.engine import Engine
 from nodedb_node.native.store import Store
 from nodedb_node.raft.core import Raft
@@ -45,9 +46,10 @@ class Reporter:
         eviction: Eviction,
         metrics: Any,
         send: Callable[[int, int, bytes], bool],
+        way: Callable[[int, int], Way],
     ) -> None:
         self._log, self._store, self._engine, self._eviction = raft_log, store, engine, eviction
-        self._metrics, self._send = metrics, send
+        self._metrics, self._send, self._way = metrics, send, way
         self._told: WorkerState | None = None
         self._counters = self._count()
         self._commands: dict[int, int] = {}  # by vShard, at the last sample
@@ -95,7 +97,8 @@ class Reporter:
     def _learner(self, raft: Raft, peer: Progress) -> Learner:
         last = max(1, raft.log.last_index)
         sent, size = self._log.snapshot_progress(raft.group, peer.node)
-        return Learner(node_of(peer.node), last - peer.match, peer.match / last, sent, size)
+        way = self._way(node_of(peer.node), raft.group) if size else Way()
+        return Learner(node_of(peer.node), last - peer.match, peer.match / last, sent, size, *way)
 
     def _count(self) -> _Counters:
         m = self._metrics

@@ -1,0 +1,217 @@
+"""Chooses the way of each outgoing snapshot's chunks: RDMA writes where both nodes can, otherwise the lane.
+
+The first offer of a transfer opens a channel, whose request precedes the offer on the lane. Chunk n goes into slot
+n mod window_chunks, which is free because the sender has no more chunks unacknowledged. All other messages stay on the
+lane, and sender.py and receiver.py know nothing of the way. Invariant: when a channel fails, its unacknowledged chunks
+are sent again on the lane, so the transfer goes on where it was.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import NamedTuple, Protocol
+
+import msgspec
+
+from nodedb_node import log
+from nodedb_node.ids import NodeNumber
+from nodedb_node.membership.cluster import node_of
+from nodedb_node.multiraft.snapshot.limits import SECOND_US, SnapshotLimits
+from nodedb_node.multiraft.snapshot.messages import Chunk, ChunkAck, Done, Manifest, Message, Offer, Refusal
+from nodedb_node.rpc import rdma
+from nodedb_node.rpc.messages import Type
+from nodedb_node.rpc.status import AnyStatus
+from nodedb_node.transport.interface import Answer, Full
+from nodedb_node.transport.rdma.channel import Counters, Loop, OpenPair, Writer, reply_of
+from nodedb_node.transport.rdma.verbs import RdmaError
+
+RDMA, QUIC = "rdma", "quic"
+AVOID_US = 600 * SECOND_US  # after a failure, the peer gets QUIC for this long
+CHUNK_HEAD_BYTES = 64  # MessagePack around the data of a chunk
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class Lanes(Protocol):
+    """The lanes to the other members."""
+
+    def send_on_lane(self, member: NodeNumber, body: bytes) -> None:
+        """Sends a message of Type.SNAPSHOT. It is lost if there is no lane, or no room in it."""
+
+    def ask_rdma(self, member: NodeNumber, body: bytes, done: Callable[[Answer | AnyStatus | Full], None]) -> None:
+        """Sends a request of Type.RDMA. `done` is called once, possibly before this returns."""
+
+
+class Way(NamedTuple):
+    """How a transfer's chunks travel. `reason` says why not by RDMA."""
+
+    carrier: str = ""
+    reason: str = ""
+
+
+@dataclass
+class _Transfer:
+    member: NodeNumber
+    number: int
+    manifest: Manifest
+    touched_us: int
+    way: Way = field(default_factory=Way)
+    writer: Writer | None = None
+    unacknowledged: dict[int, bytes] = field(default_factory=dict)  # messages that were written, by chunk
+
+
+class SnapshotCarrier:
+    """The outgoing transfers of one worker: at most one for each member and group."""
+
+    def __init__(
+        self,
+        limits: SnapshotLimits,
+        lanes: Lanes,
+        open_pair: OpenPair,
+        loop: Loop,
+        counters: Counters,
+        now_us: Callable[[], int],
+    ) -> None:
+        self._limits, self._lanes, self._open_pair = limits, lanes, open_pair
+        self._loop, self._counters, self._now_us = loop, counters, now_us
+        self._transfers: dict[tuple[NodeNumber, int], _Transfer] = {}
+        self._avoided: dict[NodeNumber, tuple[int, str]] = {}  # until when, and why
+
+    def way(self, node: int, group: int) -> Way:
+        """The way of the group's snapshot to a node; empty while none is sent."""
+        ways = (row.way for (lane, of), row in self._transfers.items() if (node_of(lane), of) == (node, group))
+        return next(ways, Way())
+
+    def send(self, member: NodeNumber, message: Message) -> None:
+        body = _encode([message])
+        if isinstance(message, Offer):
+            self._on_offer(member, message)
+        elif isinstance(message, Chunk) and self._write(member, message, body):
+            return
+        self._lanes.send_on_lane(member, body)
+
+    def heard(self, member: NodeNumber, message: Message) -> None:
+        """Follows the receiver's replies. Call it before the sender sees them."""
+        transfer = self._find(member, message) if isinstance(message, ChunkAck | Done | Refusal) else None
+        if transfer is None:
+            return
+        if not isinstance(message, ChunkAck):
+            self._end(transfer)
+            return
+        for number in [number for number in transfer.unacknowledged if number < message.next_chunk]:
+            del transfer.unacknowledged[number]
+        if message.next_chunk >= transfer.manifest.chunks:
+            self._close(transfer)
+
+    def peer_down(self, member: NodeNumber) -> None:
+        for transfer in [transfer for transfer in self._transfers.values() if transfer.member == member]:
+            self._end(transfer)
+
+    def tick(self) -> None:
+        """Forgets transfers that the sender has stopped. One that lives offers again after each stall."""
+        for transfer in list(self._transfers.values()):
+            if self._now_us() > transfer.touched_us + self._limits.patience_us:
+                self._end(transfer)
+
+    def _find(self, member: NodeNumber, message: Message) -> _Transfer | None:
+        transfer = self._transfers.get((member, message.group))
+        if transfer is None or transfer.number != message.transfer:
+            return None
+        transfer.touched_us = self._now_us()
+        return transfer
+
+    def _on_offer(self, member: NodeNumber, offer: Offer) -> None:
+        if transfer := self._find(member, offer):
+            # The sender offers again after a stall, and then sends every chunk from where the receiver is.
+            if transfer.unacknowledged:
+                transfer.unacknowledged.clear()
+                self._fall_back(transfer, f"no progress for {self._limits.stall_us // SECOND_US} s")
+            return
+        if stopped := self._transfers.get((member, offer.group)):
+            self._end(stopped)
+        transfer = _Transfer(member, offer.transfer, offer.manifest, self._now_us())
+        self._transfers[member, offer.group] = transfer
+        until_us, reason = self._avoided.get(member, (0, ""))
+        if self._now_us() < until_us:
+            self._choose(transfer, Way(QUIC, f"RDMA failed recently: {reason}"))
+        else:
+            self._open(transfer)
+
+    def _open(self, transfer: _Transfer) -> None:
+        message_bytes = transfer.manifest.chunk_bytes + CHUNK_HEAD_BYTES
+        try:
+            writer = Writer(self._open_pair, transfer.number, Type.SNAPSHOT, self._limits.window_chunks, message_bytes)
+        except RdmaError as error:
+            self._choose(transfer, Way(QUIC, str(error)))
+            return
+        transfer.writer = writer
+        self._loop.add_reader(writer.pair.fd, partial(self._on_completions, transfer, writer))
+        self._lanes.ask_rdma(transfer.member, rdma.encode(writer.request), partial(self._on_reply, transfer))
+
+    def _on_reply(self, transfer: _Transfer, end: Answer | AnyStatus | Full) -> None:
+        if transfer.writer is None:
+            return
+        try:
+            transfer.writer.connect(reply_of(end, f"node {node_of(transfer.member)}"))
+        except RdmaError as error:
+            self._close(transfer)
+            self._choose(transfer, Way(QUIC, str(error)))
+        else:
+            self._choose(transfer, Way(RDMA))
+
+    def _choose(self, transfer: _Transfer, way: Way) -> None:
+        transfer.way = way
+        what = {"group": transfer.manifest.group, "to": node_of(transfer.member), "bytes": transfer.manifest.size_bytes}
+        log.info("sending a snapshot", **what, carrier=way.carrier, why=way.reason or "-")
+
+    def _write(self, member: NodeNumber, chunk: Chunk, body: bytes) -> bool:
+        """False: the transfer has no channel, and the chunk is the lane's."""
+        transfer = self._find(member, chunk)
+        if transfer is None or transfer.writer is None or not transfer.writer.connected:
+            return False
+        transfer.unacknowledged[chunk.number] = body
+        try:
+            transfer.writer.write(chunk.number % self._limits.window_chunks, body)
+        except RdmaError as error:
+            self._fall_back(transfer, str(error))
+        return True
+
+    def _on_completions(self, transfer: _Transfer, writer: Writer) -> None:
+        if failure := self._count(writer):
+            self._fall_back(transfer, failure)
+
+    def _count(self, writer: Writer) -> str:
+        """Counts the finished writes. Returns the reason if one has failed."""
+        try:
+            for size_bytes in writer.written():
+                self._counters.rdma_bytes += size_bytes
+        except RdmaError as error:
+            return str(error)
+        return ""
+
+    def _fall_back(self, transfer: _Transfer, reason: str) -> None:
+        self._counters.rdma_fallbacks += 1
+        self._avoided[transfer.member] = (self._now_us() + AVOID_US, reason)
+        transfer.way = Way(QUIC, f"RDMA failed: {reason}")
+        group, node = transfer.manifest.group, node_of(transfer.member)
+        log.warning("RDMA failed; the snapshot continues by QUIC", group=group, to=node, why=reason)
+        bodies = [body for _, body in sorted(transfer.unacknowledged.items())]
+        self._close(transfer)
+        for body in bodies:
+            self._lanes.send_on_lane(transfer.member, body)
+
+    def _close(self, transfer: _Transfer) -> None:
+        writer, transfer.writer = transfer.writer, None
+        if writer is None:
+            return
+        transfer.unacknowledged.clear()
+        self._count(writer)
+        self._loop.remove_reader(writer.pair.fd)
+        writer.pair.close()
+        self._lanes.ask_rdma(transfer.member, rdma.encode(rdma.Close(transfer.number)), lambda _: None)
+
+    def _end(self, transfer: _Transfer) -> None:
+        self._close(transfer)
+        del self._transfers[transfer.member, transfer.manifest.group]

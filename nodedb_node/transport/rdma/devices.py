@@ -1,0 +1,83 @@
+"""Finds the RDMA port that a node uses, or the reason why it has none. World file: the library and host names.
+
+The port is chosen anew for each queue pair, so a device that comes up late or changes its addresses needs no restart.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import socket
+from collections.abc import Collection, Sequence
+from functools import cached_property
+
+from nodedb_node.config import ANYWHERE, Config, RdmaSection
+from nodedb_node.transport.rdma.verbs import Gid, QueuePair, RdmaError, Verbs
+
+
+def load() -> Verbs:
+    """Raises RdmaError if the extension was not built, or its library is gone."""
+    try:
+        from nodedb_node.native.verbs import NativeVerbs
+    except ImportError as error:
+        raise RdmaError("libibverbs is missing", "install libibverbs-dev and run tools/setup") from error
+    return NativeVerbs()
+
+
+def gid_of(address: str) -> bytes:
+    """The RoCE GID of a numeric IP address."""
+    parsed = ipaddress.ip_address(address.partition("%")[0])
+    return parsed.packed if parsed.version == 6 else bytes(10) + b"\xff\xff" + parsed.packed
+
+
+def choose(gids: Sequence[Gid], settings: RdmaSection, host: str, own: Collection[bytes]) -> Gid:
+    """The best address that the settings allow. `own` has the GIDs of `host`, the node's peer address."""
+    if settings.device:
+        names = ", ".join(sorted({gid.device for gid in gids}))
+        gids = [gid for gid in gids if gid.device == settings.device]
+        if not gids:
+            raise RdmaError(f"RDMA device {settings.device} is not active", f"set [rdma] device to one of {names}")
+    if settings.gid_index != "auto":
+        gids = [gid for gid in gids if gid.gid_index == settings.gid_index]
+        if not gids:
+            where = settings.device or "any RDMA device"
+            raise RdmaError(f"there is no GID {settings.gid_index} on {where}", "ibv_devinfo -v lists the GIDs")
+    elif not settings.device:
+        gids = [gid for gid in gids if gid.gid in own]
+        if not gids:
+            raise RdmaError(f"no RDMA device has the address {host}", "set [rdma] device")
+    # RoCE v2 can be routed, and a link-local address cannot. InfiniBand's usual GID is the first.
+    return min(gids, key=lambda gid: (gid.gid not in own, -gid.version, gid.version and gid.gid[:2] == b"\xfe\x80"))
+
+
+class Devices:
+    """The RDMA devices as one node's settings see them. Its calls raise RdmaError."""
+
+    def __init__(self, settings: RdmaSection, host: str) -> None:
+        """host: the node's peer address."""
+        self._settings, self._host = settings, host
+
+    @classmethod
+    def of(cls, config: Config, announced: str = "") -> Devices:
+        """announced: the host that other nodes know; it counts if peers are served on all addresses."""
+        bind = config.peers_bind
+        return cls(config.rdma, (announced or config.node.announce or bind) if bind in ANYWHERE else bind)
+
+    def find(self) -> Gid:
+        if self._settings.mode == "off":
+            raise RdmaError("[rdma] mode is off")
+        gids = load().gids()
+        if not gids:
+            raise RdmaError("no RDMA device", "check that rdma link shows an active port")
+        return choose(gids, self._settings, self._host, self._own)
+
+    def open(self, slots: int, slot_bytes: int, receives: bool) -> QueuePair:
+        at = self.find()
+        return load().open(at, slots, slot_bytes, receives)
+
+    @cached_property
+    def _own(self) -> set[bytes]:
+        try:
+            found = socket.getaddrinfo(self._host, None, type=socket.SOCK_DGRAM)
+        except OSError as error:
+            raise RdmaError(f"{self._host}: {error.strerror}", "correct the node's peer address") from error
+        return {gid_of(str(row[4][0])) for row in found}
