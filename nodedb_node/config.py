@@ -415,6 +415,11 @@ class PlacementSection(Struct, frozen=True):
         Meta(ge=1_000, le=86_400_000),
         about("ms", "A move without progress is undone after this long, plus a second per 2 MiB of the group."),
     ] = 600_000
+    copy_bytes_per_s: Annotated[
+        int,
+        Meta(ge=1 * MIB, le=1024 * GIB),
+        about("bytes", "Snapshot bytes that the node sends per second. Sending workers share it, with 1 MiB at least."),
+    ] = 256 * MIB
 
 
 class SwimSection(Struct, frozen=True):

@@ -30,6 +30,7 @@ from nodedb_node.ids import GroupId
 from nodedb_node.lograte import LineRate
 from nodedb_node.membership import documents, levels
 from nodedb_node.membership.cluster import Cluster
+from nodedb_node.multiraft.snapshot.limits import share
 from nodedb_node.native import engine as native
 from nodedb_node.native import wake
 from nodedb_node.native.access import AccessEngine, Mail
@@ -666,6 +667,7 @@ class Worker:
             log.warning(native.EVENT_MESSAGES[kind], suppressed=suppressed)
         self._copy_figures()
         self._look_at_clock()
+        self._pace_snapshots()
         self._unfinished = expiring > 0 or worked or self.log.busy
 
     def _delete_expired(self, now: int, sweep_rows: int) -> None:
@@ -694,6 +696,15 @@ class Worker:
             self._hurried = hurry
             child.hurry_thread(self.store.checkpoint_thread(), hurry)
             self.place.put_thread(self.store.checkpoint_thread(), own_core=hurry)
+
+    def _pace_snapshots(self) -> None:
+        """The workers that send snapshots share the node's rate, and tell each other through their metrics."""
+        if self.members is None:
+            return
+        boot = self.boot
+        sending = [self.shm.metrics(worker + 1).snapshots_sending for worker in range(boot.workers)]
+        rate = share(boot.config.placement.copy_bytes_per_s, sending, boot.worker)
+        self.metrics.snapshots_sending = self.log.pace_snapshots(rate)
 
     def _look_at_clock(self) -> None:
         """Worker 0 speaks for the machine."""

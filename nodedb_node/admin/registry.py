@@ -139,6 +139,7 @@ WORKER_METRICS: tuple[Metric, ...] = (
     _count("protected_refusals", "protected_refusals", "connections", "Connections refused by protected mode."),
     _count("received_bytes", "bytes_in", "bytes", "Bytes read from clients."),
     _count("sent_bytes", "bytes_out", "bytes", "Bytes written to clients."),
+    _level("snapshots_sending", "snapshots_sending", "transfers", "Snapshots whose chunks are being sent."),
     _count("rdma_bytes", "rdma_bytes", "bytes", "Bytes of snapshots sent or received by RDMA."),
     _count("rdma_fallbacks", "rdma_fallbacks", "transfers", "Outgoing snapshots that lost RDMA and continued by QUIC."),
     _count("loop_turns", "turns", "turns", "Turns of the worker's event loop that did work."),

@@ -459,6 +459,10 @@ class RaftLog:
         self._take_turns(self._now_us(), None)
         return answer
 
+    def pace_snapshots(self, rate_bytes_per_s: int) -> int:
+        """As Transfers.pace."""
+        return self._multi.transfers.pace(rate_bytes_per_s)
+
     def snapshot_progress(self, group: GroupId, member: NodeNumber) -> tuple[int, int]:
         """The bytes of a snapshot that the member has received, and its size; zeros when none is on its way."""
         return self._multi.transfers.progress(group, self._multi.names.lane(group, member))

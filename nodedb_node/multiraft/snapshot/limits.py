@@ -1,9 +1,11 @@
 """Bounds of snapshot transfers, with their relations asserted, and the token bucket that slows senders down."""
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 KIB = 1024
 SECOND_US = 1_000_000
+SHARE_BYTES_PER_S_MIN = 1024 * KIB  # with less, a worker's transfers would look stalled
 
 
 class SnapshotLimits(NamedTuple):
@@ -17,7 +19,7 @@ class SnapshotLimits(NamedTuple):
     per_peer_max: int = 1  # of these to one peer
     waiting_max: int = 1024
     incoming_max: int = 4
-    rate_bytes_per_s: int = 64 << 20  # of all outgoing transfers together
+    rate_bytes_per_s: int = 64 << 20  # of all outgoing transfers together, until the worker sets its share
     stall_us: int = 2 * SECOND_US  # without progress for so long: offered again
     offers_max: int = 10  # without progress in between
     idle_us: int = 300 * SECOND_US  # a partial snapshot nobody continues is discarded
@@ -40,6 +42,12 @@ class SnapshotLimits(NamedTuple):
         assert self.idle_us > self.patience_us, "a partial outlives its sender's patience"
 
 
+def share(node_bytes_per_s: int, sending: Sequence[int], worker: int) -> int:
+    """The rate of one worker. `sending` has each worker's number of transfers; one without any may be about to begin."""
+    others = sum(count > 0 for number, count in enumerate(sending) if number != worker)
+    return max(SHARE_BYTES_PER_S_MIN, node_bytes_per_s // (others + 1))
+
+
 class Throttle:
     """Token bucket in bytes: at most `rate` per second over time, bursts of up to a second's worth. Pure integers."""
 
@@ -49,6 +57,9 @@ class Throttle:
         self._rate = rate_bytes_per_s
         self._tokens = rate_bytes_per_s * SECOND_US  # in bytes × microseconds: no remainder is lost
         self._updated_us = now_us
+
+    def set_rate(self, rate_bytes_per_s: int) -> None:
+        self._rate = rate_bytes_per_s
 
     def take(self, now_us: int, size_bytes: int) -> bool:
         """Take tokens for size_bytes, or none."""

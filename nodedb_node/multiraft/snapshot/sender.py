@@ -114,6 +114,13 @@ class SnapshotSender:
         to_peer = active.count(peer) + sum(row.peer == peer for row in self._waiting)
         return len(active) < self._limits.outgoing_max and to_peer < self._limits.per_peer_max
 
+    def set_rate(self, rate_bytes_per_s: int) -> None:
+        self._throttle.set_rate(rate_bytes_per_s)
+
+    def sending(self) -> int:
+        """The number of transfers that were accepted and have chunks left."""
+        return sum(row.next is not None and row.reached < row.manifest.chunks for row in self._active.values())
+
     def manifest(self, number: int) -> Manifest | None:
         """The manifest of a transfer that is under way; None when there is none of this number."""
         transfer = self._active.get(number)
@@ -214,7 +221,8 @@ class SnapshotSender:
         self._admit(now_us)
         if self._throttled_until_us and now_us >= self._throttled_until_us:
             self._throttled_until_us = 0
-            for transfer in list(self._active.values()):
+            # The one that has waited longest goes first, or one transfer would take all tokens.
+            for transfer in sorted(self._active.values(), key=lambda row: row.deadline_us):
                 self._fill(now_us, transfer)
 
     def next_deadline_us(self) -> int | None:

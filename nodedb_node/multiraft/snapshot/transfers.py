@@ -206,6 +206,11 @@ class Transfers:
         """As SnapshotSender.progress."""
         return self._sender.progress(peer, group)
 
+    def pace(self, rate_bytes_per_s: int) -> int:
+        """Limits all outgoing transfers together, and returns how many are sending chunks."""
+        self._sender.set_rate(rate_bytes_per_s)
+        return self._sender.sending()
+
     def peer_down(self, now_us: Micros, peer: NodeNumber) -> None:
         self._up.discard(peer)
         self._sender.peer_down(now_us, peer)

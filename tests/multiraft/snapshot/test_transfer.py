@@ -7,7 +7,7 @@ import random
 import pytest
 
 from nodedb_node.multiraft.snapshot import receiver, sender
-from nodedb_node.multiraft.snapshot.limits import SECOND_US, Throttle
+from nodedb_node.multiraft.snapshot.limits import SECOND_US, SnapshotLimits, Throttle, share
 from nodedb_node.multiraft.snapshot.messages import (
     Accept,
     Chunk,
@@ -32,6 +32,31 @@ def test_a_snapshot_arrives_whole_and_once() -> None:
     assert link.installed == [link.manifest]
     assert link.sent_chunks == list(range(13)), "each chunk travels once"
     assert link.disk is None, "nothing is left behind"
+
+
+def test_the_workers_that_send_share_the_rate_of_the_node() -> None:
+    assert [share(256 << 20, [2, 0, 1, 0], worker) >> 20 for worker in range(4)] == [128, 85, 128, 85]
+    assert share(256 << 20, [1, 0], 0) == 256 << 20
+    assert share(1 << 20, [1] * 64, 0) == 1 << 20
+
+
+def test_two_transfers_keep_a_low_rate_together_and_neither_starves() -> None:
+    machine, now_us, ended_us = sender.SnapshotSender(SnapshotLimits(), 1, 0), 0, {}
+    machine.set_rate(1 << 20)
+    manifest = Manifest(1, 100, 3, b"", 32 << 20, 256 << 10, bytes(32))
+    peers = {machine.start(0, peer, 0, 5, manifest): peer for peer in (2, 3)}
+    for number, peer in peers.items():
+        machine.on_message(0, peer, Accept(1, 5, number, 0))
+    assert machine.sending() == 2
+    while machine.sending():
+        outputs = machine.take_outputs()
+        assert not any(isinstance(row, sender.Send) for row in outputs) or now_us == 0, "a transfer stalled"
+        for row in (row for row in outputs if isinstance(row, sender.Read)):
+            machine.on_message(now_us, peers[row.transfer], ChunkAck(1, 5, row.transfer, row.number + 1))
+            ended_us[row.transfer] = now_us
+        if not outputs:
+            machine.tick(now_us := machine.next_deadline_us())
+    assert 61 * SECOND_US <= min(ended_us.values()) <= max(ended_us.values()) == 63 * SECOND_US
 
 
 def test_an_empty_snapshot_is_confirmed_too() -> None:
