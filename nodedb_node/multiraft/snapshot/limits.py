@@ -43,7 +43,7 @@ class SnapshotLimits(NamedTuple):
 
 
 def share(node_bytes_per_s: int, sending: Sequence[int], worker: int) -> int:
-    """The rate of one worker. `sending` has each worker's number of transfers; one without any may be about to begin."""
+    """The rate of one worker. `sending` has each worker's number of transfers; its own may be about to begin."""
     others = sum(count > 0 for number, count in enumerate(sending) if number != worker)
     return max(SHARE_BYTES_PER_S_MIN, node_bytes_per_s // (others + 1))
 
