@@ -29,6 +29,7 @@ transactions is strictly serializable, the accounts have the same sum at any mom
 that of a statement is duckdb's on all rows, every key can be read at the end, and all replicas hold the same rows
 (`nodedb-node hash compare`).
 In `mixed`, clients also write rows of one array, which must lose no cells and never show half an assignment.
+Others move sums between the nodes of a graph (tools/graphs.py).
 The nodes have tiny limits (tools/tiny.py); settings in the environment (NODEDB_...) override them.
 Told is the longest time in which a group acknowledged no write. Exit code 1 with the shortest history that shows what
 is wrong; the nodes' directory stays.
@@ -75,6 +76,7 @@ from tools import mirror_drill
 from tools.array_writers import ArrayWriters
 from tools.bench.servers import free_ports
 from tools.cluster import Failed, Local, counts, down, run_verb, wait_for
+from tools.graphs import Graphs
 from tools.histories import Clients, Finding, judge, now_us
 from tools.queries import Queries
 from tools.readers import Readers
@@ -93,7 +95,7 @@ FIGURES_S = 1.0  # as old may be what a node tells of its groups
 FINDINGS_SHOWN = 3
 QUERIES_BETWEEN = 100
 ARRAY_WRITERS = 2
-TRANSFERRING = SEARCHING = QUERYING = 3  # clients
+TRANSFERRING = SEARCHING = QUERYING = GRAPH_CLIENTS = 3  # clients
 CLONE_NEWNET = 0x40000000
 
 
@@ -423,6 +425,7 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
     readers = Readers(shared, seed)
     queries = Queries(shared, QUERYING if options.queries else 0, seed)
     arrays = ArrayWriters(shared, ARRAY_WRITERS if options.fault == "mixed" and not options.no_arrays else 0, seed)
+    graphs = Graphs(shared, GRAPH_CLIENTS if options.fault == "mixed" and not options.no_graphs else 0, seed)
     run = Drill(cluster, seed)
     queries.start()
     deadline = time.monotonic() + 60 * (options.minutes or math.inf)
@@ -434,6 +437,7 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
             wait_for(lambda: queries.done >= enough, lambda: "statements are not answered", time.monotonic() + WHOLE_S)
         return time.monotonic() > deadline or 0 < options.queries <= queries.done
 
+    graphs.start()
     transfers.start()
     searches.start()
     readers.start()
@@ -448,6 +452,8 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
         readers.stop()
         arrays.stop()
         queries.stop()
+        graphs.stop()
+    graphs.read_all()
     clients.read_all()
     findings, undecided = judge(clients.histories)
     operations = sum(map(len, clients.histories.values()))
@@ -455,15 +461,16 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
     tangled = transfers.judge()
     became = ", ".join(f"{count} {what}" for what, count in sorted(transfers.done.items()))
     print(f"transactions over several groups: {became}; {tangled} sets of keys too tangled to judge")
-    print("answered: " + ", ".join(f"{count} {what}" for what, count in sorted((searches.done + readers.done).items())))
     if arrays.done:
         print(f"{arrays.done} aggregates of arrays were answered")
+    answered = searches.done + readers.done + graphs.done
+    print("answered: " + ", ".join(f"{count} {what}" for what, count in sorted(answered.items())))
     if options.queries:
         print(f"{queries.done} SQL statements were answered; asked again after {dict(queries.refused)}")
     print(f"longest time without an acknowledged write in a group: {max(silences):.2f} s")
     wrong = [told(finding) for finding in findings[:FINDINGS_SHOWN]]
-    wrong += [line for one in (clients, transfers, searches, readers, queries) for line in one.strange[:FINDINGS_SHOWN]]
-    wrong += arrays.strange[:FINDINGS_SHOWN]
+    everyone = clients, transfers, searches, readers, queries, arrays, graphs
+    wrong += [line for one in everyone for line in one.strange[:FINDINGS_SHOWN]]
     try:
         print(run_verb("hash", "compare", "--data-dir", str(cluster.data_dir(1)), "--peers", cluster.peers), end="")
     except Failed as error:
@@ -505,6 +512,7 @@ def main() -> int:
     parser.add_argument("--queries", type=int, default=0, help="clients also ask SQL; end after so many answers")
     parser.add_argument("--no-arrays", action="store_true", help="no client uses arrays, whose processes start slowly")
     parser.add_argument("--no-sql", action="store_true", help="declare no table, so that nodes start faster")
+    parser.add_argument("--no-graphs", action="store_true", help="use no graph, so that no graph process starts")
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--workers", type=counts, default=[1], help="of all nodes, or of each one, such as 2,1,3")
     parser.add_argument("--clients", type=int, default=32)

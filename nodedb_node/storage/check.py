@@ -25,6 +25,7 @@ BAR_WIDTH = 40
 NAME_BYTES = 200  # of a key that are shown
 APPLIED_S = 10.0  # for a follower to apply the repairs
 AGAIN_S = 0.2
+HIDDEN_DATABASE = 16  # csrc/base/database.h
 
 Slices = Callable[[CheckCursor, bool], Checked]  # checks the slice at the cursor, and repairs it if asked
 
@@ -50,6 +51,8 @@ def describe(finding: Finding) -> str:
         shown = "".join(chr(b) if 32 <= b < 127 and b not in b'"\\' else f"\\x{b:02x}" for b in name[:NAME_BYTES])
         subject = f'key "{shown}"' + ("..." if len(name) > NAME_BYTES else "")
         subject += f" in database {finding.db}" if finding.db else ""
+        if finding.db == HIDDEN_DATABASE:
+            subject = f'row "{shown}" of a graph, in vShard {finding.vshard}'
     else:
         subject = "the index of series" if finding.part == INDEX else "the outbox of series rules"
         subject += f" in vShard {finding.vshard}"
@@ -83,6 +86,8 @@ def _advice(left: list[Finding], repaired: int) -> Iterator[str]:
         yield f"{len(left) - lost} can be repaired: run nodedb-node check --repair"
     if lost:
         yield f"{lost} cannot be restored: delete each key with DEL and write it again, or restore a backup"
+    if any(finding.db == HIDDEN_DATABASE and not is_repairable(finding) for finding in left):
+        yield "DEL cannot name a row of a graph: delete the graph whose queries fail instead, and load it again"
     if not left:
         yield "ok: no key is damaged" + (f" any more, {repaired} repaired" if repaired else "")
 

@@ -24,6 +24,7 @@ from tools.torturing.events import (
     Way,
     spell,
 )
+from tools.torturing.graph import Graph
 from tools.torturing.replies import compare
 from tools.torturing.subject import REPLY_S, Subject
 from tools.torturing.witness import Witnesses
@@ -41,6 +42,7 @@ class Session:
         self._clients: list[Client] = []  # one at each node, and then the rival's
         self._listener = Client(subject.cluster.port(1), REPLY_S)
         self._mark = b""
+        self._graph = Graph(0)
         self._empty_bytes = 0
         self._dataset = arrays.Dataset(0)
         self._field_expired = False  # since indexes and tables were last compared
@@ -51,6 +53,7 @@ class Session:
         self._connect()
         self._mark = keys.families(number).round
         self._dataset = arrays.Dataset(number)
+        self._graph = Graph(number)
         self._witnesses.reset()
         derived.drop(self._clients[0])
         self._indexes = self._tables = False
@@ -168,6 +171,7 @@ class Session:
         client = self._clients[self.counts["audits"] % len(self._clients)]
         if audit.keys:
             audit_keys(client, self._witnesses, self._mark)
+            self._graph.audit(client, self._clients[0])
             self.counts["audits"] += 1
         # Indexes and tables show an expired field until the node has deleted it.
         deadline = time.monotonic() + (self.patience_s if self._field_expired else 0)

@@ -15,11 +15,13 @@ from typing import Any, ClassVar
 import msgspec
 
 from nodedb_node.errors import Kind
+from nodedb_node.host import extras
 from workers import resp
 from workers.graph import wire
 from workers.graph.storage.layout import home_of
 from workers.graph.survey import Survey
 from workers.graph.wire import AskGraphs, Phase, Piece
+from workers.sidecar.dependencies import lacking
 from workers.sidecar.link import Refused
 from workers.sidecar.on_demand import Host, OnDemand
 from workers.sidecar.router import Peers
@@ -62,10 +64,14 @@ class Graphs:
         self._survey = Survey(host, peers, self._process)
         self._tickets: dict[bytes, Ticket] = {}
         self._requests = self._errors = 0
+        self._installed = False
 
-    @property
-    def running(self) -> bool:
-        return self._process.link is not None
+    def missing_package(self) -> str:
+        """The error for clients if this node lacks a package, and otherwise "". Looking is slow, so it stops once all
+        were found."""
+        why = "" if self._installed else lacking(always=extras.GRAPH.modules)
+        self._installed = not why
+        return why
 
     # ---- clients ----
 

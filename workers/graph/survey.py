@@ -20,6 +20,7 @@ from workers.sidecar.router import Peers
 
 PAUSE_S = 1.0  # Between two surveys, or more if there are many graphs.
 PAUSE_S_PER_CALL = 0.01
+FAILED_S = 5.0
 IDLE_S = 60.0  # A graph that has not changed for so long needs no journal, and has no writer.
 HIDDEN_DATABASE = b"16"
 
@@ -57,7 +58,7 @@ class Survey:
                 await (await self._process.ready()).call(sweep, None)
         except resp.ReplyError as error:  # Leaders change, for example. The next survey goes on.
             log.debug("a survey of the graphs has failed", why=str(error))
-            self._calls += int(10 * PAUSE_S / PAUSE_S_PER_CALL * (not str(error).startswith("TRYAGAIN")))
+            await asyncio.sleep(FAILED_S)
         await asyncio.sleep(max(PAUSE_S, PAUSE_S_PER_CALL * self._calls))
 
     async def _measure(self, metrics: Any) -> None:

@@ -9,13 +9,11 @@ import re
 from functools import partial
 
 from nodedb_node.errors import Kind
-from nodedb_node.host import extras
 from nodedb_node.native.access import OK
 from workers import resp
 from workers.frontend.context import Context
 from workers.frontend.handlers.auth import AsyncHandler
 from workers.graph import wire
-from workers.sidecar.dependencies import lacking
 from workers.sidecar.wire import HIDDEN
 
 NAME_BYTES_MAX = 1024
@@ -33,7 +31,7 @@ def _check(ctx: Context, name: bytes = b"") -> bytes:
         raise resp.ReplyError("ERR graphs are available only in database 0")
     if len(name) > NAME_BYTES_MAX or name.startswith(OWN_PREFIX):
         raise resp.ReplyError(f"ERR the name of a graph may have {NAME_BYTES_MAX} bytes, and no reserved prefix")
-    if not ctx.graphs.running and (why := lacking(always=extras.GRAPH.modules)):
+    if why := ctx.graphs.missing_package():
         raise resp.ReplyError(why)
     return name
 

@@ -19,7 +19,7 @@ from workers.graph.storage.schema import Schema
 from workers.graph.storage.store import Store
 from workers.graph.storage.view import DeletedError, View
 
-BATCH_MS = 20  # No further query joins a batch that has run so long.
+BATCH_MS = 100  # No further query joins a batch that has run so long.
 CHANGES_SHARE = 4  # Uncommitted changes may take this fraction of what the caches may.
 
 

@@ -1,0 +1,134 @@
+"""Clients that move sums between the nodes of one graph, which lie in several vShards, and check what they read.
+
+Invariant: whatever happens to the cluster, the accounts keep their total, a client's counter has every write that was
+answered and none that was refused, MERGE makes no duplicates, each edge is seen from both ends, and a write of several
+commits is seen whole or not at all.
+"""
+
+from __future__ import annotations
+
+import random
+import time
+from collections import Counter
+from collections.abc import Sequence
+from functools import partial
+
+from tests.process.wire import Connection, ErrorReply, Reply
+from tools.histories import RECONNECT_S
+from tools.threads import ClientThreads
+
+GRAPH = "drill-graph"
+NODES, ACCOUNT_EVERY, BALANCE = 9000, 500, 100  # The nodes fill three parts.
+ACCOUNTS, TAGS = NODES // ACCOUNT_EVERY, 10
+REPLY_S = 60.0
+PATIENCE_S = 120.0
+THINK_S_MAX = 0.1
+REFUSALS = ("TRYAGAIN", "CLUSTERDOWN", "OVERLOAD", "DEADLINE", "ERR Query timed out")  # Nothing was done.
+
+SETUP = f"""
+    OPTIONAL MATCH (old:Account) WITH count(old) AS found WHERE found = 0
+    UNWIND range(0, {NODES - 1}) AS i CREATE (n:Item {{round: 0}})
+    WITH n, i WHERE i % {ACCOUNT_EVERY} = 0 SET n:Account, n.id = i / {ACCOUNT_EVERY}, n.balance = {BALANCE}"""
+COUNT = "MERGE (c:Client {id: $client}) SET c.writes = coalesce(c.writes, 0) + 1 WITH c"
+WRITES = {  # Their weights, and their queries.
+    "transfers": (
+        60,
+        "MATCH (a:Account {id: $a}), (b:Account {id: $b}) SET a.balance = a.balance - 7 SET b.balance = b.balance + 7",
+    ),
+    "merges": (25, "MATCH (a:Account {id: $a}) MERGE (t:Tag {id: $tag}) MERGE (a)-[:HAS]->(t)"),
+    "deletions": (8, "MATCH (t:Tag {id: $tag}) DETACH DELETE t"),
+    "large writes": (1, "MATCH (n:Item) SET n.round = n.round + 1, n.text = $text"),
+}
+AUDIT = """
+    MATCH (a:Account) WITH count(a) AS accounts, sum(a.balance) AS total
+    OPTIONAL MATCH (t:Tag) WITH accounts, total, count(t) - count(DISTINCT t.id) AS duplicates
+    CALL { MATCH (a:Account) WITH a MATCH (a)-[e]->() RETURN count(e) AS outgoing }
+    CALL { MATCH (t:Tag) WITH t MATCH (t)<-[e]-() RETURN count(e) AS incoming }
+    CALL { MATCH (n:Account) RETURN count(DISTINCT n.round) AS rounds }
+    OPTIONAL MATCH (c:Client {id: $client})
+    RETURN accounts, total, duplicates, outgoing - incoming, rounds, coalesce(c.writes, 0)"""
+EXPECTED = [ACCOUNTS, ACCOUNTS * BALANCE, 0, 0, 1]
+
+
+class Writer:
+    """One client, and the bounds of its counter."""
+
+    def __init__(self, number: int, rng: random.Random) -> None:
+        self.number, self.rng = number, rng
+        self.answered = self.unknown = 0
+
+    def write(self, link: Connection) -> tuple[str, Reply]:
+        (kind,) = self.rng.choices(list(WRITES), [weight for weight, _ in WRITES.values()])
+        (a, b), tag = self.rng.sample(range(ACCOUNTS), 2), self.rng.randrange(TAGS)
+        header = f"CYPHER client={self.number} a={a} b={b} tag={tag} text='{'x' * 100}'"
+        self.unknown += 1  # It stays so if the connection breaks.
+        reply = link.call("GRAPH.QUERY", GRAPH, f"{header} {COUNT} {WRITES[kind][1]}")
+        self.unknown -= not (isinstance(reply, ErrorReply) and str(reply).startswith("UNKNOWN"))
+        self.answered += not isinstance(reply, ErrorReply)
+        return kind, reply
+
+    def read(self, link: Connection) -> Reply:
+        return link.call("GRAPH.RO_QUERY", GRAPH, f"CYPHER client={self.number} {AUDIT}")
+
+    def wrong(self, reply: Reply) -> list[str]:
+        assert isinstance(reply, list) and isinstance(reply[1], list)
+        match reply[1]:
+            case [[*found, int(writes)]] if found == EXPECTED and 0 <= writes - self.answered <= self.unknown:
+                return []
+        expected = f"{EXPECTED} and {self.answered} to {self.answered + self.unknown} writes"
+        return [f"client {self.number} reads {reply[1]} in the graph; expected {expected}"]
+
+
+class Graphs(ClientThreads):
+    """The clients of the graph."""
+
+    def __init__(self, ports: Sequence[int], count: int, seed: int) -> None:
+        self.done = Counter[str]()
+        self._ports = ports
+        self._writers = [Writer(number, random.Random(f"{seed} graph {number}")) for number in range(count)]
+        super().__init__(partial(self._client, writer) for writer in self._writers)
+
+    def start(self) -> None:
+        if self._writers and self._insist("GRAPH.QUERY", SETUP) is not None:
+            self._begin()
+
+    def read_all(self) -> None:
+        """After the faults, every client must find the graph as it left it."""
+        for writer in self._writers:
+            if reply := self._insist("GRAPH.RO_QUERY", f"CYPHER client={writer.number} {AUDIT}"):
+                self.strange += writer.wrong(reply)
+
+    def _insist(self, command: str, query: str) -> Reply:
+        deadline = time.monotonic() + PATIENCE_S
+        while True:
+            try:
+                with Connection(self._ports[0], REPLY_S) as link:
+                    reply = link.call(command, GRAPH, query)
+            except OSError as error:
+                reply = ErrorReply(str(error))
+            if not isinstance(reply, ErrorReply):
+                return reply
+            if time.monotonic() > deadline:
+                self.strange.append(f"{command} fails: {reply}")
+                return None
+            time.sleep(RECONNECT_S)
+
+    def _succeeded(self, kind: str, reply: Reply) -> bool:
+        if not isinstance(reply, ErrorReply):
+            self.done[f"graph {kind}"] += 1
+        elif not str(reply).startswith((*REFUSALS, "UNKNOWN")):
+            self.strange.append(f"one of the graph's {kind} got {reply}")
+        return not isinstance(reply, ErrorReply)
+
+    def _client(self, writer: Writer) -> None:
+        while not self._stopping.is_set():
+            try:
+                with Connection(writer.rng.choice(self._ports), REPLY_S) as link:
+                    for _ in range(10):  # Then it turns to another node.
+                        self._succeeded(*writer.write(link))
+                        if self._succeeded("audits", reply := writer.read(link)):
+                            self.strange += writer.wrong(reply)
+                        if self._stopping.wait(writer.rng.uniform(0, THINK_S_MAX)):
+                            return
+            except OSError:
+                self._stopping.wait(RECONNECT_S)
