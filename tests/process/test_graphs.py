@@ -164,6 +164,12 @@ def test_graphs_are_refused_in_transactions_and_other_databases(server, client):
     assert client.dbsize() == 0
 
 
+def test_the_process_reconnects_when_its_connections_are_killed(client):
+    query(client, "CREATE ()")
+    assert len(client.client_list()) > 1 and client.client_kill_filter(_type="normal", skipme=True) > 0
+    assert query(client, "CREATE () WITH 1 AS one MATCH (n) RETURN count(n)") == [[2]]
+
+
 def test_rights_are_those_on_the_name(server, client):
     for name in ("mine", "shared", "secret"):
         query(client, "CREATE ()", name=name)
@@ -274,7 +280,7 @@ def test_a_cluster_keeps_a_graph_whole_through_splits_new_leaders_and_deaths(tmp
             progress()
             run_verb("group", "transfer", str(home().group), "2" if home().leader != 2 else "3", *at)
             progress()
-            leader = cluster.places(cluster.document(1))[home().leader]
+            leader = cluster.places(cluster.document(1))[wait_for(lambda: home().leader, "a leader")]
             kill(graph_processes(cluster.pids(leader)))
             progress()
             cluster.signal(leader, signal.SIGKILL)

@@ -30,6 +30,7 @@ from workers.graph.storage.values import LONG, Counters, Record
 
 TYPE_BITS = 16  # The first word of an edge's entry is the other node's id, and then the type.
 TYPE_MASK = (1 << TYPE_BITS) - 1
+SLICE_BYTES = 1 << 18  # The deadline is checked after each such slice of a long list.
 LONG_LIST_BYTES = 2048  # numpy filters a longer list faster than Python does.
 
 T = TypeVar("T")
@@ -157,7 +158,14 @@ class Reading:
     def edges(self, nodes: Sequence[int], direction: Direction, types: Collection[str]) -> list[list[Edge]]:
         wanted, outgoing = self._type_filter(types), direction is Direction.OUT
         pairs = zip(nodes, self._lists(nodes, direction), strict=True)
-        return [_edges(int(node), entries, outgoing, wanted) if entries else [] for node, entries in pairs]
+        return [self._edges(int(node), entries, outgoing, wanted) if entries else [] for node, entries in pairs]
+
+    def _edges(self, node: int, entries: bytes, outgoing: bool, types: set[int] | None) -> list[Edge]:
+        found = _decoded(node, entries[:SLICE_BYTES], outgoing, types)
+        for start in range(SLICE_BYTES, len(entries), SLICE_BYTES):
+            self._check_deadline()
+            found += _decoded(node, entries[start : start + SLICE_BYTES], outgoing, types)
+        return found
 
     def neighbours(self, nodes: Sequence[int], direction: Direction, types: Collection[str]) -> list[Sequence[int]]:
         wanted = self._type_filter(types)
@@ -176,7 +184,7 @@ class Reading:
         for (source, target), out, entries in zip(pairs, outgoing, shorter, strict=True):
             node, other = (source, target) if out else (target, source)
             matching = _leading_to(entries, other)
-            found.append(_edges(int(node), matching, out, wanted) if matching else [])
+            found.append(self._edges(int(node), matching, out, wanted) if matching else [])
         return found
 
     def edge_arrays(self, nodes: Ids, types: Collection[str]) -> tuple[Ids, Ids]:
@@ -235,7 +243,7 @@ class Reading:
         return found
 
 
-def _edges(node: int, entries: bytes, outgoing: bool, types: set[int] | None) -> list[Edge]:
+def _decoded(node: int, entries: bytes, outgoing: bool, types: set[int] | None) -> list[Edge]:
     pairs: Iterator[tuple[int, int]] = lists.ENTRY.iter_unpack(entries)
     if types is not None:
         pairs = (pair for pair in pairs if pair[0] & TYPE_MASK in types)
