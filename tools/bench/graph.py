@@ -29,9 +29,10 @@ ROWS_PER_UNWIND = 1000
 CLIENTS = 32
 LATE_S = 600.0
 
+# FalkorDB counts parallel edges once unless a query uses them, so only DISTINCT results can be compared.
 READS = {
     "node by index": "MATCH (p:Person {id: $i}) RETURN p",
-    "one hop": "MATCH (:Person {id: $i})-[:KNOWS]->(f) RETURN f.name",
+    "one hop": "MATCH (:Person {id: $i})-[:KNOWS]->(f) RETURN DISTINCT f.name",
     "two hops": "MATCH (:Person {id: $i})-[:KNOWS]->()-[:KNOWS]->(f) RETURN count(DISTINCT f)",
 }
 SHORTEST = "MATCH (a:Person {id: $i}), (b:Person {id: $j}) RETURN length(shortestPath((a)-[:KNOWS*]->(b)))"

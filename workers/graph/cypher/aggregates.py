@@ -108,13 +108,13 @@ class Distinct(Accumulator):
         self._seen: set[tuple[int, Hashable]] = set()
 
     def add(self, entries: Entries) -> None:
-        entries = list(entries)
-        fresh = []
-        for (group, value, _), key in zip(entries, values.distinct_keys([entry[1] for entry in entries]), strict=True):
-            if (group, key) not in self._seen:
-                self._seen.add((group, key))
-                fresh.append((group, value, 1))
-        self._holding.add(len(fresh), (entry[1] for entry in fresh))
+        if not (columns := list(zip(*entries, strict=True))):
+            return
+        groups, column, _ = columns
+        found = dict(zip(zip(groups, values.distinct_keys(list(column)), strict=True), column, strict=True))
+        fresh = [(key[0], value, 1) for key, value in found.items() if key not in self._seen]
+        self._seen.update(found)
+        self._holding.add(len(fresh), [entry[1] for entry in fresh])
         self._inner.add(fresh)
 
     def result(self, group: int, argument: Value) -> Value:

@@ -130,14 +130,14 @@ def _listed(name: str | None) -> tuple[str, ...]:
 def _page_rank(context: Context, label: str | None = None, type_name: str | None = None) -> Rows:
     nodes, ranks = whole_graph.page_rank(context.graph, context.host, Subgraph(_listed(label), _listed(type_name)))
     order = (-ranks).argsort(kind="stable")
-    return zip(map(Node, nodes[order]), map(float, ranks[order]), strict=True)
+    return zip(map(Node, nodes[order].tolist()), ranks[order].tolist(), strict=True)
 
 
 def _components(context: Context, given: Mapping[str, Value] | None = None) -> Rows:
     options = _options(given, {"nodeLabels": (list,), "relationshipTypes": (list,)})
     subgraph = Subgraph(tuple(options.get("nodeLabels", ())), tuple(options.get("relationshipTypes", ())))
     nodes, components = whole_graph.components(context.graph, context.host, subgraph)
-    return zip(map(Node, nodes), map(int, components), strict=True)
+    return zip(map(Node, nodes.tolist()), components.tolist(), strict=True)
 
 
 def _breadth_first(context: Context, source: Node | None, depth: int, type_name: str | None) -> Rows:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Hashable, Iterable, Sequence
-from itertools import chain
+from itertools import chain, repeat
 from types import NoneType
 
 import numpy as np
@@ -128,8 +128,11 @@ def order_keys(values: list[Value]) -> list[Value]:
 
 def distinct_keys(values: list[Value]) -> Sequence[Hashable]:
     """Hashable keys that are equal if DISTINCT takes the values for the same."""
-    if _OWN_KEYS.issuperset(map(type, values)):
+    kinds = set(map(type, values))
+    if kinds <= _OWN_KEYS:
         return values
+    if kinds == {Node}:
+        return list(zip(repeat(_RANKS[Node]), values))  # What `order_key` gives, without a call for each.
     return [
         value if type(value) in _OWN_KEYS or (type(value) is float and not math.isnan(value)) else order_key(value)
         for value in values
