@@ -27,6 +27,7 @@ class Kind(Enum):
     NO_VIEW = "CLUSTERDOWN this node does not know the slots' leaders yet: ask another node, or retry shortly"
     NEWER = "ERR some nodes may not know this command yet: upgrade all of them, then run nodedb-node upgrade finish"
     READONLY = "READONLY You can't write against a read only replica."
+    LOADING = "LOADING this mirror is still copying its source: see nodedb-node mirror status"
     HALTED = (
         "CLUSTERDOWN group {group} is halted here, other groups still work: {why}; see docs/runbook.md, Halted groups"
     )
@@ -43,7 +44,9 @@ class Kind(Enum):
     INTERNAL = "ERR internal error: {what}"
 
 
-RETRYABLE = frozenset({Kind.OVERLOAD, Kind.DEADLINE, Kind.TRYAGAIN, Kind.CLUSTERDOWN, Kind.MOVED, Kind.NOSPACE})
+RETRYABLE = frozenset(
+    {Kind.OVERLOAD, Kind.DEADLINE, Kind.TRYAGAIN, Kind.CLUSTERDOWN, Kind.MOVED, Kind.NOSPACE, Kind.LOADING}
+)
 
 
 class NodeError(Exception):

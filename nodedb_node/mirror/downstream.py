@@ -40,7 +40,10 @@ class Downstream:
         return tokens.written(Access(number, secret, secure.fingerprint_of(identity)))
 
     async def drop_expired(self) -> None:
+        """Ends the access of unused tokens and of former nodes."""
+
         def decide(state: State) -> State:
+            state = transitions.without_gone(state, self._node.view.hosts, secrets.token_bytes(secure.SECRET_BYTES))
             return transitions.without_expired(state, int(time.time()))
 
         if decide(self._node.state) != self._node.state:

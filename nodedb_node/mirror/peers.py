@@ -34,7 +34,7 @@ class Peers(Protocol):
 class Connections:
     """One connection to each node that was called."""
 
-    def __init__(self, fingerprint: bytes, hello: wire.Hello) -> None:
+    def __init__(self, fingerprint: bytes, hello: Callable[[], wire.Hello]) -> None:
         self._fingerprint, self._hello = fingerprint, hello
         self._links: dict[str, Link] = {}
         self._connecting = defaultdict[str, asyncio.Lock](asyncio.Lock)
@@ -58,7 +58,7 @@ class Connections:
                 if node in self._links and not self._links[node].ended.done():
                     break
                 try:
-                    self._links[node] = await secure.connect(host, port, self._fingerprint, self._hello)
+                    self._links[node] = await secure.connect(host, port, self._fingerprint, self._hello())
                 except Broken as error:
                     failure = error
             if node not in self._links or self._links[node].ended.done():
@@ -77,7 +77,12 @@ class OwnPeers:
         self._source, self._node, self._copies = source, source.node, Copies(source)
         identity = self._node.state.identity
         assert identity is not None
-        self._connections = Connections(secure.fingerprint_of(identity), wire.Hello(0, identity.secret))
+        self._connections = Connections(secure.fingerprint_of(identity), self._hello)
+
+    def _hello(self) -> wire.Hello:
+        identity = self._node.state.identity
+        assert identity is not None
+        return wire.Hello(0, identity.secret)
 
     def nodes(self) -> list[str]:
         return list(self._node.view.hosts) or [self._node.boot.node_id]
@@ -101,7 +106,7 @@ class SourcePeers:
 
     def __init__(self, upstream: Upstream, addresses: Callable[[], dict[str, Address]]) -> None:
         self._upstream, self._addresses, access = upstream, addresses, upstream.access
-        self._connections = Connections(access.fingerprint, wire.Hello(access.id, access.secret))
+        self._connections = Connections(access.fingerprint, lambda: wire.Hello(access.id, access.secret))
 
     def nodes(self) -> list[str]:
         return list(self._addresses()) or [self._upstream.seed_node]

@@ -139,7 +139,10 @@ class Process:
                 if (suppressed := self._lines.take(0, time.monotonic_ns() // 1000)) is not None:
                     log.warning("a mirror connection was refused", address=address, why=error, suppressed=suppressed)
                 return
-            await Link(reader, writer, partial(self._answer, hello, copies, address)).ended
+            link = Link(reader, writer, partial(self._answer, hello, copies, address))
+            while not (await asyncio.wait([link.ended], timeout=RELEASE_S))[0]:
+                if self._downstream.judge(hello):  # its secret was withdrawn
+                    link.close()
 
     async def _answer(self, hello: wire.Hello, copies: Copies, address: str, body: bytes) -> Any:
         match request := msgspec.msgpack.decode(body, type=wire.ToNode):

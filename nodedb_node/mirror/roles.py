@@ -29,8 +29,8 @@ from nodedb_node.mirror.stream import Diverged, Stream
 from nodedb_node.native.store import FENCE_LOADING, FENCE_OPEN
 from nodedb_node.routing.partition import VSHARDS
 
-RETRY_S = 0.5
-DIVERGED_S = 10.0
+RETRY_S = 0.2
+RETRY_S_MAX = 8.0  # each run begins with a transaction on all vShards
 GREET_S = 0.1
 LOOK_S = 0.02
 WAIT_S_MAX = 5.0  # of one request
@@ -48,6 +48,7 @@ class Roles:
         self._follower: Follower | None = None
         self._key: object = None  # of the upstream that the task works for
         self._failure: Refused | None = None  # of a step other than following
+        self._pause_s = RETRY_S
         self._promoting = asyncio.Lock()
         self._run = secrets.token_hex(8)
 
@@ -74,8 +75,10 @@ class Roles:
         if self._task is not None:
             self._task.cancel()
         self._task = self._follower = self._failure = None
+        self._pause_s = RETRY_S
 
     async def _work(self) -> None:
+        began_s = time.monotonic()
         try:
             while (upstream := (await self._node.change()).upstream) is not None and _key(upstream) == self._key:
                 await self._step(upstream)
@@ -87,7 +90,9 @@ class Roles:
         except Exception as error:  # noqa: BLE001 - it is shown, and the next run may go well
             log.exception("the mirror cannot go on; will retry", error=error)
             self._fail(Refused(repr(error)))
-        await asyncio.sleep(DIVERGED_S if isinstance(self._failure, Diverged) else RETRY_S)
+        was_well = time.monotonic() > began_s + RETRY_S_MAX or (self._follower and self._follower.synced_s > began_s)
+        self._pause_s = RETRY_S if was_well else min(RETRY_S_MAX, 2 * self._pause_s)
+        await asyncio.sleep(self._pause_s)
 
     def _fail(self, error: Refused) -> None:
         self._failure = error

@@ -5,6 +5,8 @@ Each function returns the next document, or raises Refused with what to do.
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from msgspec.structs import replace
 
 from nodedb_node.membership.rules import Refused
@@ -29,6 +31,14 @@ def with_token(state: State, mirror: Mirror) -> State:
 
 def without_expired(state: State, now_s: int) -> State:
     return replace(state, mirrors=tuple(one for one in state.mirrors if one.owner or one.expires_s > now_s))
+
+
+def without_gone(state: State, nodes: Collection[str], secret: bytes) -> State:
+    """A node that has left the cluster knows the secret that admits its members, so they get another one."""
+    if state.identity is None or not nodes or all(node in nodes for node in state.ports):
+        return state
+    ports = {node: port for node, port in state.ports.items() if node in nodes}
+    return replace(state, ports=ports, identity=replace(state.identity, secret=secret))
 
 
 def bound(state: State, number: int, owner: str) -> State:

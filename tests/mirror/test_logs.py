@@ -1,12 +1,13 @@
-"""Which entries a node serves from its log files, and which segments it keeps."""
+"""Which entries a node serves from its log files, to whom, and which segments it keeps."""
 
 import os
 import random
 
-from nodedb_node.mirror import retention
+from nodedb_node.mirror import retention, transitions
 from nodedb_node.mirror.logfiles import LogFiles
 from nodedb_node.mirror.logindex import GroupIndex
 from nodedb_node.mirror.records import ENTRY
+from nodedb_node.mirror.state import Identity, State
 from nodedb_node.native import wal
 from tests.seeds import run_seed
 
@@ -89,6 +90,12 @@ def test_a_log_is_followed_through_large_torn_and_kept_appends(tmp_path):
     assert [files.passed(at) for at in ({0: 1, 1: 1, 2: 1}, {0: 2, 1: 1}, {0: 2, 1: 1, 2: 1})] == [1, 1, 2]
     retention.release(str(tmp_path), 2)
     assert served(files, writer, 0) == [] and len(served(files, writer, 0, 2)) == 1
+
+
+def test_a_node_that_has_left_loses_the_secret_of_the_members():
+    state = State(Identity(b"certificate", b"key", b"old"), {"a": 1, "b": 2})
+    assert transitions.without_gone(state, ["a", "b", "c"], b"new") == state
+    assert transitions.without_gone(state, ["a"], b"new") == State(Identity(b"certificate", b"key", b"new"), {"a": 1})
 
 
 def test_the_oldest_segments_go_at_the_bound_and_all_go_near_the_floor():

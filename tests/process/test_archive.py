@@ -220,7 +220,7 @@ def some_more(done, count=30):
 def test_the_archive_of_a_cluster_goes_on_without_its_writer_and_has_whole_transactions(tmp_path):
     url = f"file://{tmp_path}/archive"
     with three_nodes(tmp_path) as cluster:
-        writer = cluster.document(1).replicas[0].leader
+        writer = wait_for(lambda: cluster.document(1).replicas[0].leader, "a leader of group 0")
         other = writer % 3 + 1
         here = ("--data-dir", cluster.data_dir(other))
         with transfers([cluster.port(node) for node in cluster.numbers]) as done:

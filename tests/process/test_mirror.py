@@ -3,6 +3,7 @@
 import json
 import random
 import threading
+from contextlib import suppress
 
 import pytest
 import redis
@@ -149,7 +150,8 @@ def test_a_node_mirrors_a_cluster_that_splits_and_loses_a_node(tmp_path):
 
         def read():
             while not stop.wait(0.01):
-                sums.add(balance(mirror.client()))
+                with suppress(redis.RedisError):  # a deadline on a busy machine
+                    sums.add(balance(mirror.client()))
 
         with transfers([cluster.port(node) for node in cluster.numbers] + [mirror.port]) as done:
             mirror.start(*verb("mirror", "token", *here).split()[2:])

@@ -10,6 +10,7 @@ from typing import Any, ClassVar, Generic, Protocol, TypeVar
 
 import msgspec
 
+from nodedb_node.errors import Kind
 from nodedb_node.native.engine import Engine
 from nodedb_node.native.feed import FeedEngine
 from nodedb_node.native.store import FENCE_LOADING, Store
@@ -19,7 +20,6 @@ from workers.sidecar.link import Refused
 from workers.sidecar.manager import Host, Sidecar
 from workers.sidecar.wire import Routed, Share
 
-LOADING = "LOADING this mirror is still copying its source: see nodedb-node mirror status"
 NO_LEADER = "CLUSTERDOWN some keys have no leader now: try again in a moment"
 
 C = TypeVar("C")
@@ -149,7 +149,7 @@ class Router(Generic[C]):
         """The reply of the service that declared the request's type. Raises Refused."""
         bits = int.from_bytes(request.share.vshards, "little")
         if bits and self._host.store.fence(bits.bit_length() - 1) == FENCE_LOADING:
-            raise Refused(LOADING)
+            raise Refused(Kind.LOADING.value)
         return await self._by_request[type(request)].answer(request)
 
     # ---- Peers ----

@@ -1,0 +1,50 @@
+"""An archive's objects in a folder and in a bucket."""
+
+import boto3
+import pytest
+from moto.server import ThreadedMotoServer
+
+from nodedb_node.membership.rules import Refused
+from nodedb_node.mirror import layout
+from nodedb_node.mirror.layout import Base, Damaged, Head
+from nodedb_node.mirror.shelf import Shelf, Taken
+
+
+@pytest.fixture(params=["folder", pytest.param("bucket", marks=pytest.mark.slow)])
+def url(request, tmp_path, monkeypatch):
+    if request.param == "folder":
+        yield f"file://{tmp_path}/archive"
+        return
+    server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
+    server.start()
+    endpoint = f"http://127.0.0.1:{server.get_host_and_port()[1]}"
+    keys = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test", "AWS_REGION": "us-east-1"}
+    for name, value in (keys | {"AWS_ENDPOINT_URL": endpoint, "NO_PROXY": "127.0.0.1"}).items():
+        monkeypatch.setenv(name, value)
+    boto3.client("s3", endpoint_url=endpoint, region_name="us-east-1").create_bucket(Bucket="backups")
+    yield "s3://backups/shop"
+    server.stop()
+
+
+def test_a_history_is_listed_excludes_a_second_writer_and_is_deleted(url):
+    shelf, name = Shelf(url, create=True), "1700000000000-0123abcd"
+    folder, base = layout.base_folder(name, 5), Base(8, 1, 10, [], 0, 0, 7)
+    shelf.write(layout.part_name(folder, 0), b"rows")
+    assert [history.bases for history in shelf.histories()] == [[]]
+    shelf.write(layout.manifest_name(folder), base)
+    shelf.write(layout.head_name(name), Head(0, 9))
+    assert shelf.histories() == [(name, [(folder, base)], Head(0, 9), [])]
+    shelf.write(layout.log_name(name, 0), "first", new=True)
+    with pytest.raises(Taken):
+        shelf.write(layout.log_name(name, 0), "second", new=True)
+    assert shelf.read(layout.log_name(name, 0), str) == "first"
+    shelf.delete_folder(name)
+    assert shelf.histories() == [] and shelf.find(layout.head_name(name), Head) is None
+
+
+def test_an_object_in_another_place_or_of_a_newer_format_is_refused():
+    data = layout.encode("one", 1)
+    with pytest.raises(Damaged):
+        layout.decode("other", data, int)
+    with pytest.raises(Refused, match="newer"):
+        layout.decode("one", data.replace(b"NDARCH01", b"NDARCH02"), int)
