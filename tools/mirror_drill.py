@@ -108,6 +108,20 @@ def at(cluster: Local) -> tuple[str, str]:
     return "--data-dir", str(cluster.data_dir(1))
 
 
+def switch(source: Local) -> None:
+    """On a busy machine the lag may stay above a second for a while."""
+    end_s = time.monotonic() + WAIT_S
+    while True:
+        began_s = time.monotonic()
+        try:
+            run_verb("mirror", "switch", *at(source))
+            print(f"switched in {time.monotonic() - began_s:.1f} s", flush=True)
+            return
+        except Failed as error:
+            if "nothing was changed" not in str(error) or began_s > end_s:
+                raise
+
+
 def compare(source: Local, mirror: Local, bank: Bank, rng: random.Random) -> None:
     """While no client writes. Keys may still expire, so a difference has to last."""
     for _ in range(5):
@@ -136,9 +150,7 @@ def drill(source: Local, mirror: Local, faults: Sequence[Fault], over: Callable[
                 if over(done := done + 1):
                     break
             run_verb("mirror", "wait", "--timeout", str(WAIT_S), *at(mirror))
-            began_s = time.monotonic()
-            run_verb("mirror", "switch", *at(source))
-            print(f"switched in {time.monotonic() - began_s:.1f} s", flush=True)
+            switch(source)
             source, mirror, switches = mirror, source, switches + 1
             time.sleep(1.0)
         compare(source, mirror, bank, rng)

@@ -33,6 +33,12 @@ def new_node(directory, settings=None, workers=1):
     return node
 
 
+def founded(node, *line):
+    """The first start of a mirror also fills its directory."""
+    node.start(*line, wait=False).wait_ready(120)
+    return node
+
+
 def is_equal(source, mirror):
     verb("mirror", "wait", "--timeout", 120, *at(mirror))
     return contents(mirror.client()) == contents(source.client())
@@ -73,7 +79,7 @@ def test_a_mirror_follows_switches_twice_and_is_promoted(tmp_path):
             "mirror", "follow", address, "--token", token, "--discard", *at(source), fails=True
         )
 
-        other = mirror.start("--mirror", address, "--token", token).client()
+        other = founded(mirror, "--mirror", address, "--token", token).client()
         write_some(one, rng, 100)
         one.execute_command("GRAPH.QUERY", "town", "MATCH (a) CREATE (a)-[:KNOWS]->(:Person {name: 'bob'})")
         one.acl_setuser("auditor", enabled=True, passwords=["+secret"], commands=["+ping"])
@@ -116,7 +122,7 @@ def test_a_mirror_loads_before_it_serves_recovers_from_a_gap_and_refuses_a_resto
         one = source.start().client()
         one.mset({f"key:{number}": rng.randbytes(20_000) for number in range(500)})
         line = verb("mirror", "token", *at(source)).split()[2:]
-        other = mirror.start(*line).client(retry=None)
+        other = founded(mirror, *line).client(retry=None)
         with pytest.raises(redis.BusyLoadingError):
             other.get("key:1")
         assert "no complete copy" in verb("mirror", "promote", *at(mirror), fails=True)
@@ -154,7 +160,7 @@ def test_a_node_mirrors_a_cluster_that_splits_and_loses_a_node(tmp_path):
                     sums.add(balance(mirror.client()))
 
         with transfers([cluster.port(node) for node in cluster.numbers] + [mirror.port]) as done:
-            mirror.start(*verb("mirror", "token", *here).split()[2:])
+            founded(mirror, *verb("mirror", "token", *here).split()[2:])
             verb("mirror", "wait", "--timeout", 120, *at(mirror))
             reader = threading.Thread(target=read)
             reader.start()
