@@ -154,7 +154,7 @@ def drill(source: Local, mirror: Local, faults: Sequence[Fault], over: Callable[
             source, mirror, switches = mirror, source, switches + 1
             time.sleep(1.0)
         compare(source, mirror, bank, rng)
-    for cluster in (source, mirror):
+    for cluster in (source, mirror) if source.nodes > 1 else ():
         run_verb("hash", "compare", *at(cluster))
     print(f"{done} faults, {switches} switches, {len(bank.acknowledged)} transfers, {bank.reads} sums read")
     return bank.wrong[:5]
