@@ -26,6 +26,7 @@ from tools.bench import memory as memory_run
 from tools.bench import profile as profile_run
 from tools.bench import ratios as ratio_run
 from tools.bench import report, resp
+from tools.bench import rest as rest_run
 from tools.bench import sql as sql_run
 from tools.bench import startup as start_run
 from tools.bench.cells import Cell, Load, Measurement
@@ -457,6 +458,21 @@ def lanes(
             for kind, figures in by_kind.items():
                 shown = "  ".join(f"{name} {value:.1f}" for name, value in figures.items())
                 console.print(f"{place:9} {case:10} {kind:8} {shown}", soft_wrap=True)
+    if json_path:
+        json_path.write_text(json.dumps(found, indent=1))
+
+
+@main.command()
+@click.option("--nodes", default=16, show_default=True, type=click.IntRange(2, 100), help="Of one worker each.")
+@click.option("--seconds", default=60.0, show_default=True, help="Length of the measurement.")
+@directory_option
+@json_option
+def rest(nodes: int, seconds: float, directory: Path, json_path: Path | None) -> None:
+    """CPU and memory of each node of a cluster on this machine that has nothing to do."""
+    with tempfile.TemporaryDirectory(dir=directory) as base:
+        found = rest_run.run(base, nodes, seconds, console.print)
+    for name, figures in found.items():
+        console.print(f"{name:20} median {figures['median']:7.2f}  largest {figures['largest']:7.2f}")
     if json_path:
         json_path.write_text(json.dumps(found, indent=1))
 
