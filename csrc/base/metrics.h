@@ -26,7 +26,7 @@ typedef struct nd_group_row {
 } nd_group_row;
 
 /* Another member of groups that this process leads. */
-#define ND_MEMBERS_MAX 8
+#define ND_MEMBERS_MAX 256
 typedef struct nd_member_row {
     uint64_t member; /* 0 = the row says nothing */
     uint64_t groups; /* how many of them it is in */

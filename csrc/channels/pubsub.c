@@ -28,11 +28,11 @@
 struct topic {
     topic *next; /* in its bucket */
     uint64_t hash;
-    list here;        /* connections */
-    uint32_t others;  /* subscribers of all other workers, with those that these know of on other nodes */
-    uint32_t *counts; /* of each of them; behind these what it knows of on other nodes */
-    uint32_t away;    /* those that workers of this number have on other nodes */
-    uint32_t *remote; /* of each of e->remotes; NULL = none */
+    list here;                  /* connections */
+    uint32_t others;            /* subscribers of all other workers, with those that these know of on other nodes */
+    uint32_t *counts;           /* of each of them; behind these what it knows of on other nodes */
+    uint32_t away;              /* those that workers of this number have on other nodes */
+    uint32_t *remote, remote_n; /* of each of the first `remote_n` of e->remotes */
     uint8_t kind;
     uint32_t len;
     uint8_t name[];
@@ -179,7 +179,7 @@ static void tell_node(nd_engine *e, uint32_t remote, uint8_t kind, const nd_arg 
     if (p)
         put_message(p, PUBSUB_TOPIC, name, &message);
     else
-        e->pubsub->owed |= (uint16_t)(1u << remote);
+        remote_set_put(&e->pubsub->owed, remote, true);
 }
 
 static void tell_all(nd_engine *e, const topic *t)
@@ -194,10 +194,10 @@ static void tell_all(nd_engine *e, const topic *t)
 void pubsub_tick(nd_engine *e)
 {
     pubsub *p = e->pubsub;
-    for (uint32_t i = 0; i < e->remotes_n && p->owed; i++) {
-        if (!(p->owed >> i & 1) || !e->remotes[i].up)
+    for (uint32_t i = 0; i < e->remotes_n && remote_set_any(&p->owed); i++) {
+        if (!remote_set_has(&p->owed, i) || !e->remotes[i].up)
             continue;
-        p->owed &= (uint16_t)~(1u << i);
+        remote_set_put(&p->owed, i, false);
         tell_node(e, i, ALL_ANEW, &(nd_arg){(const uint8_t *)"", 0}, 0);
         for (uint32_t k = 0; k < p->cap; k++)
             for (const topic *t = p->buckets[k]; t; t = t->next) {
@@ -210,9 +210,12 @@ void pubsub_tick(nd_engine *e)
 
 static void count_remote(nd_engine *e, topic *t, uint32_t remote, uint32_t subscribers)
 {
-    if (!t->remote)
-        t->remote = calloc(REMOTES_MAX, sizeof *t->remote);
-    ND_ASSERT(t->remote);
+    if (remote >= t->remote_n) {
+        t->remote = realloc(t->remote, e->remotes_n * sizeof *t->remote);
+        ND_ASSERT(t->remote);
+        while (t->remote_n < e->remotes_n)
+            t->remote[t->remote_n++] = 0;
+    }
     t->away += subscribers - t->remote[remote];
     t->remote[remote] = subscribers;
     tell_workers(e, t);
@@ -224,7 +227,7 @@ static void forget_remote(nd_engine *e, uint32_t remote)
     for (uint32_t i = 0; i < e->pubsub->cap; i++)
         for (topic *t = e->pubsub->buckets[i], *next; t; t = next) {
             next = t->next;
-            if (t->remote && t->remote[remote])
+            if (remote < t->remote_n && t->remote[remote])
                 count_remote(e, t, remote, 0);
         }
 }
@@ -244,7 +247,7 @@ void nd_engine_listeners_up(nd_engine *e, uint32_t member, uint32_t up)
     if (remote == e->remotes_n)
         return;
     if (up)
-        e->pubsub->owed |= (uint16_t)(1u << remote);
+        remote_set_put(&e->pubsub->owed, remote, true);
     else
         forget_remote(e, remote);
 }

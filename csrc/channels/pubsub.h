@@ -11,6 +11,7 @@
 #ifndef ND_PUBSUB_H
 #define ND_PUBSUB_H
 #include "clients/conn.h"
+#include "engine/remotes.h"
 
 #define PUBSUB_BYTES_MAX 33554432 /* owed to one subscriber */
 
@@ -38,10 +39,10 @@ typedef struct pubsub { /* of the engine */
     uint32_t cap, n;
     topic **patterns;
     uint32_t patterns_n, patterns_cap;
-    uint64_t told;  /* number of the last change of which others were told */
-    uint64_t heard; /* all of them know those up to here */
-    list waiting;   /* connections whose output has to wait for that */
-    uint16_t owed;  /* other nodes that have yet to be told of all topics: a bit for each of e->remotes */
+    uint64_t told;   /* number of the last change of which others were told */
+    uint64_t heard;  /* all of them know those up to here */
+    list waiting;    /* connections whose output has to wait for that */
+    remote_set owed; /* other nodes that have yet to be told of all topics */
     nd_reply message;
     bool monitored; /* somebody on the node wants to see all commands */
     bytes called;   /* what scripts have called, for them */

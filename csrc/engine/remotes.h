@@ -20,7 +20,26 @@ typedef struct nd_remote_out {
 int nd_engine_remote_next(nd_engine *e, nd_remote_out *out);
 /* cffi:end */
 
-#define REMOTES_MAX 16 /* nodes at a time; one that joins takes the place of one that left */
+#define REMOTES_MAX 256 /* lanes at a time; a new one takes the place of one that is down */
+
+typedef struct remote_set { /* a bit for each of e->remotes */
+    uint64_t words[REMOTES_MAX / 64];
+} remote_set;
+
+static inline bool remote_set_has(const remote_set *s, uint32_t i) { return s->words[i / 64] >> i % 64 & 1; }
+
+static inline void remote_set_put(remote_set *s, uint32_t i, bool has)
+{
+    s->words[i / 64] = (s->words[i / 64] & ~(1ull << i % 64)) | (uint64_t)has << i % 64;
+}
+
+static inline bool remote_set_any(const remote_set *s)
+{
+    uint64_t any = 0;
+    for (uint32_t i = 0; i < REMOTES_MAX / 64; i++)
+        any |= s->words[i];
+    return any != 0;
+}
 
 typedef struct mail { /* messages not yet sent, one behind the other */
     bytes b;

@@ -8,12 +8,12 @@
 #include <unistd.h>
 
 #include "engine/entry.h"
+#include "engine/remotes.h"
 #include "groups/forward.h"
 #include "groups/raft_bundle.h"
 #include "groups/txn/txn.h"
 #include "net/frame.h"
 
-#define LANES_MAX 64
 #define EVENTS_MAX 1024
 #define MESSAGES_MAX 256
 #define BODY_BYTES 2097152 /* appends beyond it go into another frame */
@@ -49,7 +49,7 @@ struct nd_wake {
     kept *kept;
     bytes out;       /* the frame that is made */
     bool mail_waits; /* nd_wake_mail */
-    way ways[LANES_MAX];
+    way ways[REMOTES_MAX];
     uint32_t ways_n;
     nd_wake_message *left;
     uint32_t left_n, left_cap, left_at;
@@ -120,7 +120,7 @@ void nd_wake_lane(nd_wake *w, uint32_t member, nd_lane *lane)
         w->ways[at] = w->ways[--w->ways_n];
     if (!lane)
         return;
-    ND_ASSERT(at < LANES_MAX);
+    ND_ASSERT(at < REMOTES_MAX);
     w->ways_n += at == w->ways_n;
     w->ways[at] = (way){member, lane};
 }

@@ -31,7 +31,7 @@ struct line {
     uint32_t vshard, key_len, group_len;
     uint32_t leader, questions; /* led elsewhere: the member that was asked last, 0 = nobody; how often */
     uint64_t until_us;          /* led elsewhere: when to ask again; here: when `others` are forgotten */
-    uint16_t others;            /* led here: nodes that have clients waiting, a bit for each of e->remotes */
+    remote_set others;          /* led here: nodes that have clients waiting */
     uint8_t type;
     bool changed;  /* in blocking.changed */
     bool unsure;   /* led elsewhere: somebody was told and took nothing */
@@ -193,19 +193,18 @@ static void tell_others(nd_engine *e, const line *l, uint64_t n)
 {
     uint32_t some = n < UINT32_MAX ? (uint32_t)n : UINT32_MAX;
     for (uint32_t i = 0; i < e->remotes_n; i++)
-        if (l->others >> i & 1)
+        if (remote_set_has(&l->others, i))
             send(e, e->remotes[i].member, WAIT_QUEUE_TELL, l, 0, 0, some);
 }
 
 /* At the leader. */
 static void answer(nd_engine *e, line *l, bool waits, uint32_t member, uint32_t question)
 {
-    uint16_t bit = 0;
     for (uint32_t i = 0; i < e->remotes_n; i++)
-        bit |= (uint16_t)((e->remotes[i].member == member) << i);
-    l->others = waits ? l->others | bit : l->others & (uint16_t)~bit;
+        if (e->remotes[i].member == member)
+            remote_set_put(&l->others, i, waits);
     l->until_us = e->now_us + FORGET_US;
-    if (!l->others)
+    if (!remote_set_any(&l->others))
         look_later(e->blocking, l);
     if (!waits)
         return;
@@ -250,8 +249,8 @@ void wait_queue_tick(nd_engine *e)
                 tell_all(e, l, l->questions, UINT64_MAX, false);
             if (g && l->first && (late || l->leader != g->leader))
                 ask(e, l);
-            if (l->others && (g || late)) {
-                l->others = 0;
+            if (remote_set_any(&l->others) && (g || late)) {
+                l->others = (remote_set){0};
                 look_later(e->blocking, l);
             }
             if (!g && l->questions) /* it is led here by now */
@@ -342,7 +341,7 @@ static void look_at(nd_engine *e, line *l)
     blocking *b = e->blocking;
     nd_arg key = key_of(l), group = group_name(l);
     l->changed = false;
-    if (!l->first && !l->others) {
+    if (!l->first && !remote_set_any(&l->others)) {
         *find(b, l->type, &key, &group) = l->next;
         b->n--;
         free(l);

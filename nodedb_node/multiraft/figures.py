@@ -50,12 +50,11 @@ class Figures:
             self._lags[found.group] = found.lag
 
     def _copy_members(self, rows: Any) -> None:
-        """Members of groups led here; one that is in none any more gives its row back."""
+        """Members of groups led here; an empty row ends them."""
         behind: dict[NodeNumber, list[int]] = {}
         for lags in self._lags.values():
             for member, entries in lags.items():
                 behind.setdefault(member, []).append(entries)
         found = [(int(member), len(lacking), max(lacking)) for member, lacking in sorted(behind.items())]
-        found += [(0, 0, 0)] * len(rows)
-        for row, values in zip(rows, found, strict=False):
+        for row, values in zip(rows, [*found, (0, 0, 0)], strict=False):
             row.member, row.groups, row.behind = values

@@ -9,6 +9,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Iterator, Mapping
 from enum import IntEnum
+from itertools import takewhile
 from typing import Any
 
 from msgspec import Struct
@@ -198,7 +199,7 @@ def decode(raw: bytes | memoryview) -> Block:
         if group in groups:
             groups[group] = replace(groups[group], why=why)
     starts = range(_MEMBERS_AT, _MEMBERS_AT + _MEMBERS_MAX * _MEMBER_WORDS, _MEMBER_WORDS)
-    members = tuple(MemberRow(*words[at : at + _MEMBER_WORDS]) for at in starts if words[at])
+    members = tuple(MemberRow(*words[at : at + _MEMBER_WORDS]) for at in takewhile(words.__getitem__, starts))
     followed = tuple(_followed(raw, _INDEXES_AT)), tuple(_followed(raw, _TABLES_AT))
     return Block(values, histograms, groups, members, *followed, tuple(_graphs(raw)))
 

@@ -18,7 +18,7 @@ from nodedb_node.placement import splits, table
 from nodedb_node.placement.survey import Survey
 from nodedb_node.routing.partition import bounds, vshards_of_worker
 
-LANES_MAX = 16  # of one worker: REMOTES_MAX in csrc/engine/remotes.h
+LANES_MAX = 256  # of one worker: REMOTES_MAX in csrc/engine/remotes.h
 
 
 def of_joiner(cluster: Cluster, named: int, cores: int) -> int:

@@ -2,6 +2,7 @@
  * who leads, whichever lanes there are.
  */
 #include "worker_kit.h"
+#include "channels/pubsub.h"
 #include "channels/tracking.h"
 #include "engine/group.h"
 #include "groups/forward.h"
@@ -51,6 +52,8 @@ static void cluster_start(cluster *c)
         c->nodes[i].has_members = true;
         for (uint32_t group = 0; group < GROUPS / WORKERS; group++)
             nd_engine_share(c->nodes[i].engine, group, 1);
+        for (uint32_t absent = 0; absent < REMOTES_MAX - NODES; absent++) /* the real lanes get the highest places */
+            nd_engine_remote_up(c->nodes[i].engine, 1000 + absent, 0);
     }
     for (uint32_t i = 0; i < NODES; i++)
         connect_lanes(c, i, (i + 1) % NODES, true);
@@ -471,8 +474,30 @@ static void commands_of_other_nodes_have_a_time_budget(void)
     cluster_end(&c);
 }
 
+static void a_lane_that_comes_up_is_told_of_subscribers(void)
+{
+    cluster c;
+    cluster_start(&c);
+    lead(&c, 1);
+    client one = connect_to(&c.nodes[0]), listener = connect_to(&c.nodes[1]);
+    say_raw(&listener, "SUBSCRIBE news\r\n");
+    go_on(&c, &listener, 1);
+    for (uint32_t up = 0; up < 2; up++) {
+        nd_engine_listeners_up(c.nodes[0].engine, 2, up);
+        nd_engine_listeners_up(c.nodes[1].engine, 1, up);
+        pubsub_tick(c.nodes[1].engine);
+        carry(&c);
+        say_raw(&one, "PUBLISH news a\r\n");
+        hears(&c, &one, up ? ":1\r\n" : ":0\r\n");
+    }
+    client_end(&one);
+    client_end(&listener);
+    cluster_end(&c);
+}
+
 int main(void)
 {
+    a_lane_that_comes_up_is_told_of_subscribers();
     a_transaction_publishes_once();
     a_read_of_two_streams_tells_of_an_unknown_outcome();
     commands_of_other_nodes_have_a_time_budget();
