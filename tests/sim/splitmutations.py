@@ -46,11 +46,12 @@ SPLIT_MUTATIONS: dict[str, Mutation] = {
     ),
     "split-7-leader-goes-on": Mutation(
         "the leader runs commands between proposing and applying the split",
-        SPECS,
+        (),
         (
             (SPLIT, "        g->lease_us = 0;\n", ""),
             (TAIL, "*(g->splitting ? &g->paused_lease_us : &g->lease_us)", "g->paused_lease_us = g->lease_us"),
         ),
+        f"{SCENARIO}the_leader_reads_nothing_while_its_split_is_undecided",
     ),
     "split-8-early-votes-dropped": Mutation(
         "a member drops the child's messages that come before it has applied the split",
@@ -72,8 +73,9 @@ SPLIT_MUTATIONS: dict[str, Mutation] = {
     ),
     "split-11-waiting-commands-kept": Mutation(
         "commands that wait for a lock are not given back",
-        SPECS,
+        (),
         ((SPLIT, "        locks_let_go(e, g); /* they are older than the commands that wait from now on */\n", ""),),
+        f"{SCENARIO}a_command_that_waits_for_a_lock_holds_up_no_other_after_a_split",
     ),
     "child-without-claims": Mutation(
         "a child's leader does not read the open claims from the rows",

@@ -105,6 +105,28 @@ def test_the_child_needs_no_election_timeout(three: Shards) -> None:
     assert three[1].leads(CHILD)
 
 
+def test_the_leader_reads_nothing_while_its_split_is_undecided(three: Shards) -> None:
+    increment(three, three[1], 1)
+    three.split(0, CHILD, FIRST)
+    read = three[1].ask(b"get", next(key for key in KEYS if vshard_of(key) >= FIRST))
+    for _ in range(3):
+        three[1].tick()  # its messages stay in the mail
+    assert read not in three[1].answers
+    assert three.replies(three[1], [read]) == [b"$1\r\n1\r\n"]
+
+
+def test_a_command_that_waits_for_a_lock_holds_up_no_other_after_a_split(three: Shards) -> None:
+    follower, (locked, other) = three[2], [key for key in KEYS if vshard_of(key) < FIRST][:2]
+    increment(three, follower, 1)
+    claim = three[1].ask(b"nd.claim", (1).to_bytes(8, "little") * 2, b"1", b"", b"", vshard=vshard_of(locked))
+    assert three.replies(three[1], [claim])[0].startswith(b"h")
+    waiting = follower.ask(b"incr", locked)
+    three.step()
+    three.split(0, CHILD, FIRST)
+    three.until(lambda: CHILD in follower.log.groups, "the follower knows of the split")
+    assert three.replies(follower, [follower.ask(b"incr", other)]) == [b":2\r\n"] and waiting not in follower.answers
+
+
 def outsider(three: Shards) -> Shard:
     """A node without replicas, which knows the leader of group 0 but not that the group has split."""
     three.tells_splits = False

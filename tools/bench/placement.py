@@ -1,0 +1,131 @@
+"""What placement costs clients, and what it does for them: the pause of writes in a split and a move, the relief of a
+busy vShard, and the time of one plan. World file: processes and sockets."""
+
+from __future__ import annotations
+
+import itertools
+import random
+import statistics
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+from nodedb_node.placement.overview import GroupRow
+from nodedb_node.routing.table import vshard_of_slot
+from tests.placement.world import World
+from tests.process.wire import Connection, ErrorReply, slot
+from tools.bench.servers import free_ports
+from tools.cluster import Local, down, run_verb, wait_for
+
+LATE_S = 300.0
+WINDOW_S, REST_WINDOWS = 1, 40
+NEIGHBOURS = 16
+VALUE = bytes(1 << 20)  # BITCOUNT makes a read of it costly for the node and cheap for the client
+
+Words = tuple[str | bytes, ...]
+
+
+@contextmanager
+def _cluster(directory: Path, nodes: int, settings: dict[str, str]) -> Iterator[Local]:
+    directory.mkdir()
+    cluster = Local(str(directory), nodes, 1, free_ports(100 * nodes) - 100, "mtls", settings)
+    try:
+        cluster.up()
+        wait_for(cluster.is_spread, lambda: "placement does not settle", time.monotonic() + LATE_S)
+        yield cluster
+    finally:
+        down(cluster)
+
+
+def _key_in(vshard: int) -> str:
+    return next(key for key in map(str, itertools.count()) if vshard_of_slot(slot(key.encode())) == vshard)
+
+
+@contextmanager
+def _client(port: int, commands: Sequence[Words], errors: list[ErrorReply]) -> Iterator[list[float]]:
+    """Sends this pipeline again and again. Yields the seconds that each one has taken."""
+    stop, took = threading.Event(), list[float]()
+
+    def run() -> None:
+        with Connection(port, LATE_S) as link:
+            while not stop.is_set():
+                began = time.monotonic()
+                errors.extend(reply for reply in link.pipeline(commands) if isinstance(reply, ErrorReply))
+                took.append(time.monotonic() - began)
+
+    thread = threading.Thread(target=run)
+    thread.start()
+    try:
+        yield took
+    finally:
+        stop.set()
+        thread.join()
+
+
+def pauses(directory: Path) -> Iterator[str]:
+    """Each group of four nodes is moved from its leader and then split, while a client writes to both of its ends."""
+    longest, errors = {"move": list[float](), "split": list[float]()}, list[ErrorReply]()
+    with _cluster(directory, 4, {}) as cluster:
+        asked = ("--data-dir", str(cluster.data_dir(1)))
+        run_verb("placement", "pause", *asked)
+        for row in cluster.overview(1).groups:
+            target = next(node for node in cluster.numbers if node not in row.voters)
+            port = cluster.port(next(node for node in row.voters if node != row.leader))
+            for step, more in (("move", ("--from", str(row.leader), "--to", str(target))), ("split", ())):
+                with _client(port, [("INCR", _key_in(vshard)) for vshard in row.vshards], errors) as took:
+                    run_verb("group", step, str(row.group), *more, *asked)
+                longest[step].append(1000 * max(took))
+    for step, found in longest.items():
+        yield f"longest write during a {step}: median {statistics.median(found):.0f} ms, worst {max(found):.0f} ms"
+    yield f"errors that the client saw: {len(errors)}"
+
+
+def relief(directory: Path, busy_percent: int) -> Iterator[str]:
+    """Half of the reads of one group of five nodes are for one vShard. The planner's windows last a second."""
+    settings = {"NODEDB_PLACEMENT_WINDOW_MS": str(1000 * WINDOW_S), "NODEDB_PLACEMENT_BUSY_PERCENT": str(busy_percent)}
+    errors = list[ErrorReply]()
+    with _cluster(directory, 5, settings) as cluster:
+        first, last = cluster.overview(1).groups[-1].vshards
+        vshards = range(first, last + 1, (last + 1 - first) // NEIGHBOURS)
+        busy = vshards[NEIGHBOURS // 3]
+        with Connection(cluster.port(1), LATE_S) as link:
+            link.pipeline([("SET", _key_in(vshard), VALUE) for vshard in vshards])
+        reads = [("BITCOUNT", _key_in(vshard)) for vshard in (*vshards, *[busy] * NEIGHBOURS)]
+
+        def places() -> list[GroupRow]:
+            return list(cluster.overview(1).groups)
+
+        def state() -> str:
+            rows = [row for row in places() if first <= row.vshards[0] <= last]
+            parts = (f"{row.vshards[0]}-{row.vshards[1]} led by node {row.leader}" for row in rows)
+            return ", ".join(parts)
+
+        yield f"vShard {busy} is busy; before: {state()}"
+        with _client(cluster.port(1), reads * 4, errors):
+            changes = _changes_until_rest(places)
+        yield f"after {changes} changes, and then none in {REST_WINDOWS} windows: {state()}"
+    yield f"errors that the client saw: {len(errors)}"
+
+
+def _changes_until_rest(look: Callable[[], object]) -> int:
+    seen, changes, calm, end_s = look(), 0, 0, time.monotonic() + LATE_S
+    while calm < REST_WINDOWS:
+        if time.monotonic() > end_s:
+            raise TimeoutError(f"the planner does not rest: {changes} changes so far")
+        time.sleep(WINDOW_S)
+        before, seen = seen, look()
+        changes, calm = (changes, calm + 1) if seen == before else (changes + 1, 0)
+    return changes
+
+
+def plan_time(nodes: int) -> Iterator[str]:
+    """One plan for a model of hosts with 2 to 16 workers in five zones, whose groups lie at random."""
+    rng = random.Random(1)
+    sizes = {number: rng.choice([2, 4, 8, 16]) for number in range(1, nodes + 1)}
+    world = World(["abcde"[number % 5] for number in range(nodes)], groups=1024, sizes=sizes)
+    world.scatter(rng)
+    began = time.process_time()
+    steps = world.plan().steps
+    yield f"a plan for {nodes} nodes: {len(steps)} steps in {time.process_time() - began:.2f} s"
