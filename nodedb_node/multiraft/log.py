@@ -32,7 +32,6 @@ from nodedb_node.multiraft.departed import Departed
 from nodedb_node.multiraft.exchange import Exchange, Members
 from nodedb_node.multiraft.figures import Figures
 from nodedb_node.multiraft.messages import LaneAck, LaneHeartbeat, LaneMessage
-from nodedb_node.multiraft.names import ClusterNames
 from nodedb_node.multiraft.older import Apply, OlderEntries
 from nodedb_node.multiraft.parts import END_WAIT_MS, Parts, append_and_wait
 from nodedb_node.multiraft.rows import Rows, joined, of_turn, picked
@@ -469,7 +468,6 @@ class RaftLog:
 
     def follow(self, cluster: Cluster) -> None:
         """Takes note of the nodes' numbers of workers."""
-        assert isinstance(self._multi.names, ClusterNames)
         if moved := self._multi.names.follow(cluster):
             self.take_back()
             self._multi.lanes_moved(self._now_us(), moved)

@@ -19,6 +19,10 @@ class Names:
     def __init__(self, process: NodeNumber) -> None:
         self._process = process
 
+    def follow(self, cluster: Cluster) -> set[int]:
+        """Returns the nodes whose groups are now reached by other lanes."""
+        return set()
+
     def own(self, group: int) -> NodeNumber:
         """This process as a member of the group."""
         return self._process
@@ -49,7 +53,6 @@ class ClusterNames(Names):
             self.follow(cluster)
 
     def follow(self, cluster: Cluster) -> set[int]:
-        """Returns the nodes whose groups are now reached by other lanes."""
         self._cluster = cluster
         changed = {node.number for node in cluster.nodes if self._workers(node.number) != cluster.workers_of(node)}
         changed.discard(node_of(self._process))
