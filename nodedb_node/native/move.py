@@ -5,6 +5,8 @@ found equal to the source's; until then nothing of it is seen. The source is the
 """
 
 import errno
+import threading
+from collections.abc import Iterator
 from typing import Any, NamedTuple, Self
 
 from nodedb_node._native import ffi, lib
@@ -76,6 +78,99 @@ class Install:
         """OSError EBADMSG: the rows are not what the seal says, and nothing was switched."""
         handle, self._handle = self._handle, None
         check(lib.nd_install_commit(handle, *seal), self._what)
+
+
+class RunWriter:
+    """Sorts pieces of rows and writes them in a thread of its own (csrc/store/install.h)."""
+
+    def __init__(self, pieces: list[tuple[Any, bytes]]) -> None:
+        """pieces: each an nd_install and rows for it."""
+        self._buffers = [ffi.from_buffer("uint8_t[]", rows) for _, rows in pieces]
+        fields = [(install, rows, len(rows)) for (install, _), rows in zip(pieces, self._buffers, strict=True)]
+        self._pieces = ffi.new("nd_run_piece[]", fields)
+        self._stopping = False
+        self.result = 0  # negative: an errno
+        self._thread = threading.Thread(target=self._write, name="install", daemon=True)
+        try:
+            self._thread.start()
+        except RuntimeError as error:
+            raise OSError(errno.EAGAIN, f"install: {error}") from error
+
+    @property
+    def running(self) -> bool:
+        return self._thread.is_alive()
+
+    def stop(self) -> None:
+        """Waits for the transaction under way, and leaves the rest."""
+        self._stopping = True
+        self._thread.join()
+
+    def _write(self) -> None:
+        run = ffi.new("nd_run **")
+        self.result = lib.nd_run_open(self._pieces, len(self._pieces), run)
+        if self.result == 0:
+            self.result = 1
+            while self.result == 1 and not self._stopping:
+                self.result = lib.nd_run_write(run[0])
+            lib.nd_run_close(run[0])
+
+
+class Installs:
+    """The installs of several vShards of a group, which share their transactions. Leaving it undoes those that are not
+    committed. Rows wait in memory until `write`."""
+
+    def __init__(self, target: Store, group: int) -> None:
+        self._store, self._group = target, group
+        self._open: list[tuple[Any, Seal]] = []
+        self._pieces: list[tuple[Any, bytes]] = []
+        self.waiting_bytes = 0
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._open and self._store.handle is not None:
+            lib.nd_installs_abort(*self._take_seals(len(self._open)))
+
+    def __len__(self) -> int:
+        return len(self._open)
+
+    def begin(self, vshard: int, seal: Seal) -> None:
+        out = ffi.new("nd_install **")
+        check(lib.nd_install_begin(self._store.handle, vshard, self._group, out), f"install of vShard {vshard}")
+        self._open.append((out[0], seal))
+
+    def add(self, rows: bytes) -> None:
+        """Takes rows, as Cut.read gave them, for the vShard that was begun last."""
+        self._pieces.append((self._open[-1][0], rows))
+        self.waiting_bytes += len(rows)
+
+    def write(self, count: int) -> Iterator[None]:
+        """Steps that wait while a thread writes the waiting rows of the first `count` vShards."""
+        installs = {install for install, _ in self._open[:count]}
+        pieces = [piece for piece in self._pieces if piece[0] in installs]
+        if not pieces:
+            return
+        del self._pieces[: len(pieces)]
+        self.waiting_bytes -= sum(len(rows) for _, rows in pieces)
+        assert self._store.writer is None, "one install at a time"
+        self._store.writer = writer = RunWriter(pieces)
+        try:
+            while writer.running:
+                yield
+        finally:
+            writer.stop()
+            self._store.writer = None
+        check(writer.result, f"install of group {self._group}")
+
+    def commit(self, count: int) -> None:
+        """Switches the first `count` vShards, whose rows are written. OSError EBADMSG: the rows of one are not what its
+        seal says, and none was switched."""
+        check(lib.nd_installs_commit(*self._take_seals(count)), f"install of group {self._group}")
+
+    def _take_seals(self, count: int) -> tuple[Any, int]:
+        taken, self._open = self._open[:count], self._open[count:]
+        return ffi.new("nd_install_seal[]", [(install, *seal) for install, seal in taken]), count
 
 
 def copy_vshard(source: Store, target: Store, vshard: int, group: int) -> int:

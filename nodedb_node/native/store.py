@@ -6,7 +6,7 @@ Row operations are not wrapped: commands call them in C, a batch at a time.
 
 import errno
 import os
-from typing import Any, NamedTuple, Self
+from typing import Any, NamedTuple, Protocol, Self
 
 from nodedb_node._native import ffi, lib
 
@@ -50,6 +50,16 @@ def check(code: int, what: str) -> int:
     return code
 
 
+class Writer(Protocol):
+    """A thread that writes to the store (native/move.py)."""
+
+    @property
+    def running(self) -> bool: ...
+
+    def stop(self) -> None:
+        """Returns when the thread has ended."""
+
+
 class Store:
     """Owner of an nd_store; a context manager."""
 
@@ -67,6 +77,8 @@ class Store:
         out = ffi.new("nd_store **")
         check(lib.nd_store_open(cfg, out), f"store {config.path}")
         self.handle: Any = out[0]
+        self.txn_bytes_max = config.txn_bytes_max
+        self.writer: Writer | None = None  # of an install's rows, in another thread
         self.stats: Any = ffi.new("nd_store_stats *")
         self._data, self._length = ffi.new("const uint8_t **"), ffi.new("uint32_t *")
 
@@ -77,7 +89,9 @@ class Store:
         self.close()
 
     def close(self) -> None:
-        """Waits for a running checkpoint transaction."""
+        """Waits for a running transaction of a checkpoint or an install."""
+        if self.writer is not None:
+            self.writer.stop()
         if self.handle is not None:
             lib.nd_store_close(self.handle)
             self.handle = None

@@ -5,6 +5,8 @@
 import errno
 import os
 import random
+import re
+import struct
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,7 +16,7 @@ import pytest
 from nodedb_node.multiraft.snapshot.messages import Manifest
 from nodedb_node.multiraft.snapshot.spools import MANIFEST_BYTES, SLOT, Incoming, Spool
 from nodedb_node.multiraft.snapshot.work import SnapshotDamaged
-from nodedb_node.native.move import Cut
+from nodedb_node.native.move import Cut, Installs
 from nodedb_node.native.store import GroupCut, GroupHeader, Store
 from tests.storage.rows import checkpoint_now, contents, fill, keys_of_group, open_store, vshards_of
 
@@ -175,12 +177,84 @@ def test_an_install_given_up_half_way_can_be_done_again(
 ) -> None:
     incoming = receive(spool, tmp_path / "in", shuffled(spool))
     steps = incoming.install(target, STATE)
-    for _ in range(manifest(spool).chunks + 5):
+    while target.writer is None:
         next(steps)
+    writer = target.writer
     steps.close()
+    assert not writer.running and target.writer is None
     assert target.group(GROUP).applied_index == 5, "the group's header comes last"
     install(incoming, target)
     assert contents(target, GROUP) == contents(source, GROUP)
+
+
+def test_a_store_can_be_closed_while_an_install_writes(
+    tmp_path: Path, spool: Spool, source: Store, target: Store
+) -> None:
+    incoming = receive(spool, tmp_path / "in", shuffled(spool))
+    steps = incoming.install(target, STATE)
+    while target.writer is None:
+        next(steps)
+    target.close()
+    steps.close()
+    with open_store(tmp_path / "target", [GROUP]) as again:
+        assert again.group(GROUP).applied_index == 5
+        install(incoming, again)
+        assert contents(again, GROUP) == contents(source, GROUP)
+
+
+def rows_of(store: Store, vshard: int) -> list[bytes]:
+    """As LMDB holds them."""
+    with Cut(store, vshard) as cut:
+        data, rows, at = b"".join(iter(lambda: cut.read(1 << 20), b"")), [], 0
+    while at < len(data):
+        size = 20 + sum(struct.unpack_from("<II", data, at))
+        rows.append(data[at : at + size])
+        at += size
+    return sorted(rows)
+
+
+@pytest.mark.parametrize("txn_bytes_max", [20_000, 300_000, 600_000, 1 << 20, 32 << 20])
+def test_the_rows_arrive_however_runs_divide_the_vshards(
+    tmp_path: Path, spool: Spool, source: Store, txn_bytes_max: int
+) -> None:
+    with open_store(tmp_path / "fresh", [GROUP], txn_bytes_max) as fresh:
+        install(receive(spool, tmp_path / "in", list(range(manifest(spool).chunks))), fresh)
+    with open_store(tmp_path / "fresh", [GROUP]) as again:
+        assert contents(again, GROUP) == contents(source, GROUP)
+        assert all(rows_of(again, vshard) == rows_of(source, vshard) for vshard in vshards_of(GROUP))
+
+
+def test_an_install_writes_each_page_about_once(tmp_path: Path) -> None:
+    """The two stores order their rows differently. Written piece by piece, these took ten times their size."""
+
+    def written() -> int:
+        return int(re.findall(r"wchar: (\d+)", Path("/proc/self/io").read_text())[0])
+
+    tag = keys_of_group(GROUP, 1)[0]
+    with open_store(tmp_path / "one", [GROUP], 32 << 20) as one, open_store(tmp_path / "two", [GROUP], 32 << 20) as two:
+        fill(one, GROUP, [(b"{%s}%d" % (tag, n), bytes(64)) for n in range(40_000)], 41)
+        spool = Spool(str(tmp_path / "x.snap"))
+        list(spool.build(one, GROUP, vshards_of(GROUP), 1 << 18))
+        incoming = receive(spool, tmp_path / "in", list(range(manifest(spool).chunks)))
+        before = written()
+        install(incoming, two)
+        assert written() - before < 2.5 * manifest(spool).size_bytes
+        assert contents(two, GROUP) == contents(one, GROUP)
+
+
+@pytest.mark.parametrize("fault", ["wrong seal", "repeated rows", "cut row", "unwritten rows"])
+def test_one_wrong_vshard_switches_none_of_its_transaction(source: Store, target: Store, fault: str) -> None:
+    before = contents(target, GROUP)
+    with pytest.raises(OSError) as refused, Installs(target, GROUP) as installs:
+        for vshard in vshards_of(GROUP):
+            wrong = fault if vshard == vshards_of(GROUP)[-1] else ""
+            with Cut(source, vshard) as cut:
+                installs.begin(vshard, cut.seal._replace(digest=1) if wrong == "wrong seal" else cut.seal)
+                rows = cut.read(8 << 20)
+            installs.add({"repeated rows": rows * 2, "cut row": rows[:-1]}.get(wrong, rows))
+        list(installs.write(3 if fault == "unwritten rows" else 4))
+        installs.commit(4)
+    assert refused.value.errno == errno.EBADMSG and contents(target, GROUP) == before
 
 
 def test_a_spool_given_up_half_way_leaves_nothing(tmp_path: Path, source: Store) -> None:

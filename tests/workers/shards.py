@@ -3,6 +3,7 @@ checkpoints that the test drives."""
 
 import os
 import select
+import time
 from collections import deque
 from pathlib import Path
 from typing import Any
@@ -90,6 +91,8 @@ class Shard:
         self.log.tick()
         self.turns.on_deadlines(False)
         self.log.do_snapshots()
+        while self.store.writer is not None and self.store.writer.running:  # virtual time does not wait for a thread
+            time.sleep(0.001)
         self.turns.on_members()
         self.turns.on_clients()
         self.finish_appends()

@@ -27,6 +27,7 @@ from tools.bench import profile as profile_run
 from tools.bench import ratios as ratio_run
 from tools.bench import report, resp
 from tools.bench import rest as rest_run
+from tools.bench import snapshot as snapshot_run
 from tools.bench import sql as sql_run
 from tools.bench import startup as start_run
 from tools.bench.cells import Cell, Load, Measurement
@@ -305,6 +306,19 @@ def placement(what: str, directory: Path, busy_percent: int) -> None:
         runs = {"pauses": run.pauses(nodes), "relief": run.relief(nodes, busy_percent), "plan": run.plan_time(1000)}
         for line in runs[what]:
             console.print(line, highlight=False)
+
+
+@main.command()
+@directory_option
+@json_option
+@click.option("--mib", default=1024, show_default=True, type=click.IntRange(64), help="Size of the group.")
+@click.option("--vshard-mib", default=16.0, show_default=True, type=click.FloatRange(0.01), help="Of 128 at most.")
+@click.option("--value-bytes", default=1024, show_default=True, type=click.IntRange(0))
+def snapshot(directory: Path, json_path: Path | None, mib: int, vshard_mib: float, value_bytes: int) -> None:
+    """How fast a joining node gets the snapshot of one group, and how much it writes."""
+    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
+        found = snapshot_run.measure(Path(base) / "nodes", mib, vshard_mib, value_bytes)
+    finish(report.machine_facts() | found.facts, found, json_path)
 
 
 @main.command()

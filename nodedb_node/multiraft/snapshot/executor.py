@@ -59,7 +59,7 @@ class SnapshotExecutor:
 
     @property
     def waits(self) -> bool:
-        """All that is left waits for the end of a checkpoint."""
+        """All that is left waits for the end of a checkpoint, or of another thread's writing."""
         return not self._short and bool(self._long) and self._disk.waits()
 
     def take(self, work: Iterable[Work]) -> None:

@@ -70,6 +70,8 @@ class SnapshotFiles:
         return self._waiting
 
     def waits(self) -> bool:
+        if self._store.writer is not None and self._store.writer.running:
+            return True
         return self._waiting or not self._is_settled() or not self._store.wants_checkpoint(True)
 
     def made(self, group: int) -> Manifest:

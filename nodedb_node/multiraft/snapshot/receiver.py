@@ -48,7 +48,7 @@ class Write(NamedTuple):
 
 
 class Install(NamedTuple):
-    """All is written: sync, verify the digest, install atomically, then call installed or install_failed."""
+    """All is written: verify the digest, install atomically, then call installed or install_failed."""
 
     manifest: Manifest
 

@@ -2,10 +2,10 @@
 
 A spool is one file (docs/internals/formats/snapshot.md), written once from the last checkpoint, so any chunk can
 be read again as long as a peer needs it. An incoming file keeps each chunk behind its own checksum: a restart finds the
-checked prefix and goes on from there. Invariant: a spool appears under its name only when it is whole and synced, and
-rows become visible per vShard in one synced transaction, the group's header last; a death in between leaves vShards
-that are ahead of the group's index, which replay skips per vShard. Every long piece of work is a generator of small
-steps, for the caller to spread over its turns. World file.
+checked prefix and goes on from there. Neither file is synced, since a restart trusts neither. Invariant: whole
+vShards become visible in synced transactions, the group's header last; a death in between leaves vShards that are ahead
+of the group's index, which replay skips per vShard. Every long piece of work is a generator of small steps, for the
+caller to spread over its turns. World file.
 """
 
 import errno
@@ -20,7 +20,7 @@ import msgspec
 from nodedb_node.multiraft.snapshot.messages import DIGEST_BYTES, Manifest
 from nodedb_node.multiraft.snapshot.work import SnapshotDamaged
 from nodedb_node.native import kernels
-from nodedb_node.native.move import Cut, Install, Seal, put_group
+from nodedb_node.native.move import Cut, Installs, Seal, put_group
 from nodedb_node.native.store import GROUP_STATE_BYTES_MAX, GroupHeader, Store
 
 MAGIC = b"NDSNAP01"
@@ -47,21 +47,19 @@ class Spool:
         """
         # The header first: rows cut later can only be newer than its index, and replay skips what they have seen.
         header = store.group(group)
-        partial = self._path + ".partial"
-        fd = os.open(partial, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+        fd = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         try:
             digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
             size_bytes = 0
             for piece in _stream(store, group, vshards, header):
-                _need_space(fd, len(piece), self._floor_bytes, partial)
+                _need_space(fd, len(piece), self._floor_bytes, self._path)
                 _write_all(fd, piece)
                 digest.update(piece)
                 size_bytes += len(piece)
                 yield
-            _publish(fd, partial, self._path)
         except BaseException:
             os.close(fd)
-            os.unlink(partial)
+            os.unlink(self._path)
             raise
         self._fd = fd
         place = (group, header.applied_index, header.applied_term, b"")
@@ -89,6 +87,8 @@ class Incoming:
     def __init__(self, path: str, fd: int, manifest: Manifest) -> None:
         """Use create or restore."""
         self._path, self._fd, self.manifest = path, fd, manifest
+        self._digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
+        self._digested = 0  # leading chunks
 
     @classmethod
     def create(cls, path: str, manifest: Manifest, floor_bytes: int = 0) -> "Incoming":
@@ -129,23 +129,29 @@ class Incoming:
         """Bytes of a chunk that the receiver has checked. OSError: the disk is full or failed."""
         slot = SLOT.pack(kernels.crc32c(data), len(data))
         _pwrite_all(self._fd, slot + data, self._offset(number))
+        if number < self._digested:
+            self._digest, self._digested = hashlib.blake2b(digest_size=DIGEST_BYTES), 0
+        if number == self._digested:
+            self._add_to_digest(data)
+
+    def _add_to_digest(self, data: bytes) -> None:
+        self._digest.update(data)
+        self._digested += 1
 
     def vshards(self) -> int:
         """The number of vShards that the snapshot has."""
         return int(HEAD.unpack(_Reader(self).take(HEAD.size))[2])
 
     def install(self, store: Store, state: bytes, wanted: Container[int] | None = None) -> Iterator[None]:
-        """Steps: sync, verify the digest, then switch each vShard and at last the group's header, with this state (the
+        """Steps: verify the digest, then switch the vShards and at last the group's header, with this state (the
         sender's own is of no use here). Only the `wanted` vShards are taken; None: all.
 
         SnapshotDamaged: the bytes are not what the manifest promised; nothing was switched if the digest differs.
         """
-        os.fsync(self._fd)
-        digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
-        for number in range(self.manifest.chunks):
-            digest.update(self._need(number))
+        while self._digested < self.manifest.chunks:  # chunks came out of order, or before a restart
+            self._add_to_digest(self._need(self._digested))
             yield
-        if digest.digest() != self.manifest.digest:
+        if self._digest.digest() != self.manifest.digest:
             raise SnapshotDamaged("the whole differs from its digest")
         yield from _install(_Reader(self), store, self.manifest, state, wanted)
 
@@ -228,14 +234,13 @@ def _install(
     if (magic, group, index, term) != told or state_bytes > GROUP_STATE_BYTES_MAX:
         raise SnapshotDamaged("its head is another snapshot's")
     reader.take(state_bytes)
-    for _ in range(vshards):
-        vshard, *seal = SECTION.unpack(reader.take(SECTION.size))
-        if wanted is None or vshard in wanted:
-            yield from _install_vshard(reader, store, vshard, group, Seal(*seal))
-            continue
-        while length := PIECE.unpack(reader.take(PIECE.size))[0]:
-            reader.take(length)
-            yield
+    with Installs(store, group) as installs:
+        try:
+            yield from _install_sections(reader, store, installs, vshards, wanted)
+        except OSError as error:
+            if error.errno == errno.EBADMSG:
+                raise SnapshotDamaged("the rows of a vShard are not what its section says") from error
+            raise
     if not reader.at_end():
         raise SnapshotDamaged("bytes follow its end")
     yield from _until_no_checkpoint_runs(store)
@@ -245,11 +250,11 @@ def _install(
 def clear(store: Store, group: int, vshards: Sequence[int]) -> Iterator[None]:
     """Steps: each vShard becomes one that never began, and at last the group does. Empty ones, too: they know the last
     entry that they have seen, and would pass over those of a next replica."""
-    for vshard in vshards:
-        with Install(store, vshard, group) as install:
-            yield from _until_no_checkpoint_runs(store)
-            install.commit(Seal(0, 0, 0))
-        yield
+    with Installs(store, group) as installs:
+        for vshard in vshards:
+            installs.begin(vshard, Seal(0, 0, 0))
+        yield from _switch(store, installs, len(installs))
+    yield
     yield from _until_no_checkpoint_runs(store)
     put_group(store, group, GroupHeader(0, 0, b""))
 
@@ -261,19 +266,39 @@ def _until_no_checkpoint_runs(store: Store) -> Iterator[None]:
         yield
 
 
-def _install_vshard(reader: _Reader, store: Store, vshard: int, group: int, seal: Seal) -> Iterator[None]:
-    with Install(store, vshard, group) as install:
-        while length := PIECE.unpack(reader.take(PIECE.size))[0]:
-            install.write(reader.take(length))
+def _pieces(reader: _Reader) -> Iterator[bytes]:
+    while length := PIECE.unpack(reader.take(PIECE.size))[0]:
+        yield reader.take(length)
+
+
+def _install_sections(
+    reader: _Reader, store: Store, installs: Installs, vshards: int, wanted: Container[int] | None
+) -> Iterator[None]:
+    """Small vShards share a run and its transactions. A vShard is divided only if it exceeds a run by itself, because
+    its later runs write its pages again."""
+    for _ in range(vshards):
+        vshard, *seal = SECTION.unpack(reader.take(SECTION.size))
+        if wanted is not None and vshard not in wanted:
+            yield from (None for _ in _pieces(reader))
+            continue
+        installs.begin(vshard, Seal(*seal))
+        for rows in _pieces(reader):
+            installs.add(rows)
+            if installs.waiting_bytes > store.txn_bytes_max:
+                yield from _switch(store, installs, len(installs) - 1) if len(installs) > 1 else installs.write(1)
             yield
+        if installs.waiting_bytes > store.txn_bytes_max // 2:
+            yield from _switch(store, installs, len(installs))
+        yield
+    yield from _switch(store, installs, len(installs))
+
+
+def _switch(store: Store, installs: Installs, count: int) -> Iterator[None]:
+    """Steps: writes and commits the first `count` vShards."""
+    if count:
+        yield from installs.write(count)
         yield from _until_no_checkpoint_runs(store)
-        try:
-            install.commit(seal)
-        except OSError as error:
-            if error.errno == errno.EBADMSG:
-                raise SnapshotDamaged(f"rows of vShard {vshard} are not what its section says") from error
-            raise
-    yield
+        installs.commit(count)
 
 
 def _read_manifest(fd: int) -> Manifest | None:
@@ -305,13 +330,3 @@ def _pwrite_all(fd: int, data: bytes, offset: int) -> None:
     while view:
         written = os.pwrite(fd, view, offset)
         view, offset = view[written:], offset + written
-
-
-def _publish(fd: int, partial: str, path: str) -> None:
-    os.fsync(fd)
-    os.rename(partial, path)
-    directory = os.open(os.path.dirname(path) or ".", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)

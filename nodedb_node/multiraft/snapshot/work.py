@@ -34,7 +34,7 @@ class Release(NamedTuple):
 
 
 class Install(NamedTuple):
-    """All chunks are written: sync, verify, install with `state` as the group's, durably; then call
+    """All chunks are written: verify, install with `state` as the group's, durably; then call
     Transfers.installed or install_failed. A Discard of the manifest before that takes it back."""
 
     manifest: Manifest
@@ -66,7 +66,7 @@ class SnapshotDisk(Protocol):
         """A cut waits for a newer one."""
 
     def waits(self) -> bool:
-        """A checkpoint runs, or is wanted: cuts and installs go on behind it."""
+        """A checkpoint runs or is wanted, or a thread writes an install's rows: the long work goes on after that."""
 
     def made(self, group: int) -> Manifest:
         """The manifest of the cut whose steps have just ended."""
