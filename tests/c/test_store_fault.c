@@ -458,7 +458,7 @@ static void test_refusals(void)
     nd_store_close(s);
     ND_ASSERT(nd_store_open(&cfg, &s) == 0 && nd_store_own(s, 0, 3) == -EINVAL); /* it belongs to group 0 */
     nd_store_close(s);
-    set_format_version(dir.path, 6);
+    set_format_version(dir.path, 1000);
     ND_ASSERT(nd_store_open(&cfg, &other) == -ENOTSUP);
     set_format_version(dir.path, 1);
     char file[96];
