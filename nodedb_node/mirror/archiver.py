@@ -154,6 +154,7 @@ class Archiver:
                 due_s = min(due_s, time.monotonic() + AFTER_FLUSH_S)
             ready = complete is not None and copying is not None and self._is_ready(copying, merge)
             awaited = complete is not None and self.written_s < self.wanted_s <= complete.sent_s
+            awaited |= complete is not None and self._node.view.users != self._users  # they are in no unit
             if ready or awaited or merge.mark.ended_for or size >= OBJECT_BYTES or time.monotonic() >= due_s:
                 break
         if merge.mark.ended_for and complete is not None:  # no write follows

@@ -93,10 +93,10 @@ def archived(tmp_path_factory):
         client, here = node.start().client(), ("--data-dir", node.data_dir)
         write_some(client, rng, 100)
         client.function_load(LIBRARY)
+        client.acl_setuser("auditor", enabled=True, passwords=["+secret"], commands=["+ping"])
         assert "following" in verb("archive", "start", url, *here)
         client.execute_command("FT.CREATE", "names", "PREFIX", 1, "person:", "SCHEMA", "name", "TAG")
         client.hset("person:1", "name", "ada")
-        client.acl_setuser("auditor", enabled=True, passwords=["+secret"], commands=["+ping"])
         for step in (lambda: verb("group", "split", 0, *here), node.kill_all, lambda: None):
             write_some(client, rng, 60)
             moments[quiet_moment()] = contents(client)
