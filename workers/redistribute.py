@@ -91,12 +91,21 @@ def _move_worker(boot: Boot, targets: list[Store]) -> int:
     with open_store(boot) as source:
         rows = 0
         for group, vshards in own_groups(boot, splits_of(source).own).items():
+            header = source.group(group)
+            if boot.others and not boot.forsakes_others and is_from_before_others(header, _member(boot, vshards.start)):
+                continue
             target = targets[worker_of_vshard(vshards.start, boot.groups, boot.to_workers)]
             for vshard in vshards:
                 rows += copy_vshard(source, target, vshard, group)
-            header = source.group(group)
             put_group(target, group, _alone(header, _member(boot, vshards.start)) if boot.forsakes_others else header)
         return rows
+
+
+def is_from_before_others(header: GroupHeader, member: int) -> bool:
+    """Whether the checkpoint names this member as the only voter. The log that names the others is left behind, so
+    such a replica would elect itself. It is left out instead, and the group's leader fills it anew."""
+    found = configurations.decode(books.carried_of(header.state, founding([])).configuration)
+    return found is not None and books.is_sole_voter(found, NodeNumber(member))
 
 
 def _member(boot: Boot, vshard: int) -> int:
