@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import socket
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -15,6 +16,10 @@ AGAIN = (b"-TRYAGAIN", b"-OVERLOAD", b"-CLUSTERDOWN", b"-DEADLINE", b"-UNKNOWN")
 
 class Refused(Exception):
     """The node refused a command; the message is one line."""
+
+
+class TooLong(Exception):
+    """The replies exceed the limit of their connection, which is of no further use."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,8 +39,9 @@ def command(*arguments: bytes) -> bytes:
 class Connection:
     """A connection that speaks RESP2."""
 
-    def __init__(self, connected: socket.socket) -> None:
-        self._socket = connected
+    def __init__(self, connected: socket.socket, bytes_max: float = math.inf) -> None:
+        """bytes_max: of all replies together."""
+        self._socket, self._bytes_left = connected, bytes_max
         self._socket.settimeout(PATIENCE_S)
         self._file = self._socket.makefile("rb")
 
@@ -90,7 +96,13 @@ class Connection:
         line = self._file.readline()
         if not line.endswith(b"\n"):
             raise ConnectionResetError("the node closed the connection")
+        self._count(len(line))
         return line[:-2]
+
+    def _count(self, size: int) -> None:
+        self._bytes_left -= size
+        if self._bytes_left < 0:
+            raise TooLong
 
     def _value(self, line: bytes) -> Any:
         """Reads the rest of the reply that begins with this line."""
@@ -104,6 +116,7 @@ class Connection:
             return None
         if kind == b"*":
             return [self._value(self._line()) for _ in range(number)]
+        self._count(number)
         data = self._file.read(number + 2)
         if len(data) < number + 2:
             raise ConnectionResetError("the node closed the connection")

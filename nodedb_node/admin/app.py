@@ -26,10 +26,11 @@ from nodedb_node.admin.guard import TRUSTED
 from nodedb_node.admin.loops import LoopMetrics
 from nodedb_node.admin.orders import AnyOrder
 from nodedb_node.admin.page import page
+from nodedb_node.admin.query import Queries
 from nodedb_node.admin.readiness import Check, excluded, readiness
 from nodedb_node.admin.remotewrite import PATH, Enter, RemoteWrite
 from nodedb_node.admin.status import Document
-from nodedb_node.admin.users import ARRAYS_PREFIX
+from nodedb_node.admin.users import ARRAYS_PREFIX, QUERY_PATH
 from nodedb_node.errors import UNREADABLE
 from nodedb_node.membership.rules import Refused
 
@@ -37,6 +38,7 @@ ORDER_BYTES_MAX = 4096
 
 INDEX = """nodedb-node
 /         the admin page (in a browser)
+/console  keys and queries (in a browser)
 /livez    200 while the control process is responsive
 /readyz   200 while the node serves; ?verbose shows each check, ?exclude=NAME skips one
 /metrics  Prometheus metrics
@@ -67,6 +69,7 @@ class Endpoints:
         self._fetch = fetch
         self._connect, self._only_tls = connect, only_tls
         self.remote_write = RemoteWrite(enter, only_tls)
+        self.queries = Queries(connect, only_tls)
         self._order, self._placement = order, placement
         self._facts = facts
         self._document = document
@@ -77,7 +80,11 @@ class Endpoints:
         """The page for browsers, a list of the endpoints for who does not ask for HTML."""
         if "text/html" not in request.headers.get("accept", ""):
             return PlainTextResponse(INDEX, headers={"vary": "accept"})
-        body, headers = page()
+        body, headers = page("page")
+        return Response(body, media_type="text/html", headers=headers)
+
+    async def console(self, _: Request) -> Response:
+        body, headers = page("console")
         return Response(body, media_type="text/html", headers=headers)
 
     async def live(self, _: Request) -> Response:
@@ -150,6 +157,8 @@ def application(endpoints: Endpoints) -> Starlette:
     return Starlette(
         routes=[
             Route("/", endpoints.index),
+            Route("/console", endpoints.console),
+            Route(QUERY_PATH, endpoints.queries.answer, methods=["POST"]),
             Route("/livez", endpoints.live),
             Route("/readyz", endpoints.ready),
             Route("/metrics", endpoints.metrics),

@@ -51,6 +51,15 @@ class Usage(Struct, frozen=True):
     open_files: int
 
 
+class Sidecar(Struct, frozen=True):
+    """A process that a worker or the control process has started, such as an index or SQL process."""
+
+    name: str
+    pid: int
+    cpu_seconds: float
+    pss_bytes: int
+
+
 class ProcessFacts(Struct, frozen=True, kw_only=True):
     """One process. `usage` is None when it is gone or was not asked for, `heartbeat_age_ms` before its first turn."""
 

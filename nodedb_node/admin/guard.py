@@ -44,6 +44,7 @@ class Guard:
         address = str(client[0]) if client else ""
         local, known = loopback(address), self._is_known(scope)
         asks = scope["method"] in ("GET", "HEAD")  # whoever changes something shows the token: a web page cannot
+        asks |= scope["path"] == users.QUERY_PATH  # query.py keeps other web pages out, and asks for a user
         trusted = (local and known and asks) or self._shows_token(scope)
         if trusted or scope["path"] in OPEN_PATHS | USERS_PATHS or scope["path"].startswith(users.ARRAYS_PREFIX):
             await self._app({**scope, TRUSTED: trusted, users.LOCAL: local and known}, receive, send)

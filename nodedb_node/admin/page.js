@@ -7,6 +7,7 @@
   const POINTS_MAX = 90; // of the line in a tile: three minutes
   const POINTS_MIN = 10; // with fewer it begins further to the right
   const MANY_GROUPS = 64;
+  const EVENTS_SHOWN = 12;
   const HEAT_FROM = [0.05, 10, 100, 1000, 10000]; // per second; below the first a group is idle
 
   const byId = (id) => document.getElementById(id);
@@ -134,18 +135,20 @@
   const sum = (list, value) => list.reduce((total, one) => total + (value(one) || 0), 0);
   const most = (list, value) => list.reduce((highest, one) => Math.max(highest, value(one) || 0), 0);
 
+  const everyProcess = (now) => [...now.processes, ...now.sidecars.map((one) => ({ state: "ready", restarts: null, ...one }))];
+
   function tiles(now) {
     const workers = now.workers;
     const recent = workers.map((worker) => worker.recent).filter(Boolean);
     const rate = sum(workers, (worker) => worker.commands_per_second);
-    const memory = sum(now.processes, (process) => process.pss_bytes);
+    const memory = sum(everyProcess(now), (process) => process.pss_bytes);
     const slowest = most(recent, (one) => one.command_us_p99);
     const sync = most(recent, (one) => one.wal_sync_us_p99);
     const log = sum(recent, (one) => one.log_bytes_per_second);
     const clients = sum(workers, (worker) => worker.connections);
     const writes = sum(recent, (one) => one.writes_per_second);
     const errors = sum(recent, (one) => one.errors_per_second);
-    const cpu = sum(now.processes, (process) => load(process));
+    const cpu = sum(everyProcess(now), (process) => load(process));
     const figures = [
       ["commands/s", count(rate), errors ? `${count(errors)} errors/s` : `${count(writes)} writes/s`, rate],
       ["latency p99", time(slowest), `p50 ${time(most(recent, (one) => one.command_us_p50))}`, slowest],
@@ -186,7 +189,7 @@
 
   /** Percent of a core that the process used since the document before. */
   function load(process) {
-    const before = earlier && earlier.processes.find((one) => one.pid === process.pid);
+    const before = earlier && everyProcess(earlier).find((one) => one.pid === process.pid);
     const seconds = earlier ? answeredAt - earlier.answeredAt : 0;
     if (!before || process.cpu_seconds === null || seconds <= 0) return null;
     return Math.max(0, (100 * (process.cpu_seconds - before.cpu_seconds)) / (seconds / 1000));
@@ -287,7 +290,7 @@
 
   function processes(now) {
     const columns = ["process", "state", "CPU", "memory", "restarts", "clients", "commands/s", "p50", "p99", "log sync p99", "log", "rows"];
-    const rows = now.processes.map((process) => {
+    const rows = everyProcess(now).map((process) => {
       const worker = now.workers.find((one) => `worker-${one.worker}` === process.name);
       const cpu = load(process);
       const row = [process.name, [process.state, process.state !== "ready"], cpu === null ? "–" : `${cpu.toFixed(0)} %`];
@@ -298,6 +301,38 @@
       return [...row, time(recent.command_us_p99), time(recent.wal_sync_us_p99), bytes(worker.wal_bytes), count(worker.rows)];
     });
     table(byId("processes"), columns, rows);
+  }
+
+  /** The address of a node's admin page. One that is bound to all addresses is reached at the node's own. */
+  function link(node) {
+    const bound = node.report.http_host;
+    const host = ["", "0.0.0.0", "::"].includes(bound) ? node.clients.replace(/:\d+$/, "") : bound.includes(":") ? `[${bound}]` : bound;
+    return `${location.protocol}//${host}:${node.report.http_port}/`;
+  }
+
+  function cluster(now) {
+    byId("cluster").hidden = !now.nodes.length;
+    const figures = (nodes) => {
+      const total = (field) => (nodes.some((node) => node.report?.http_port) ? sum(nodes, (node) => node.report?.[field]) : null);
+      const rates = [count(total("connections")), count(total("commands_per_second"))];
+      return [count(sum(nodes, (node) => node.led)), ...rates, bytes(total("memory_bytes")), bytes(total("disk_free_bytes"))];
+    };
+    const state = (node) => (node.report ? (node.report.ready ? "ready" : "not ready") : node.liveness === "dead" ? "dead" : "no report");
+    const rows = now.nodes.map((node) => [`node ${node.number}`, node.clients, [state(node), !node.report?.ready], ...figures([node])]);
+    const ready = now.nodes.filter((node) => node.report?.ready).length;
+    rows.push(["total", "", [`${ready} of ${now.nodes.length} ready`, ready < now.nodes.length], ...figures(now.nodes)]);
+    table(byId("nodes"), ["node", "address", "state", "groups led", "clients", "commands/s", "rows in memory", "disk free"], rows);
+    now.nodes.forEach((node, at) => {
+      const cell = byId("nodes").tBodies[0].rows[at].cells[0];
+      if (node.here || !node.report?.http_port) return;
+      if (!cell.firstElementChild) cell.append(made("a", "", cell.firstChild));
+      cell.firstElementChild.href = link(node);
+    });
+  }
+
+  function events(now) {
+    byId("happened").hidden = !now.events.length;
+    table(byId("events"), ["time", "event"], now.events.slice(0, EVENTS_SHOWN).map((one) => [new Date(one.time_ms).toLocaleString(), one.text]));
   }
 
   function followed(one, held) {
@@ -374,7 +409,7 @@
       if (!answer.ok) throw new Error(`HTTP status ${answer.status}`);
       const now = await answer.json();
       answeredAt = performance.now();
-      for (const part of [heading, notes, tiles, map, processes, moves, zones, busiest, indexes, jobs]) part(now);
+      for (const part of [heading, notes, tiles, map, processes, cluster, events, moves, zones, busiest, indexes, jobs]) part(now);
       earlier = now;
       earlier.answeredAt = answeredAt;
       name(document.body, "");

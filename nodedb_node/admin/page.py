@@ -1,7 +1,7 @@
-"""The admin page as one file of HTML, and the headers that hold a browser to it. World file: reads page.html, page.css
-and page.js beside it.
+"""The admin page and its console, each as one file of HTML with the headers that restrict it. World file: it reads
+their parts beside it.
 
-Invariant: the page is the same for everybody and holds nothing of the node: its script asks for the status document.
+Invariant: a page is the same for everybody and holds nothing of the node: its script asks for what it shows.
 The policy allows that script and that style alone, by their hashes, requests to this node alone, and no text to be
 made into markup.
 """
@@ -13,12 +13,18 @@ import hashlib
 from functools import cache
 from importlib.resources import files
 
+PARTS = {  # styles and scripts
+    "page": (["page.css"], ["page.js"]),
+    "console": (["page.css", "console.css"], ["console_views.js", "console.js"]),
+}
+
 
 @cache
-def page() -> tuple[bytes, dict[str, str]]:
+def page(name: str) -> tuple[bytes, dict[str, str]]:
     """The file and its headers."""
     here = files("nodedb_node.admin")
-    text, style, script = (here.joinpath(f"page.{kind}").read_text("utf-8") for kind in ("html", "css", "js"))
+    parts = ([f"{name}.html"], *PARTS[name])
+    text, style, script = ("".join(here.joinpath(one).read_text("utf-8") for one in some) for some in parts)
     policy = (
         "default-src 'none'",
         f"style-src {_hash(style)}",

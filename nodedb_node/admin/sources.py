@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 
 from nodedb_node import __version__
 from nodedb_node.admin.facts import (
@@ -21,6 +22,7 @@ from nodedb_node.admin.facts import (
     NodeFacts,
     PeerFacts,
     ProcessFacts,
+    Sidecar,
     State,
     Usage,
 )
@@ -35,6 +37,7 @@ from nodedb_node.transport import board
 from nodedb_node.transport.board import LaneBoard
 
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
+CHILDREN_AGE_US_MAX = 5_000_000
 USAGE_AGE_US_MAX = 1_000_000
 
 
@@ -51,6 +54,8 @@ class Sources:
         self._lives = lives
         self._usages: dict[int, tuple[int, Usage | None]] = {}
         self._groups = [groups_of_worker(n, boot.groups, boot.workers, boot.bound_splits) for n in range(boot.workers)]
+        self._children: dict[int, str] = {}  # names by pid
+        self._children_us = 0
         self.draining = False
         self.cluster = boot.cluster
         self.reports: Callable[[], Mapping[str, Report]] = dict  # of other nodes
@@ -109,6 +114,16 @@ class Sources:
             kept_log_bytes=kept_log_bytes,
         )
 
+    def sidecars(self) -> tuple[Sidecar, ...]:
+        """Finding them reads all of /proc, so a new one may appear some seconds late."""
+        now_us = boottime_us()
+        if now_us > self._children_us + CHILDREN_AGE_US_MAX:
+            parents = {self._lives.life(Process(number)).pid for number in range(self._boot.workers + 1)}
+            self._children, self._children_us = _children(parents - {0}), now_us
+        usages = ((name, pid, self._usage(pid, now_us)) for pid, name in self._children.items())
+        found = (Sidecar(name, pid, usage.cpu_seconds, usage.pss_bytes) for name, pid, usage in usages if usage)
+        return tuple(sorted(found, key=lambda one: one.name))
+
     def holdings(self, states: Mapping[int, WorkerState], data_bytes: int) -> Holdings:
         """This node for the planner. states: what its workers have told, by process."""
         boot, disk = self._boot, _disk(self._boot.data_dir) or Disk(0, 0)
@@ -158,11 +173,21 @@ class Sources:
     def _usage(self, pid: int, now_us: int) -> Usage | None:
         read_us, found = self._usages.get(pid, (0, None))
         if not read_us or now_us - read_us > USAGE_AGE_US_MAX:
-            if len(self._usages) > 2 * len(self._boot.pins):
+            if len(self._usages) > 2 * (len(self._boot.pins) + len(self._children)):
                 self._usages.clear()
             found = read_usage(pid)
             self._usages[pid] = (now_us, found)
         return found
+
+
+def _children(parents: set[int]) -> dict[int, str]:
+    found = {}
+    for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):
+        with suppress(OSError), open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
+            head, _, rest = file.read().rpartition(")")
+            if rest and int(rest.split()[1]) in parents:
+                found[pid] = head.partition("(")[2].removeprefix("nodedb-")
+    return found
 
 
 def _cores(pid: int) -> tuple[int, ...]:

@@ -14,7 +14,8 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from nodedb_node.admin.facts import Health, Member, NodeFacts, PeerFacts, ProcessFacts, State, Usage
+from nodedb_node.admin.events import Event
+from nodedb_node.admin.facts import Health, Member, NodeFacts, PeerFacts, ProcessFacts, Sidecar, State, Usage
 from nodedb_node.admin.loops import LoopMetrics
 from nodedb_node.admin.readiness import Check, readiness
 from nodedb_node.ids import NodeId
@@ -252,6 +253,8 @@ class Document(Struct, frozen=True, kw_only=True):
     busiest: tuple[VShardRow, ...] = ()  # likewise
     archive: ArchiveStatus = ArchiveStatus()
     mirror: MirrorStatus = MirrorStatus()
+    sidecars: tuple[Sidecar, ...] = ()
+    events: tuple[Event, ...] = ()
 
 
 def document(now: NodeFacts, earlier: NodeFacts | None, loops: Iterable[LoopMetrics] = ()) -> Document:
@@ -338,6 +341,10 @@ def _report(now: NodeFacts, failed: Sequence[str], workers: Sequence[Worker], re
         can_lose=min(led, default=None),
         replicas=tuple(_replica(group) for group in replicas),
         level=levels.OWN,
+        http_host=now.http_host,
+        http_port=now.http_port,
+        memory_bytes=sum(worker.memory_bytes for worker in workers),
+        connections=sum(worker.connections for worker in workers),
         clock_ahead_ms=max((_clock_ahead_ms(worker) for worker in now.workers), key=abs, default=0),
     )
 

@@ -10,6 +10,7 @@ from starlette.responses import PlainTextResponse, Response
 from nodedb_node.acl.messages import Visit
 
 LOCAL = "nodedb.local"  # in the scope: asked from loopback, under a name that means this host
+QUERY_PATH = "/query"
 ARRAYS_PREFIX = "/arrays/"
 ASK_PASSWORD = 'Basic realm="nodedb-node: a user of the node", charset="UTF-8"'
 NEEDS_TLS = "with [clients] tls = only a password must come over HTTPS: set [http] tls_cert and tls_key"

@@ -20,6 +20,7 @@ import uvloop
 from msgspec.structs import replace
 
 from nodedb_node import log
+from nodedb_node.admin import events
 from nodedb_node.admin.app import Endpoints, application
 from nodedb_node.admin.door import Door
 from nodedb_node.admin.facts import NodeFacts, State
@@ -97,6 +98,7 @@ class Control:
         self._sources.mirroring = self._mirroring.facts
         self._has_peers = asyncio.Event()
         self._samples: list[NodeFacts] = []
+        self._events: tuple[events.Event, ...] = ()
         self._lines = LineRate()
         self._ticks = 0
         self._reports: Reports | None = None  # with other nodes
@@ -380,7 +382,8 @@ class Control:
 
     def _document(self, *, usage: bool = True) -> Document:
         earlier = self._samples[0] if self._samples else None
-        return document(self._sources.facts(usage=usage), earlier, self._loops.all())
+        found = document(self._sources.facts(usage=usage), earlier, self._loops.all())
+        return replace(found, sidecars=self._sources.sidecars() if usage else (), events=self._events)
 
     def _look_at_leaders(self, loop: asyncio.AbstractEventLoop, leaders: Leaders) -> None:
         leaders.look()
@@ -407,6 +410,7 @@ class Control:
         began = time.perf_counter()
         try:
             self._samples = [*self._samples[-1:], self._sources.facts(usage=False)]
+            self._events = events.noted(self._events, self._samples[0], self._samples[-1])
         except Exception as error:  # noqa: BLE001 - counted and shown; a report that fails must not end control
             self._sampling.failed(error)
         self._sampling.ran(time.perf_counter() - began)

@@ -98,6 +98,10 @@ class Report(Struct, frozen=True, kw_only=True):
     replicas: tuple[Replica, ...] = ()
     level: int = levels.UNTOLD  # the highest that its version understands
     clock_ahead_ms: int = 0  # of the median of the nodes' clocks; negative: behind it
+    http_host: str = ""  # of its admin page, as it is bound
+    http_port: int = 0
+    memory_bytes: int = 0  # of its workers' rows
+    connections: int = 0
     holdings: Holdings | None = None  # None from older versions, and in the status document
     blocked: dict[int, str] = {}  # only from the planner's node: by group, what its move waits for
 

@@ -34,5 +34,6 @@ def test_the_policy_allows_the_page_s_own_script_and_style_alone() -> None:
 
 
 @pytest.mark.parametrize("word", ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval(", "https:"])
-def test_the_page_loads_nothing_and_makes_no_markup_of_text(word: str) -> None:
-    assert word not in asking(node())("/", headers=BROWSER).text
+@pytest.mark.parametrize("path", ["/", "/console"])
+def test_the_page_loads_nothing_and_makes_no_markup_of_text(word: str, path: str) -> None:
+    assert word not in asking(node())(path, headers=BROWSER).text
