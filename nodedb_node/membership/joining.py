@@ -158,6 +158,8 @@ def _received(link: socket.socket) -> bytes:
     while len(got) < 4 or len(got) < 4 + int.from_bytes(got[:4], "little"):
         part = link.recv(1 << 16) if time.monotonic() < end else b""
         got += part
+        if not got:
+            raise ConnectionResetError("it closed the connection without a reply")
         if not part or len(got) > joinwire.ANSWER_BYTES_MAX:
             raise ValueError("it does not use this version's protocol")
     return got[4:]
