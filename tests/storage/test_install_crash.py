@@ -36,9 +36,12 @@ with open_store(where / "store", [GROUP]) as store:
     disk = files(where, store)
     (manifest, chunks), = disk.found()
     assert chunks == manifest.chunks
-    for step, _ in enumerate(disk.install(manifest, STATE)):
-        if step == die_at:
-            os._exit(9)
+    step, writer = 0, None
+    for _ in disk.install(manifest, STATE):
+        if store.writer is None or store.writer is not writer:  # the whole wait for one writer is one step
+            if step == die_at:
+                os._exit(9)
+            step, writer = step + 1, store.writer
 os._exit(0)
 """
 
