@@ -8,6 +8,7 @@ from tools.docs import commands
 from workers.commands import table
 from workers.commands.events import EVENTS, Class, Tell
 from workers.commands.row import SINCE, Flag, make_row
+from workers.frontend import command_syntax
 from workers.frontend.handlers import (
     acl,
     admin,
@@ -99,3 +100,9 @@ def test_commands_of_later_versions_wait_for_all_nodes() -> None:
     row = make_row("hfoo", 1023, 3, "readonly fast", "", "", family="hash", function="hget", level=2)
     assert row.level == levels.OWN
     assert all(row.level > levels.UNTOLD for row in table.ROWS if row.id > 479 and row.function)
+
+
+def test_the_syntax_of_every_command_can_be_read() -> None:
+    """redis-cli asks for all of them when it starts."""
+    found = {row.name: command_syntax.arguments(row.name) for row in table.ROWS}
+    assert [argument.get("token") for argument in found["graph.query"]] == [None, None, "--compact", "TIMEOUT"]

@@ -477,7 +477,7 @@ acl|whoami O(1):
 
 KINDS = {"i": "integer", "d": "double", "k": "key", "p": "pattern", "t": "unix-time"}
 PLAIN = re.compile(r"([a-z0-9-]+)(?::([a-z])(\d*))?")
-WORD = re.compile(r"""([A-Z][A-Z0-9_-]*|"[^"]?")""")
+WORD = re.compile(r"""([A-Z][A-Z0-9_-]*|"[^"]*")""")
 NAME_MAX = 32
 Argument = dict[Value, Value]
 

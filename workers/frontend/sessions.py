@@ -145,6 +145,11 @@ def peers_up(boot: Boot) -> set[tuple[str, int]]:
     return {(lane.peer, lane.lane) for one in shown if one is not None for lane in one.lanes if lane.up}
 
 
+def _internal_error(command: PythonCommand, error: Exception) -> bytes:
+    log.exception("command failed", command=command.name)
+    return resp.error(Kind.INTERNAL.value.format(what=type(error).__name__))
+
+
 class CommandContext:
     """One command of one connection; see workers/frontend/context.py."""
 
@@ -464,10 +469,13 @@ class Sessions:
 
     def _answer_now(self, command: PythonCommand, ctx: CommandContext) -> bytes:
         handler = HANDLERS.get(command.name)
-        if handler is not None:
+        if handler is None:
+            name = command.argv[0].decode("latin-1").lower()  # a container without its subcommand
+            return resp.error(Kind.WRONG_ARITY.value.format(name=name))
+        try:
             return handler(ctx, command.argv)
-        name = command.argv[0].decode("latin-1").lower()  # a container without its subcommand
-        return resp.error(Kind.WRONG_ARITY.value.format(name=name))
+        except Exception as error:  # noqa: BLE001 - one client's command must not end the worker
+            return _internal_error(command, error)
 
     async def _answered(self, command: PythonCommand, ctx: CommandContext) -> bytes | None:
         try:
@@ -475,8 +483,7 @@ class Sessions:
         except (resp.ReplyError, NodeError) as error:
             return resp.error(str(error))
         except Exception as error:  # noqa: BLE001 - the client must not wait for ever, whatever a handler did
-            log.exception("command failed", command=command.name)
-            return resp.error(Kind.INTERNAL.value.format(what=type(error).__name__))
+            return _internal_error(command, error)
 
     async def _run(self, command: PythonCommand, ctx: CommandContext) -> None:
         reply = await self._answered(command, ctx)
