@@ -23,6 +23,14 @@ def run(*argv: object, cwd: Path) -> None:
     assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-4000:]
 
 
+@pytest.fixture(autouse=True)
+def quick_compiler(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """These tests are about packaging, and optimization takes most of a build's time. tools/setup builds with it."""
+    (tmp_path / "cc").write_text('#!/bin/sh\nexec gcc "$@" -O0 -g0 -w\n')
+    (tmp_path / "cc").chmod(0o755)
+    monkeypatch.setenv("CC", str(tmp_path / "cc"))
+
+
 @pytest.fixture(scope="module")
 def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A repository of its own with this tree's files, committed here or not, and nothing that was built."""
@@ -63,6 +71,7 @@ def test_pip_builds_it_from_a_repository(source: Path, tmp_path: Path) -> None:
     with zipfile.ZipFile(built(tmp_path)) as wheel:
         names = wheel.namelist()
     assert {"nodedb_node/_native.abi3.so", "nodedb_node/admin/page.html", "workers/worker.py"} <= set(names)
+    assert "nodedb_node/admin/console_views.js" in names
 
 
 def test_a_missing_header_names_the_package_that_has_it(source: Path) -> None:
