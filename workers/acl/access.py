@@ -299,6 +299,8 @@ class Access:
 
     async def denials(self, count: int, reset: bool = False) -> list[messages.Denial]:
         """ACL LOG; raises NodeError."""
+        # Control reads the workers' rings in turn. After one round trip it has what the others sent earlier.
+        await self._ask(messages.READ_LOG, messages.ReadLog(0, False))
         answer = await self._ask(messages.READ_LOG, messages.ReadLog(count, reset))
         if answer is None:
             raise NodeError(Kind.TRYAGAIN, what="the control process is restarting")
