@@ -126,7 +126,7 @@ def test_bad_rows_have_their_lines(read):
         ("id,name\n1,Wałęsa\n".encode("cp1250"), "line 2 is not UTF-8"),
         ("id,name\n1,Müller\n".encode("cp850"), "line 2 is not UTF-8"),
         ("id,name\n1,Zoë\n2,".encode() + b"\xe9\n", "line 3 is not UTF-8"),
-        (gzip.compress(CLEAN.encode())[:-12], "cut off"),
+        (gzip.compress(CLEAN.encode(), mtime=0)[:-12], "cut off"),
         (b"PAR1 and no more", "Parquet data is damaged"),
         (b"PK\x03\x04", "workbook"),
         ('[{"id": 1}]', "JSON array"),
