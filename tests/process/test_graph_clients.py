@@ -31,7 +31,7 @@ def installed():
 
 @pytest.fixture(scope="module")
 def ports(installed, tmp_path_factory):
-    """Of the single node, and of a node of the cluster. One run of a client uses both, since imports take longest."""
+    """The single node, and a node of the cluster. One run of a client uses both, since imports take longest."""
     with (
         Node(tmp_path_factory.mktemp("node"), workers=2) as node,
         three_nodes(tmp_path_factory.mktemp("three")) as three,

@@ -29,7 +29,7 @@ from workers.sidecar.wire import Share
 
 BASE_BYTES = 64 << 20
 PIECE_BYTES = 1 << 20
-WAIT_SHARE = 0.25  # Of the deadline: a request between workers waits so long for the reply, and is then repeated.
+WAIT_SHARE = 0.25  # A request between workers waits this share of the deadline for its reply, and is then repeated.
 KEPT_DEADLINES = 3  # A ticket that nobody has asked about for so long is forgotten.
 UNREACHED = "cannot be reached"  # In the error for a request that was not sent to the other node.
 FORGOTTEN = "TRYAGAIN the worker that ran the query has restarted: try again"
@@ -44,7 +44,7 @@ class Ticket:
     """The Work of another worker."""
 
     asked_at: float
-    pieces: list[bytes] = field(default_factory=list)  # Of the request.
+    pieces: list[bytes] = field(default_factory=list)  # Together they are the request.
     task: asyncio.Task[bytes | Refused] | None = None
     sent: int = 0  # Bytes of the reply.
 

@@ -24,7 +24,7 @@ class Spread(_Request, frozen=True):
 
     run: int  # The receiver keeps the parts' edges under this number.
     subgraph: Subgraph
-    ranks: bytes  # Of the parts' nodes, in the order of their ids.
+    ranks: bytes  # One for each of the parts' nodes, in the order of their ids.
 
 
 class Release(_Request, frozen=True):

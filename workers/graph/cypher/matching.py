@@ -38,7 +38,7 @@ class _Equality(NamedTuple):
 
 class _Start(NamedTuple):
     cost: tuple[int, ...]
-    position: int  # Of the node, or of the edge and the node on its left.
+    position: int  # It names the node, or the edge and the node on its left.
     at_edge: bool = False
     equality: _Equality | None = None
     found_in: Index | None = None

@@ -8,7 +8,7 @@ from workers.graph.cypher.lexer import Kind
 from workers.graph.cypher.syntax import Assignment, Clause, Expression
 from workers.graph.model import EntityKind, GraphError, IndexKind
 
-HEIGHT_MAX = 200  # Of the tree, to which each operator of `a + b + c` or `a.b.c` adds a level without any nesting.
+HEIGHT_MAX = 200  # Each operator of `a + b + c` or `a.b.c` adds a level to the tree without any nesting.
 
 
 def parse(text: str) -> syntax.Union:

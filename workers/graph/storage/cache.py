@@ -38,7 +38,7 @@ class Cache:
         self.old: dict[Cell, Any] = {}
         self.changed_at: dict[Cell, int] = {}  # Complete for all versions after that of the oldest reader.
         self.readers = Counter[int]()  # By version.
-        self.entries: dict[int, journal.Entry] = {}  # Of the journal, by version, for readers behind a part's stamp.
+        self.entries: dict[int, journal.Entry] = {}  # The journal by version, for readers behind a part's stamp.
         self._prune_above = CHANGES_KEPT_MIN
 
     def advance(self, version: int, changed: Collection[Cell]) -> None:
