@@ -23,7 +23,7 @@ class Extra(NamedTuple):
 SHAPES = Extra("shapes", "search", ("shapely",))
 SQL = Extra("sql", "SQL", ("duckdb", "numpy", "pyarrow", "sqlglot"))
 STORAGE = Extra("storage", "object storage", ("obstore",))
-GRAPH = Extra("graph", "Cypher", ("numpy", "re2", "scipy"))
+GRAPH = Extra("graph", "Cypher", ("hiredis", "numpy", "re2", "scipy"))
 ARRAYS = Extra("arrays", "the array engine", ("zarr", "hilbertcurve", "numcodecs", "numpy"))
 EXTRAS = (GRAPH, SHAPES, SQL, STORAGE, ARRAYS)
 

@@ -8,7 +8,9 @@ from __future__ import annotations
 import socket
 import time
 from collections.abc import Callable, Sequence
-from typing import Any, BinaryIO
+from typing import Any
+
+import hiredis
 
 from workers.graph.storage.layout import Command
 from workers.graph.storage.store import Outcome, StoreError
@@ -21,54 +23,6 @@ SILENCE = 10  # The worker has answered nothing for this many deadlines: the con
 BUFFER_BYTES = 1 << 16
 
 
-def pack(commands: Sequence[Command]) -> bytes:
-    pieces: list[bytes] = []
-    for command in commands:
-        words = [b"%d" % word if type(word) is int else word for word in command]
-        pieces.append(b"*%d\r\n" % len(words))
-        pieces += [b"$%d\r\n%b\r\n" % (len(word), word) for word in words]
-    return b"".join(pieces)
-
-
-def read_reply(stream: BinaryIO) -> Any:
-    """One RESP2 reply. An error is returned as a StoreError. Raises OSError."""
-    return _rest_of_reply(stream, stream.readline())
-
-
-def _rest_of_reply(stream: BinaryIO, line: bytes) -> Any:
-    if not line.endswith(b"\r\n"):
-        raise ConnectionError
-    kind, text = line[:1], line[1:-2]
-    if kind == b"+":
-        return text
-    if kind == b"-":
-        return StoreError(text.decode(errors="replace"))
-    number = int(text)
-    if kind == b":":
-        return number
-    if number < 0:
-        return None
-    if kind == b"$":
-        return _bulk(stream, number)
-    items: list[Any] = []
-    for _ in range(number):
-        line = stream.readline()
-        if line == b"$-1\r\n":
-            items.append(None)
-        elif line[:1] == b"$" and line[-1:] == b"\n":
-            items.append(_bulk(stream, int(line[1:])))
-        else:
-            items.append(_rest_of_reply(stream, line))
-    return items
-
-
-def _bulk(stream: BinaryIO, size: int) -> bytes:
-    data = stream.read(size)
-    if stream.read(2) != b"\r\n":
-        raise ConnectionError
-    return data
-
-
 def _first_error(replies: Sequence[Any]) -> StoreError | None:
     return next((reply for reply in replies if type(reply) is StoreError), None)
 
@@ -76,7 +30,7 @@ def _first_error(replies: Sequence[Any]) -> StoreError | None:
 class Connection:
     def __init__(self, connect: Callable[[], socket.socket], deadline_ms: int) -> None:
         self._connect, self._deadline_s = connect, deadline_ms / 1000
-        self._open: tuple[socket.socket, BinaryIO] | None = None
+        self._open: tuple[socket.socket, hiredis.Reader] | None = None
         self._watching = False
 
     def _exchange(self, commands: Sequence[Command]) -> list[Any]:
@@ -87,11 +41,18 @@ class Connection:
             seconds = max(1, int(SILENCE * self._deadline_s)).to_bytes(16, "little")
             opened.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, seconds)
             opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, seconds)
-            self._open = opened, open(opened.fileno(), "rb", BUFFER_BYTES, closefd=False)  # noqa: SIM115
-        connection, stream = self._open
+            self._open = opened, hiredis.Reader(replyError=StoreError)
+        connection, reader = self._open
         try:
-            connection.sendall(pack(commands))
-            return [read_reply(stream) for _ in commands]
+            connection.sendall(b"".join(map(hiredis.pack_command, commands)))
+            replies: list[Any] = []
+            while len(replies) < len(commands):
+                if not (received := connection.recv(BUFFER_BYTES)):
+                    raise ConnectionError
+                reader.feed(received)
+                while (reply := reader.gets()) is not False:
+                    replies.append(reply)
+            return replies
         except BaseException:
             self._open, self._watching = None, False
             connection.close()
