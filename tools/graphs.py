@@ -48,6 +48,8 @@ AUDIT = """
     OPTIONAL MATCH (c:Client {id: $client})
     RETURN accounts, total, duplicates, outgoing - incoming, rounds, coalesce(c.writes, 0)"""
 EXPECTED = [ACCOUNTS, ACCOUNTS * BALANCE, 0, 0, 1]
+# No edge joins two items, so each has the same rank. The parts are read by several processes, whichever of them die.
+RANKS = f"CALL algo.pageRank('Item', null) YIELD score RETURN count(*), sum(toInteger(round(score * {NODES})))"
 
 
 class Writer:
@@ -124,6 +126,9 @@ class Graphs(ClientThreads):
         while not self._stopping.is_set():
             try:
                 with Connection(writer.rng.choice(self._ports), REPLY_S) as link:
+                    if self._succeeded("algorithms", reply := link.call("GRAPH.RO_QUERY", GRAPH, RANKS)):
+                        assert isinstance(reply, list)
+                        self.strange += [f"PageRank gives {reply[1]}"] * (reply[1] != [[NODES, NODES]])
                     for _ in range(10):  # Then it turns to another node.
                         self._succeeded(*writer.write(link))
                         if self._succeeded("audits", reply := writer.read(link)):

@@ -42,6 +42,22 @@ def test_page_rank_and_components(label, kind, deaths):
     assert dict(found) == {node: min(nodes) for nodes in nx.weakly_connected_components(model) for node in nodes}
 
 
+@pytest.mark.parametrize(
+    "rest",
+    [
+        "RETURN id(node) ORDER BY score DESC SKIP 1 LIMIT 5",
+        "WHERE id(node) % 2 = 0 WITH node, score ORDER BY score DESC LIMIT 5 RETURN id(node)",
+        "RETURN id(node) ORDER BY score LIMIT 5",
+        "RETURN id(node) AS score ORDER BY score DESC LIMIT 5",
+        "RETURN score, count(*) ORDER BY score DESC",
+    ],
+)
+def test_ranks_are_sorted_only_if_the_query_wants_another_order(rest):
+    graph, _ = random_graph(random.Random(run_seed()), nodes=30, edges=60)
+    call = "CALL algo.pageRank(null, null) YIELD node, score"
+    assert graph(f"{call} {rest}") == graph(f"{call} WITH node, score {rest}")
+
+
 def test_algorithms_on_nothing():
     graph = Session()
     assert graph("CALL algo.pageRank(null, null)") == graph("CALL algo.WCC()") == []

@@ -80,7 +80,7 @@ class Graph(Protocol):
         """The edges from the first node of each pair to the second. Reads the shorter of the two lists."""
 
     def edge_arrays(self, nodes: Ids, types: Collection[str]) -> tuple[Ids, Ids]:
-        """Sources and targets of all edges that leave these nodes, for algorithms. Bypasses the cache."""
+        """Sources and targets of all edges that leave these nodes, in the order of the nodes. Bypasses the cache."""
 
     # Indexes.
 

@@ -74,8 +74,11 @@ def _load_nodes(graph: StoredGraph, table: _Table, check_deadline: Callable[[], 
     if table.has_rows() and not table.keys:
         raise ValueError("rows without columns")
     while table.has_rows():
-        if graph.create_node(labels, table.properties()) % ROWS_AT_ONCE == 0:
-            check_deadline()
+        check_deadline()
+        rows = list[dict[str, Value]]()
+        while table.has_rows() and len(rows) < ROWS_AT_ONCE:
+            rows.append(table.properties())
+        graph.create_nodes(labels, rows)
 
 
 def _load_edges(graph: StoredGraph, table: _Table) -> None:

@@ -22,18 +22,21 @@ TOLERANCE = 1e-6  # PageRank ends when all ranks together change by less than th
 NODES_PER_READ = 8 * PART_NODES
 
 Ranks = NDArray[np.float64]
-Pairs = tuple[Ids, NDArray[Any]]  # Nodes, and a number of 8 bytes for each.
+Mask = NDArray[np.bool_]  # For each id, whether the node is meant.
+Pairs = tuple[Mask, NDArray[Any]]  # Nodes, and a number of 8 bytes for each.
 
 
 def pack_pairs(pairs: Pairs) -> bytes:
-    return pairs[0].astype("<i8").tobytes() + pairs[1].tobytes()
+    return pairs[1].tobytes() + np.packbits(pairs[0]).tobytes()
 
 
-def _unpack_pairs(reply: bytes, kind: str) -> Pairs:
-    return np.frombuffer(reply, "<i8", len(reply) // 16), np.frombuffer(reply, kind, offset=len(reply) // 2)
+def _unpack_pairs(reply: bytes, ids: int, kind: str) -> Pairs:
+    start = len(reply) - (ids + 7) // 8
+    mask = np.unpackbits(np.frombuffer(reply, np.uint8, offset=start), count=ids).view(bool)
+    return mask, np.frombuffer(reply, kind, start // 8)
 
 
-def _nodes_of(graph: Graph, subgraph: Subgraph) -> NDArray[np.bool_]:
+def _nodes_of(graph: Graph, subgraph: Subgraph) -> Mask:
     """Whether each id is a node of the subgraph."""
     inside = np.zeros(graph.node_id_limit(), bool)
     parts = range(-(-len(inside) // PART_NODES))
@@ -68,34 +71,34 @@ class EdgeShare:
         for start in range(0, len(self.nodes), NODES_PER_READ):
             check()
             source, target = graph.edge_arrays(self.nodes[start : start + NODES_PER_READ], subgraph.types)
-            sources.append(source[inside[target]])
-            targets.append(target[inside[target]])
+            kept = inside[target]
+            sources.append(source if kept.all() else source[kept])
+            targets.append(target if kept.all() else target[kept])
         # The share numbers the nodes that it touches from 0, so that a step costs no more than the share is large.
-        source, target = np.concatenate(sources), np.concatenate(targets)
-        touched = np.zeros(len(inside), bool)
-        touched[self.nodes] = touched[target] = True
-        numbers = np.cumsum(touched) - 1
-        self._touched = np.flatnonzero(touched)
-        self._own, self._sources, self._targets = numbers[self.nodes], numbers[source], numbers[target]
-        self._degrees = np.maximum(np.bincount(self._sources, minlength=len(self._touched)), 1)
+        target = np.concatenate(targets)
+        self._touched = np.zeros(len(inside), bool)
+        self._touched[self.nodes] = self._touched[target] = True
+        numbers = np.cumsum(self._touched) - 1
+        self._count = np.count_nonzero(self._touched)
+        self._own, self._targets = numbers[self.nodes], numbers[target]  # The edges are in the order of their sources.
+        self._degrees = np.bincount(np.concatenate(sources), minlength=len(inside))[self.nodes]
 
     def spread(self, ranks: Ranks) -> Pairs:
         """Divides each node's rank among its edges, and returns the sums by target."""
-        shares = np.zeros(len(self._touched))
-        shares[self._own] = ranks
-        shares /= self._degrees
-        return self._touched, np.bincount(self._targets, shares[self._sources], len(self._touched)).astype("<f8")
+        flows = np.repeat(ranks / np.maximum(self._degrees, 1), self._degrees)
+        return self._touched, np.bincount(self._targets, flows, self._count).astype("<f8", copy=False)
 
     def connect(self) -> Pairs:
-        if not len(self._touched):
-            return self._touched, self._touched
-        least = _least_joined(len(self._touched), self._sources, self._targets)
-        return self._touched, self._touched[least].astype("<i8")
+        ids = np.flatnonzero(self._touched).astype("<i8")
+        if not self._count:
+            return self._touched, ids
+        return self._touched, ids[_least_joined(len(ids), np.repeat(self._own, self._degrees), self._targets)]
 
 
 def page_rank(graph: Graph, host: Host, subgraph: Subgraph) -> tuple[Ids, Ranks]:
     """Returns the nodes and their ranks, which add up to 1. Parallel edges count as often as they occur."""
-    nodes = np.flatnonzero(_nodes_of(graph, subgraph))
+    inside = _nodes_of(graph, subgraph)
+    nodes = np.flatnonzero(inside)
     if not len(nodes):
         return nodes, np.zeros(0)
     supersteps, run = Supersteps(host, np.unique(nodes >> PART_BITS).tolist()), int(host.random() * (1 << 53))
@@ -117,10 +120,11 @@ def page_rank(graph: Graph, host: Host, subgraph: Subgraph) -> tuple[Ids, Ranks]
     change = 1.0
     while change >= TOLERANCE:
         following = np.zeros_like(ranks)
-        for targets, sums in supersteps.step(request, lambda reply: _unpack_pairs(reply, "<f8"), local):
-            following[targets] += DAMPING * sums
+        for targets, sums in supersteps.step(request, lambda reply: _unpack_pairs(reply, len(inside), "<f8"), local):
+            following[targets] += sums
+        following *= DAMPING
         # What did not flow along an edge, because of damping or because a node has none, goes to all nodes alike.
-        following[nodes] += (1 - following.sum()) / len(nodes)
+        following += inside * ((1 - following.sum()) / len(nodes))
         change, ranks = np.abs(following - ranks).sum(), following
     supersteps.notify(lambda share: encode(Release(share, run)))
     return nodes, ranks[nodes]
@@ -133,8 +137,9 @@ def components(graph: Graph, host: Host, subgraph: Subgraph) -> tuple[Ids, Ids]:
         return nodes, nodes
     answers = Supersteps(host, np.unique(nodes >> PART_BITS).tolist()).step(
         lambda share: encode(Connect(share, subgraph)),
-        lambda reply: _unpack_pairs(reply, "<i8"),
+        lambda reply: _unpack_pairs(reply, graph.node_id_limit(), "<i8"),
         lambda share: EdgeShare(graph, subgraph, share, host.check_deadline).connect(),
     )
-    touched, joined = (np.concatenate(column) for column in zip(*answers, strict=True))
+    touched = np.concatenate([np.flatnonzero(mask) for mask, _ in answers])
+    joined = np.concatenate([least for _, least in answers])
     return nodes, _least_joined(graph.node_id_limit(), touched, joined)[nodes]

@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from workers.graph.cypher import grouping, scans, syntax, updates, values
 from workers.graph.cypher.compiler import Compiler, check_arity
 from workers.graph.cypher.evaluators import tuples
 from workers.graph.cypher.matching import MatchPlanner
 from workers.graph.cypher.procedures import PROCEDURES
-from workers.graph.cypher.projection import plan_projection
+from workers.graph.cypher.projection import aggregate_calls, plan_projection
 from workers.graph.cypher.runtime import Batch, Batches, Context, Operator, Row, batched, gather, run_plan
 from workers.graph.cypher.scope import UNKNOWN, Scope, Static
 from workers.graph.cypher.summaries import Summarizer, plan_summary
@@ -37,6 +39,7 @@ def writes(tree: syntax.Tree) -> bool:
 
 def plan_query(text: str, query: syntax.Union, indexes: Sequence[Index]) -> Plan:
     planner = _Planner(indexes)
+    query = replace(query, branches=tuple(map(_without_needless_sort, query.branches)))
     summary = None
     if len(query.branches) == 1 and not planner.starts_without_scan(query.branches[0][0]):
         summary = plan_summary(planner, text, query.branches[0])
@@ -46,6 +49,24 @@ def plan_query(text: str, query: syntax.Union, indexes: Sequence[Index]) -> Plan
     summarizer, first, scope = summary
     operators, scope = planner.clauses(query.branches[0][2:], scope)
     return Plan(first + operators, list(_columns(query.branches[0], scope)), planner.parameters, summarizer)
+
+
+def _without_needless_sort(clauses: tuple[Clause, ...]) -> tuple[Clause, ...]:
+    """A query that begins with a procedure needs no sort into the order that the procedure's rows have."""
+    if len(clauses) < 2:
+        return clauses
+    call, projection, *rest = clauses
+    if not isinstance(call, syntax.ProcedureCall) or not isinstance(projection, syntax.Projection):
+        return clauses
+    procedure = PROCEDURES.get(call.name.lower())
+    if procedure is None or projection.distinct or any(aggregate_calls(projection)):
+        return clauses
+    for output, name in _yields(call):
+        key = syntax.Variable(name)
+        redefined = any(item == name and tree != key for item, tree in projection.items)
+        if output == procedure.descending and projection.order == ((key, True),) and not redefined:
+            return call, replace(projection, order=()), *rest
+    return clauses
 
 
 def _columns(clauses: Sequence[Clause], scope: Scope) -> Columns:

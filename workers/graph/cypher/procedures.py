@@ -13,7 +13,7 @@ from workers.graph.algorithms.shortest_paths import breadth_first
 from workers.graph.algorithms.steps import Steps
 from workers.graph.algorithms.weighted_paths import PathRequest, cheapest_paths
 from workers.graph.cypher import values
-from workers.graph.cypher.runtime import Context
+from workers.graph.cypher.runtime import BATCH_ROWS, Context
 from workers.graph.cypher.syntax import UNBOUNDED
 from workers.graph.cypher.traversal import make_path
 from workers.graph.cypher.values import NUMBER, Types
@@ -34,6 +34,7 @@ class Procedure(NamedTuple):
     optional: int = 0  # How many of the last arguments may be left out.
     variadic: bool = False  # The last argument may be repeated.
     writes: bool = False
+    descending: str = ""  # The output by which the rows are sorted, the greatest first.
 
 
 def _options(given: Mapping[str, Value] | None, allowed: Mapping[str, Types]) -> dict[str, Value]:
@@ -130,7 +131,9 @@ def _listed(name: str | None) -> tuple[str, ...]:
 def _page_rank(context: Context, label: str | None = None, type_name: str | None = None) -> Rows:
     nodes, ranks = whole_graph.page_rank(context.graph, context.host, Subgraph(_listed(label), _listed(type_name)))
     order = (-ranks).argsort(kind="stable")
-    return zip(map(Node, nodes[order].tolist()), ranks[order].tolist(), strict=True)
+    for start in range(0, len(order), BATCH_ROWS):  # Most queries want only the first rows.
+        some = order[start : start + BATCH_ROWS]
+        yield from zip(map(Node, nodes[some].tolist()), ranks[some].tolist(), strict=True)
 
 
 def _components(context: Context, given: Mapping[str, Value] | None = None) -> Rows:
@@ -201,7 +204,14 @@ PROCEDURES: dict[str, Procedure] = {
         Procedure("db.idx.fulltext.drop", _drop_text_index, (_TEXT,), {}, writes=True),
         *_searches(EntityKind.NODE, "Nodes", {"node": Node, "score": float}),
         *_searches(EntityKind.EDGE, "Relationships", {"relationship": Edge, "score": float}),
-        Procedure("algo.pageRank", _page_rank, (_OPTIONAL_TEXT,) * 2, {"node": Node, "score": float}, optional=2),
+        Procedure(
+            "algo.pageRank",
+            _page_rank,
+            (_OPTIONAL_TEXT,) * 2,
+            {"node": Node, "score": float},
+            optional=2,
+            descending="score",
+        ),
         Procedure("algo.WCC", _components, ((dict, NoneType),), {"node": Node, "componentId": int}, optional=1),
         Procedure(
             "algo.BFS", _breadth_first, ((Node, NoneType), (int,), _OPTIONAL_TEXT), {"nodes": list, "edges": list}

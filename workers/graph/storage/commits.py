@@ -8,7 +8,7 @@ the two versions apart puts the former values back.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -47,10 +47,7 @@ class Environment(Protocol):
         """16 random hexadecimal digits."""
 
 
-class Change(NamedTuple):
-    cell: Cell
-    former: bytes | None
-    value: bytes | None
+Change = tuple[Cell, bytes | None, bytes | None]  # With the former bytes, and the new ones.
 
 
 def _slices(changes: Sequence[Change]) -> Iterator[Sequence[Change]]:
@@ -60,12 +57,13 @@ def _slices(changes: Sequence[Change]) -> Iterator[Sequence[Change]]:
         yield changes
         return
     some, total = list[Change](), 0
-    for change, size in sorted(zip(changes, sizes, strict=True), key=lambda pair: pair[0].cell[1:9]):
+    owners = [change[0][1:9] for change in changes]
+    for at in sorted(range(len(changes)), key=owners.__getitem__):
         if total > COMMIT_BYTES:
             yield some
             some, total = [], 0
-        some.append(change)
-        total += size
+        some.append(changes[at])
+        total += sizes[at]
     yield some
 
 
@@ -99,7 +97,7 @@ class Commits:
         for version in staged:
             (entry,) = journal.read(self._store, self.keys, version, version)
             formers = (journal.decode_formers(cells).items() for cells in entry.parts.values())
-            if changes := [Change(cell, None, raw) for some in formers for cell, raw in some]:
+            if changes := [(cell, None, raw) for some in formers for cell, raw in some]:
                 self._commit(changes, None, journaled=False)
         if staged:
             self._finish(replace(self._next(), visible=self.anchor.version + 1), [], {})
@@ -116,10 +114,10 @@ class Commits:
         anchor = self._next()
         by_part: dict[int, list[Change]] = {0: []} if anchor.version == 1 else {}
         for change in changes:
-            by_part.setdefault(layout.part_of(change.cell), []).append(change)
+            by_part.setdefault(layout.part_of(change[0]), []).append(change)
         commands = [command for part, some in by_part.items() for command in self._writes(part, some, anchor.version)]
         parts = max(anchor.parts, max(by_part, default=0) + 1)
-        documents = anchor.documents or any(change.cell[:1] == layout.DOCUMENT for change in changes)
+        documents = anchor.documents or layout.DOCUMENT[0] in {change[0][0] for change in changes}
         if (parts, documents) != (anchor.parts, anchor.documents):
             anchor = replace(anchor, parts=parts, documents=documents)
             registration = layout.encode(Registration(self.keys.name, parts, documents))

@@ -46,6 +46,16 @@ def part_of(cell: Cell) -> int:
     return owner >> PART_BITS
 
 
+def by_part(cells: list[Cell]) -> dict[int, list[Cell]]:
+    least, greatest = min(cells), max(cells)
+    if least[0] == greatest[0] and part_of(least) == part_of(greatest):  # As in a scan.
+        return {part_of(least): cells}
+    found: dict[int, list[Cell]] = {}
+    for cell in cells:
+        found.setdefault(part_of(cell), []).append(cell)
+    return found
+
+
 def label_cell(part: int, label: int) -> Cell:
     return _LABEL.pack(LABEL, part << PART_BITS, label)
 

@@ -6,7 +6,7 @@ Lists of edges, postings and label bitmaps stay bytes. Invariant: a decoded valu
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Sequence
 from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
@@ -110,9 +110,12 @@ def encode(cell: Cell, value: Any) -> bytes | None:
     return encoder(value) if encoder and value is not None else value
 
 
-def decode(cell: Cell, raw: bytes | None) -> Any:
-    decoder = _DECODERS.get(cell[0])
-    return decoder(raw) if decoder and raw is not None else raw
+def decode_many(cells: Sequence[Cell], raws: Sequence[bytes | None]) -> list[Any]:
+    decoders = _DECODERS
+    return [
+        decoders[cell[0]](raw) if cell[0] in decoders and raw is not None else raw
+        for cell, raw in zip(cells, raws, strict=True)
+    ]
 
 
 def weight(value: Any) -> int:

@@ -6,7 +6,7 @@ the former values from the journal. So it never waits for a writer, and never st
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from typing import Any, Self, TypeVar
 
 from workers.graph.model import GraphError
@@ -25,6 +25,14 @@ T = TypeVar("T")
 class DeletedError(GraphError):
     def __init__(self) -> None:
         super().__init__("TRYAGAIN the graph was deleted while the query ran")
+
+
+def _merged(found: list[Any], rest: list[Any]) -> list[Any]:
+    """Fills the absent values with the others, in their order."""
+    if len(rest) == len(found):
+        return rest
+    others = iter(rest)
+    return [next(others) if value is ABSENT else value for value in found]
 
 
 class View:
@@ -54,11 +62,12 @@ class View:
         missing = [cell for cell, value in zip(cells, found, strict=True) if value is ABSENT]
         if not missing:
             return found
-        loaded = dict(zip(missing, self._cached(self.cache.old, missing), strict=True))
-        loaded.update(self._fetch([cell for cell, value in loaded.items() if value is ABSENT]))
+        older = self._cached(self.cache.old, missing)
+        unknown = [cell for cell, value in zip(missing, older, strict=True) if value is ABSENT]
+        loaded = _merged(older, self._fetch(unknown))
         if keep:
-            self._outdated.update(self._caches.fill(self.cache, self.version, loaded))
-        return [loaded[cell] if value is ABSENT else value for cell, value in zip(cells, found, strict=True)]
+            self._outdated.update(self._caches.fill(self.cache, self.version, dict(zip(missing, loaded, strict=True))))
+        return _merged(found, loaded)
 
     def derived(self, part: int, name: Hashable, build: Callable[[], tuple[T, int]]) -> T:
         cell = layout.derived_cell(part)
@@ -85,16 +94,19 @@ class View:
         pairs = zip(cells, found, strict=True)
         return [outdated(cell, ABSENT) if changed_at(cell, 0) > version else value for cell, value in pairs]
 
-    def _fetch(self, cells: list[Cell]) -> Iterable[tuple[Cell, Any]]:
-        decode = values.decode
-        for start in range(0, len(cells), CELLS_AT_ONCE):
-            for cell, raw in self._read(cells[start : start + CELLS_AT_ONCE]):
-                yield cell, decode(cell, raw)
+    def _fetch(self, cells: list[Cell]) -> list[Any]:
+        """Reads each cell once, however many rows need it."""
+        distinct, raws = list(dict.fromkeys(cells)), list[bytes | None]()
+        for start in range(0, len(distinct), CELLS_AT_ONCE):
+            raws += self._read(distinct[start : start + CELLS_AT_ONCE])
+        found = values.decode_many(distinct, raws)
+        if len(distinct) == len(cells):
+            return found
+        by_cell = dict(zip(distinct, found, strict=True))
+        return [by_cell[cell] for cell in cells]
 
-    def _read(self, cells: list[Cell]) -> list[tuple[Cell, bytes | None]]:
-        by_part: dict[int, list[Cell]] = {}
-        for cell in cells:
-            by_part.setdefault(layout.part_of(cell), []).append(cell)
+    def _read(self, cells: list[Cell]) -> list[bytes | None]:
+        by_part = layout.by_part(cells)
         commands = [(b"HMGET", self.keys.part(part), layout.STAMP, *some) for part, some in by_part.items()]
         try:
             replies = self.store.ask(commands)
@@ -104,12 +116,14 @@ class View:
             return self._read(cells[: len(cells) // 2]) + self._read(cells[len(cells) // 2 :])  # Too long a reply.
         if unstamped := [part for part, reply in zip(by_part, replies, strict=True) if reply[0] is None]:
             self._confirm_empty(unstamped)
-        found: list[tuple[Cell, bytes | None]] = []
+        found: dict[Cell, bytes | None] = {}
         for (part, some), (stamp, *raws) in zip(by_part.items(), replies, strict=True):
             if stamp is not None and int(stamp) > self.version:
                 raws = list(map(self._former(part, int(stamp)).get, some, raws))
-            found += zip(some, raws, strict=True)
-        return found
+            if len(some) == len(cells):
+                return raws
+            found.update(zip(some, raws, strict=True))
+        return [found[cell] for cell in cells]
 
     def _confirm_empty(self, parts: list[int]) -> None:
         """A part without a stamp was never written, unless it was swept or flushed."""

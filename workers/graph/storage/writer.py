@@ -122,10 +122,11 @@ class _Batch:
 
     def _encoded(self) -> list[Change]:
         now, encode = self._changes.values, values.encode
-        changes = (
-            Change(cell, encode(cell, old), encode(cell, now[cell])) for cell, old in self._changes.formers.items()
-        )
-        return [change for change in changes if change.former != change.value]
+        changes = [
+            (cell, None if old is None else encode(cell, old), encode(cell, now[cell]))
+            for cell, old in self._changes.formers.items()
+        ]
+        return [change for change in changes if change[1] != change[2]]
 
     def _stage(self) -> None:
         """Stores the changes so far without making them visible, and goes on from there."""

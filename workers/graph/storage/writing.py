@@ -132,11 +132,13 @@ class Writing(Reading):
             elif (cell in before) != (cell in after):
                 self._postings.note(cell, id_, word if cell in after else None)
 
-    def _mark(self, node: int, label: int, present: bool) -> None:
+    def _mark(self, node: int, label: int, present: bool, count: int = 1) -> None:
+        """Sets or clears the label's bits of `count` nodes from this one on, which lie in one part."""
         cell = layout.label_cell(node >> PART_BITS, label)
         former = self._changes.get(cell)
-        bits, at = bytearray(former or EMPTY_BITMAP), node % PART_NODES
-        bits[at >> 3] = bits[at >> 3] | 1 << (at & 7) if present else bits[at >> 3] & ~(1 << (at & 7))
+        bits = bytearray(former or EMPTY_BITMAP)
+        for at in range(node % PART_NODES, node % PART_NODES + count):
+            bits[at >> 3] = bits[at >> 3] | 1 << (at & 7) if present else bits[at >> 3] & ~(1 << (at & 7))
         self._changes.replace(cell, former, bytes(bits) if present or bits != EMPTY_BITMAP else None)
 
     # ---- what queries call ----
@@ -149,20 +151,26 @@ class Writing(Reading):
             self.contents(distinct)
 
     def create_node(self, labels: Sequence[str], properties: Mapping[str, Value]) -> Node:
-        node, known_labels = Node(self._counters.next_node), len(self.schema.labels)
-        self._counters.next_node += 1
-        self._counters.nodes += 1
-        if node % PART_NODES == 0:  # The part gets a stamp, even if this node is deleted before the commit.
-            self._changes.replace(cell_of(layout.MARK, node), None, b"")
-        for kind in (NODE, OUT, IN):
-            self._changes.assume_absent(cell_of(kind, node))
+        return self.create_nodes(labels, [properties])
+
+    def create_nodes(self, labels: Sequence[str], rows: Sequence[Mapping[str, Value]]) -> Node:
+        """Creates a node with these labels for each row of properties, and returns the first. Ids are consecutive."""
+        first, known_labels = self._counters.next_node, len(self.schema.labels)
+        end = self._counters.next_node = first + len(rows)
+        self._counters.nodes += len(rows)
         numbers = tuple([self._number("labels", label) for label in dict.fromkeys(labels)])
-        self._change(node, numbers, properties, replace=False)
-        for label in (ALL_NODES, *numbers):
-            self._mark(node, label, True)
-        self.statistics.nodes_created += 1
+        for node, properties in zip(map(Node, range(first, end)), rows, strict=True):
+            if node % PART_NODES == 0:  # The part gets a stamp, even if this node is deleted before the commit.
+                self._changes.replace(cell_of(layout.MARK, node), None, b"")
+            for kind in (NODE, OUT, IN):
+                self._changes.assume_absent(cell_of(kind, node))
+            self._change(node, numbers, properties, replace=False)
+        for start in (first, *range((first // PART_NODES + 1) * PART_NODES, end, PART_NODES)):
+            for label in (ALL_NODES, *numbers):
+                self._mark(start, label, True, min(end - start, PART_NODES - start % PART_NODES))
+        self.statistics.nodes_created += len(rows)
         self.statistics.labels_added += len(self.schema.labels) - known_labels
-        return node
+        return Node(first)
 
     def _new_edge(self, type_number: int, source: int, target: int, properties: Mapping[str, Value]) -> Edge:
         """Allocates an edge and stores its properties, but leaves the lists of its ends to the caller."""
