@@ -220,18 +220,25 @@
       const [title, workers] = shown[at].children;
       say(title.firstChild, node.number ? `Node ${node.number}${node.here ? " (this)" : ""}` : "This node");
       say(title.lastChild, about(node, now));
-      const blocks = children(workers, now.workers.length, () => made("div", "worker", made("small"), made("div", "cells")));
-      now.workers.forEach((worker, number) => {
-        const holds = (replica) => node.here || !node.report || node.report.replicas.some((one) => one.group === replica.group);
-        const replicas = now.replicas.filter((replica) => replica.worker === worker.worker && holds(replica));
+      const held = replicasOf(node, now);
+      const blocks = children(workers, held.length, () => made("div", "worker", made("small"), made("div", "cells")));
+      held.forEach((replicas, worker) => {
         const rate = sum(replicas, (replica) => busy(replica, node, now));
-        say(blocks[number].firstChild, `worker ${worker.worker} · ${count(rate)}/s`);
-        cells(blocks[number].lastChild, replicas, node, now);
+        say(blocks[worker].firstChild, `worker ${worker} · ${count(rate)}/s`);
+        cells(blocks[worker].lastChild, replicas, node, now);
       });
     });
-    const picked = chosen && now.replicas.find((replica) => replica.group === chosen.group);
     const node = chosen && nodes.find((one) => one.number === chosen.node);
-    if (picked && node) say(byId("picked"), details(picked, node, now));
+    const picked = node && replicasOf(node, now).flat().find((replica) => replica.group === chosen.group);
+    if (picked) say(byId("picked"), details(picked, node, now));
+  }
+
+  // The node's replicas, by worker. The rates of another node are known only for groups that this node has too.
+  function replicasOf(node, now) {
+    if (node.here) return now.workers.map(({ worker }) => now.replicas.filter((replica) => replica.worker === worker));
+    const find = (replicas, group) => replicas?.find((replica) => replica.group === group);
+    const known = (group) => ({ term: 0, commit: 0, ...find(now.replicas, group), ...find(node.report?.replicas, group) });
+    return node.worker_groups.map((groups, worker) => groups.map((group) => ({ ...known(group), group, worker })));
   }
 
   function about(node, now) {

@@ -7,6 +7,7 @@ no secrets: it may be pasted into a bug report.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
@@ -20,7 +21,8 @@ from nodedb_node.admin.loops import LoopMetrics
 from nodedb_node.admin.readiness import Check, readiness
 from nodedb_node.ids import NodeId
 from nodedb_node.membership import levels
-from nodedb_node.membership.cluster import node_of
+from nodedb_node.membership.cluster import Cluster, node_of
+from nodedb_node.membership.placement import holders
 from nodedb_node.membership.swim.messages import State as Liveness
 from nodedb_node.mirror.state import ArchiveStatus, MirrorStatus
 from nodedb_node.multiraft.messages import REASON_TEXT, Reason
@@ -186,6 +188,7 @@ class Node(Struct, frozen=True, kw_only=True):
     indirect: bool = False
     workers: int = 0  # 0: the node that tells this has an older version, and all nodes have as many as it has
     wanted_workers: int = 0  # by `node workers`
+    worker_groups: tuple[tuple[int, ...], ...] = ()  # for each of its workers, the groups of which it has a replica
 
 
 class Job(Struct, frozen=True, kw_only=True):
@@ -390,7 +393,18 @@ def _nodes(now: NodeFacts, own: Report) -> Iterator[Node]:
             indirect=member is not None and member.indirect,
             workers=now.cluster.workers_of(node) if now.cluster else 0,
             wanted_workers=node.wanted_workers,
+            worker_groups=_worker_groups(now.cluster, node.number, report) if now.cluster else (),
         )
+
+
+def _worker_groups(cluster: Cluster, number: int, report: Report | None) -> tuple[tuple[int, ...], ...]:
+    """A node that does not report is shown with the groups that it should have."""
+    runs, bounds = cluster.ranges(), cluster.bounds(cluster.node(number))
+    wanted = (group for group in range(len(runs)) if number in holders(cluster, group))
+    found: list[list[int]] = [[] for _ in bounds]
+    for group in sorted(one.group for one in report.replicas if one.group < len(runs)) if report else wanted:
+        found[bisect_right(bounds, runs[group][0]) - 1].append(group)
+    return tuple(map(tuple, found))
 
 
 def _lane(name: str, board: LaneBoard, now: NodeFacts) -> Lane:
