@@ -358,8 +358,10 @@ class Worker:
             Devices.of(self.boot.config, self.boot.announced).open,
             self.metrics,
         )
-        way = self.members.carrier.way
-        reporter = Reporter(self.log, self.store, self.engine, self.eviction, self.metrics, self.access.send, way)
+        way, send, search = self.members.carrier.way, self.access.send, self.sessions.search
+        reporter = Reporter(
+            self.log, self.store, self.engine, self.eviction, self.metrics, send, way, lambda: search.vectors
+        )
         idle, lost = self.turns.when_idle, self._lost_nodes
         self.reconciler = Reconciler(cluster, self.log, self.groups, idle, lost, self.loop, now_us, reporter)
         self.lane.answers[Type.STATE_HASHES] = self._state_hashes

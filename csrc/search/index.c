@@ -682,3 +682,5 @@ void nd_index_stats_get(const nd_index *x, nd_index_stats *out)
         }
     }
 }
+
+const uint32_t *nd_index_documents_by_vshard(const nd_index *x) { return x->in_vshard; }

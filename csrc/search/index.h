@@ -63,5 +63,6 @@ typedef struct nd_index_stats {
     uint32_t full;        /* it has taken as much as it may: queries would miss what came later */
 } nd_index_stats;
 void nd_index_stats_get(const nd_index *x, nd_index_stats *out);
+const uint32_t *nd_index_documents_by_vshard(const nd_index *x); /* 1024 counts */
 /* cffi:end */
 #endif

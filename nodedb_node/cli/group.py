@@ -121,7 +121,7 @@ def move(
 @command.command("split")
 @click.argument("group", type=int)
 @click.option("--at", type=int, metavar="VSHARD", help="the first vShard of the new group (default: the middle)")
-@click.option("--by", type=click.Choice(["load", "bytes"]), help="split where this is halved")
+@click.option("--by", type=click.Choice(["load", "bytes", "vectors"]), help="split where this is halved")
 @asks_a_node
 def split(group: int, at: int | None, by: str | None, **asked: str | None) -> int:
     """Give the upper vShards of GROUP to a new group while clients keep working. No keys are copied: the new group
@@ -141,7 +141,7 @@ def _halving(of: Asked, group: int, by: str) -> int | None:
     if not 0 <= group < len(found.groups) or len(set(found.groups[group].vshards)) == 1:
         return None
     rows = [row for row in found.vshards if row.group == group]
-    weights = [row.bytes if by == "bytes" else row.commands_per_second for row in rows]
+    weights = [{"load": row.commands_per_second, "bytes": row.bytes, "vectors": row.vectors}[by] for row in rows]
     if len(weights) < 2 or not any(weights):
         raise StartError(Exit.UNAVAILABLE, f"no {by} measured for group {group}: give --at, or neither option")
     return rows[halving(weights)[0]].vshard

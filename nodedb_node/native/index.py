@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from nodedb_node._native import ffi, lib
+from nodedb_node.routing.partition import VSHARDS
 
 PLACES: int = lib.ND_FEED_INDEXES_MAX
 TEXTS_MAX: int = lib.ND_INDEX_TEXTS_MAX
@@ -91,6 +92,10 @@ class Index:
         """An nd_index_stats, which the next call overwrites."""
         lib.nd_index_stats_get(self.handle, self._stats)
         return self._stats
+
+    def documents_by_vshard(self) -> dict[int, int]:
+        counts = ffi.unpack(lib.nd_index_documents_by_vshard(self.handle), VSHARDS)
+        return {vshard: count for vshard, count in enumerate(counts) if count}
 
     def serve(self, vshards: bytes) -> None:
         """Queries are about documents of these vShards, as 1024 bits."""

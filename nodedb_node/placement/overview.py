@@ -60,6 +60,7 @@ class VShardRow(Struct, frozen=True):
     bytes: int
     commands_per_second: int
     cores: float
+    vectors: int = 0
 
 
 class Overview(Struct, frozen=True, kw_only=True):
@@ -132,10 +133,12 @@ def vshard_rows(survey: Survey, idle: bool = True) -> list[VShardRow]:
     for group in survey.groups:
         if group.leader and group.state is not None:
             price = prices.get(group.number, Cost()).lead
-            measured = zip(group.state.bytes, group.state.commands_per_second, strict=True)
-            for vshard, (size, rate) in zip(range(group.first, group.last + 1), measured, strict=False):
+            vectors = group.state.vectors or [0] * len(group.state.bytes)
+            measured = zip(group.state.bytes, group.state.commands_per_second, vectors, strict=True)
+            for vshard, (size, rate, count) in zip(range(group.first, group.last + 1), measured, strict=False):
                 if rate or idle:
-                    rows.append(VShardRow(vshard, group.number, group.leader, size, rate, round(rate * price, 3)))
+                    cores = round(rate * price, 3)
+                    rows.append(VShardRow(vshard, group.number, group.leader, size, rate, cores, count))
     return sorted(rows, key=lambda row: row.vshard)
 
 

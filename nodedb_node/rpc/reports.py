@@ -52,6 +52,7 @@ class GroupState(Struct, frozen=True, kw_only=True, omit_defaults=True):
     refusal: str = ""  # why Raft refuses the next change of members
     bytes: tuple[int, ...] = ()  # by vShard, from the group's first one
     commands_per_second: tuple[int, ...] = ()  # likewise
+    vectors: tuple[int, ...] = ()  # likewise, in search indexes; empty if there are none
 
 
 class WorkerState(Struct, frozen=True, omit_defaults=True):

@@ -60,6 +60,10 @@ def test_nodes_lead_in_proportion_to_their_workers(cluster):
         led[row.leader] += row.vshards[1] + 1 - row.vshards[0]
     assert all(abs(6 * led[node] - 1024 * size) <= 1024 * size / 4 for node, size in enumerate(cluster.sizes, 1)), led
     assert [(node.workers, node.reached) for node in cluster.document(2).nodes] == [(2, 2), (1, 1), (3, 3)]
+    for node in cluster.document(2).nodes:
+        rows = cluster.document(node.number).replicas
+        held = [sorted(row.group for row in rows if row.worker == worker) for worker in range(node.workers)]
+        assert list(map(list, node.worker_groups)) == held
 
 
 def test_redirects_name_the_worker_that_leads(cluster):
@@ -70,6 +74,22 @@ def test_redirects_name_the_worker_that_leads(cluster):
         for key in KEYS:
             reply, port = direct.call("HLEN", key), ports[slot(key.encode())]
             assert reply == 1 if port == cluster.port(2, 10) else str(reply).endswith(f":{port}")
+
+
+def test_a_split_halves_the_indexed_vectors(cluster):
+    settle(cluster)
+    keys = [key for n in range(2000) if 1000 <= slot((key := f"vector{n}").encode()) // 16 < 1004]
+    homes = [slot(key.encode()) // 16 for key in keys]
+    with redis.Redis(port=cluster.port(2)) as one:
+        field = "v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2"
+        one.execute_command(*f"FT.CREATE vectors PREFIX 1 vector SCHEMA {field}".split())
+        for key in keys:
+            one.hset(key, "v", bytes(4))
+        wait_for(lambda: sum(row.vectors for row in cluster.overview(1).vshards) == len(keys), "the counts", WAIT_S)
+        group = next(row.group for row in cluster.overview(1).groups if row.vshards[1] == 1023)
+        first = int(verb(cluster, f"group split {group} --by vectors").split()[4])
+        one.execute_command("FT.DROPINDEX", "vectors", "DD")
+    assert first == min(range(1001, 1004), key=lambda at: abs(2 * sum(home < at for home in homes) - len(keys)))
 
 
 def test_each_subscriber_gets_a_message_once_and_is_counted_once(cluster):

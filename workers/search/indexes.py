@@ -127,6 +127,15 @@ class Indexes:
     def find(self, number: int) -> Held | None:
         return self._by_number.get(number)
 
+    def vectors_by_vshard(self) -> dict[int, int]:
+        """Each document counts once for each vector field of its index."""
+        found: dict[int, int] = {}
+        for held in self._held.values():
+            if fields := sum(field.kind == "VECTOR" for field in held.schema.fields):
+                for vshard, documents in held.index.documents_by_vshard().items():
+                    found[vshard] = found.get(vshard, 0) + fields * documents
+        return found
+
     def refillable(self) -> list[int]:
         """The numbers of full indexes, once deletions have freed a quarter of the memory. Each is returned once."""
         if not self._places.is_full() or 4 * self._places.size() > 3 * self._room():

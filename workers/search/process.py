@@ -32,6 +32,7 @@ from workers.search.scorers import usable
 from workers.search.wire import (
     UNKNOWN,
     Ask,
+    CountVectors,
     Crossed,
     Fetch,
     Find,
@@ -114,6 +115,8 @@ class Process:
                 return self._refill()
             case Rescan(number, done):
                 return self.indexes.rescan(number, done)
+            case CountVectors():
+                return self.indexes.vectors_by_vshard()
             case Ask() as asked:
                 return self._command(asked)
             case Part(question, vshards):

@@ -25,6 +25,7 @@ from workers.search.wire import (
     UNKNOWN,
     Ask,
     AskIndex,
+    CountVectors,
     Crossed,
     Figure,
     LookAtIndex,
@@ -39,7 +40,7 @@ from workers.search.wire import (
 )
 from workers.sidecar.link import Link, Refused
 from workers.sidecar.manager import MOVED, MOVED_S, PASSING, PATIENCE, Host, Program, Sidecar
-from workers.sidecar.metrics import MetricsPoller, row_of, state_of
+from workers.sidecar.metrics import SILENT_S, MetricsPoller, row_of, state_of
 from workers.sidecar.router import Peers
 from workers.sidecar.wire import Share
 
@@ -58,6 +59,7 @@ class Search:
         self.documents = feed.documents
         self.sidecar = Sidecar[Schema](host, feed, INDEXES, self._answer, self._open)
         self.schemas = IndexCatalog()
+        self.vectors: dict[int, int] = {}  # by vShard, as of the last poll
         self._legacy = self.sidecar.level < SEARCH_RULES
         self._poller = MetricsPoller(self.sidecar.spawn, self._rows, show_indexes)
 
@@ -136,7 +138,11 @@ class Search:
         self._poller.copy(metrics, self.sidecar.active)
 
     async def _rows(self) -> list[IndexRow]:
-        return [await row_of(schema.name, self._row(schema)) for schema in self.schemas.indexes]
+        rows = [await row_of(schema.name, self._row(schema)) for schema in self.schemas.indexes]
+        with suppress(Refused, TimeoutError):
+            async with asyncio.timeout(SILENT_S):
+                self.vectors = await self.sidecar.link().call(CountVectors(), dict[int, int]) if rows else {}
+        return rows
 
     async def _row(self, schema: Schema) -> IndexRow:
         found = await self.look(schema.number, Share(0, 0, b""))

@@ -50,7 +50,11 @@ class Rescan(Struct, frozen=True, tag="rescan"):
     done: bool
 
 
-ToIndex = Open | Ask | Part | Rescan
+class CountVectors(Struct, frozen=True, tag="vectors"):
+    """Answer: the number of indexed vectors by vShard."""
+
+
+ToIndex = Open | Ask | Part | Rescan | CountVectors
 
 # ---- from the index process ----
 

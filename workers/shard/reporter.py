@@ -35,6 +35,14 @@ class _Counters(NamedTuple):
     forwarded: int
 
 
+class _Sample(NamedTuple):
+    """Figures of a group, by vShard."""
+
+    bytes: tuple[int, ...] = ()
+    rates: tuple[int, ...] = ()
+    vectors: tuple[int, ...] = ()
+
+
 class Reporter:
     """The reporter of one worker in a cluster; `send` delivers a message to control."""
 
@@ -47,13 +55,14 @@ class Reporter:
         metrics: Any,
         send: Callable[[int, int, bytes], bool],
         way: Callable[[int, int], Way],
+        vectors: Callable[[], Mapping[int, int]],
     ) -> None:
         self._log, self._store, self._engine, self._eviction = raft_log, store, engine, eviction
-        self._metrics, self._send, self._way = metrics, send, way
+        self._metrics, self._send, self._way, self._vectors = metrics, send, way, vectors
         self._told: WorkerState | None = None
         self._counters = self._count()
         self._commands: dict[int, int] = {}  # by vShard, at the last sample
-        self._samples: dict[int, tuple[tuple[int, ...], tuple[int, ...]]] = {}  # by group: bytes and rates by vShard
+        self._samples: dict[int, _Sample] = {}  # by group
         self._cores = self._write_share = self._forwarded = 0.0
 
     def begin(self) -> None:
@@ -79,7 +88,7 @@ class Reporter:
         index, configuration = raft.configs[-1]
         leads = raft.role is LEADER
         behind = [peer for peer in raft.peers.values() if peer.learner and not peer.caught_up] if leads else []
-        sizes, rates = self._samples.get(group, ((), ())) if leads else ((), ())
+        sample = self._samples.get(group, _Sample()) if leads else _Sample()
         return GroupState(
             group=group,
             term=raft.term,
@@ -90,8 +99,9 @@ class Reporter:
             changing=index > raft.commit or bool(configuration.outgoing),
             catching_up=tuple(self._learner(raft, peer) for peer in behind),
             refusal=refusal,
-            bytes=sizes,
-            commands_per_second=rates,
+            bytes=sample.bytes,
+            commands_per_second=sample.rates,
+            vectors=sample.vectors,
         )
 
     def _learner(self, raft: Raft, peer: Progress) -> Learner:
@@ -112,7 +122,12 @@ class Reporter:
         self._write_share = round(writes / max(1, reads + writes), 2)
         earlier, self._commands = self._commands, self._engine.commands_by_vshard(vshards.values())
         rates = {v: round((count - earlier.get(v, count)) / seconds) for v, count in self._commands.items()}
+        vectors = self._vectors()
         self._samples = {
-            group: (tuple(map(self._store.vshard_bytes, run)), tuple(rates[v] for v in run))
+            group: _Sample(
+                tuple(map(self._store.vshard_bytes, run)),
+                tuple(rates[v] for v in run),
+                tuple(vectors.get(v, 0) for v in run if vectors),
+            )
             for group, run in vshards.items()
         }
