@@ -117,7 +117,8 @@ class View:
         if unstamped := [part for part, reply in zip(by_part, replies, strict=True) if reply[0] is None]:
             self._confirm_empty(unstamped)
         found: dict[Cell, bytes | None] = {}
-        for (part, some), (stamp, *raws) in zip(by_part.items(), replies, strict=True):
+        for (part, some), reply in zip(by_part.items(), replies, strict=True):
+            stamp, raws = reply[0], list[bytes | None](reply[1:])
             if stamp is not None and int(stamp) > self.version:
                 raws = list(map(self._former(part, int(stamp)).get, some, raws))
             if len(some) == len(cells):
