@@ -278,7 +278,7 @@ UNREAD_SETTINGS: set[str] = set()
 
 
 def test_every_setting_is_read_somewhere() -> None:
-    from nodedb_node.config import keys
+    from nodedb_node.config_sources import keys
 
     texts = [path.read_text() for name, path in modules().items() if name != "nodedb_node.config"]
     unread = [f"[{key.section}] {key.name}" for key in keys() if not any(reads(text, key) for text in texts)]

@@ -6,7 +6,7 @@ import os
 import click
 
 from nodedb_node.cli.load import read_config
-from nodedb_node.config import SECTIONS, Key, keys, strangers, to_toml, toml_value
+from nodedb_node.config_sources import SECTIONS, Key, keys, strangers, to_toml, toml_value
 
 INTRODUCTION = """# Configuration
 

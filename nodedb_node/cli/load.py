@@ -5,7 +5,8 @@ import os
 import msgspec
 from msgspec import Struct
 
-from nodedb_node.config import Config, Sections, keys, resolve
+from nodedb_node.config import Config
+from nodedb_node.config_sources import Sections, keys, resolve
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.spelling import as_utf8
 

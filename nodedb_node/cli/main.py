@@ -9,7 +9,7 @@ import importlib
 import click
 
 from nodedb_node import __version__
-from nodedb_node.config import ConfigError
+from nodedb_node.config_sources import ConfigError
 from nodedb_node.errors import Exit, StartError
 
 VERBS = {

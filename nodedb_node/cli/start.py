@@ -8,7 +8,8 @@ from msgspec.structs import replace
 
 from nodedb_node import log
 from nodedb_node.cli.load import load_config
-from nodedb_node.config import Config, Sections, host_and_port, strangers
+from nodedb_node.config import Config, host_and_port
+from nodedb_node.config_sources import Sections, strangers
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.supervisor.run import run
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from nodedb_node.admin import registry
-from nodedb_node.config import resolve
+from nodedb_node.config_sources import resolve
 from nodedb_node.errors import RETRYABLE, Kind
 from tools.docs import alerts, dashboard, metrics
 

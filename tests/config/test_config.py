@@ -7,18 +7,8 @@ import pytest
 
 from nodedb_node.cli.config import document
 from nodedb_node.cli.start import KEYS
-from nodedb_node.config import (
-    BATCH_BYTES_MAX,
-    ENTRY_BYTES_MAX,
-    VALUE_BYTES_MAX,
-    WORKERS_MAX,
-    Config,
-    ConfigError,
-    keys,
-    resolve,
-    strangers,
-    to_toml,
-)
+from nodedb_node.config import BATCH_BYTES_MAX, ENTRY_BYTES_MAX, VALUE_BYTES_MAX, WORKERS_MAX, Config
+from nodedb_node.config_sources import ConfigError, keys, resolve, strangers, to_toml
 
 ROOT = Path(__file__).resolve().parents[2]
 

@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from nodedb_node.cli.config import command
-from nodedb_node.config import ConfigError, resolve
+from nodedb_node.config_sources import ConfigError, resolve
 
 MIB = 1 << 20
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from nodedb_node.admin.loops import LoopMetrics
-from nodedb_node.config import resolve
+from nodedb_node.config_sources import resolve
 from nodedb_node.control.peersecurity import INSECURE, RETRY_S, WARNED_S, PeerSecurity
 from nodedb_node.errors import StartError
 from nodedb_node.host.boot import Boot, Ports

@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from nodedb_node.config import resolve
+from nodedb_node.config_sources import resolve
 from nodedb_node.host import child
 from nodedb_node.host.boot import Boot, Ports
 
