@@ -37,7 +37,7 @@
 #define ND_WORKERS_MAX 64
 #define ND_BATCH_COMMANDS_MAX 4096
 
-/* A borrowed view of bytes; who lends it, and until when, is said by each function that takes one. */
+/* A borrowed view of bytes. Each function that takes one says how long it must stay valid. */
 typedef struct nd_arg {
     const uint8_t *ptr;
     uint32_t len;

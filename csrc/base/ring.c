@@ -42,7 +42,7 @@ void nd_ring_tx_epoch(nd_ring_tx *tx, uint32_t dst)
     tx->dst = dst;
     tx->head = tx->published;
     __atomic_store_n(&tx->mem->start, tx->published, __ATOMIC_RELAXED);
-    /* Release: who sees the stamp sees where its epoch starts, and a head that is not before it. Sequentially
+    /* Release: a reader of the stamp sees where its epoch starts, and a head that is not before it. Sequentially
      * consistent because it may be what a consumer about to sleep looks for. */
     __atomic_store_n(&tx->mem->stamp, make_stamp(tx->src, dst), __ATOMIC_SEQ_CST);
 }

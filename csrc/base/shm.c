@@ -206,7 +206,7 @@ void nd_shm_proc_ready(nd_shm *shm, uint32_t process, const uint16_t *ports)
     nd_proc_mem *p = nd_shm_proc(shm, process);
     for (uint32_t i = 0; i < ND_PORTS; i++)
         __atomic_store_n(&p->ports[i], ports[i], __ATOMIC_RELAXED);
-    /* Release: who reads READY reads the ports. */
+    /* Release: a reader that sees READY also sees the ports. */
     __atomic_store_n(&p->state, ND_PROC_READY, __ATOMIC_RELEASE);
     table_changed(shm);
 }
@@ -215,7 +215,7 @@ uint64_t nd_shm_proc_died(nd_shm *shm, uint32_t process)
 {
     nd_proc_mem *p = nd_shm_proc(shm, process);
     __atomic_store_n(&p->state, ND_PROC_DOWN, __ATOMIC_RELAXED);
-    /* Release: who reads the new generation does not read the dead one's state. */
+    /* Release: a reader of the new generation does not see the dead one's state. */
     uint64_t generation = __atomic_add_fetch(&p->generation, 1, __ATOMIC_ACQ_REL);
     table_changed(shm);
     return generation;

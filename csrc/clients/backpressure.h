@@ -35,7 +35,7 @@ void peer_hold(nd_engine *e, uint32_t worker, conn *c);  /* until it may have ro
 void peer_answered(nd_engine *e, slot *s);               /* the slot's command no longer counts there */
 bool peer_is_behind(const nd_engine *e, const dest *to); /* far too much waits for it already */
 void peer_release(nd_engine *e, uint32_t worker);        /* those held look again */
-void log_look(nd_engine *e); /* before each flush: who waits for room in the log goes on when half of it is free */
+void log_look(nd_engine *e); /* before each flush: clients that wait for log space resume when half is free */
 void backpressure_free(nd_engine *e);
 
 /* Whether a write has to wait: more is gathered than the log should have before it, or changed than fits (peer.c). */

@@ -9,7 +9,7 @@
 
 /* At the client's worker. */
 void window_owe(nd_engine *e, conn *c, uint32_t worker, size_t n); /* the worker's reply is on its way to the client */
-void window_repay(nd_engine *e, conn *c);                          /* after a send: who may go on is told */
+void window_repay(nd_engine *e, conn *c);                          /* after a send: wakes the senders that may resume */
 void window_end(nd_engine *e, conn *c);                            /* the client has gone */
 bool window_is_stuck(const nd_engine *e, const conn *c); /* it reads nothing, and holds much memory, or others up */
 

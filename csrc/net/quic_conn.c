@@ -217,7 +217,7 @@ static int make_tls(struct conn *c)
         return -ENOMEM;
     if (c->dialled)
         return ngtcp2_crypto_gnutls_configure_client_session(c->tls);
-    /* Asked for, not required: who has none is told so by the owner, in words. */
+    /* Requested, not required: the owner sends a readable error to a peer without one. */
     gnutls_certificate_server_set_request(c->tls, shown->demand ? GNUTLS_CERT_REQUEST : GNUTLS_CERT_IGNORE);
     return ngtcp2_crypto_gnutls_configure_server_session(c->tls);
 }

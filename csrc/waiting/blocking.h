@@ -35,7 +35,7 @@ typedef struct blocking { /* of the engine */
     int timer_fd;
     uint64_t armed_us; /* when it rings; 0 = never */
     uint32_t clients;  /* that wait */
-    uint32_t looking;  /* of these: who looks at streams first */
+    uint32_t looking;  /* of these: those that look at streams first */
     bytes message;     /* scratch: of wait_queue.c */
     nd_reply joined;   /* scratch: answers that became one */
     const nd_cmdrow *last_id_row;

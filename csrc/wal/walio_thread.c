@@ -67,7 +67,7 @@ static void *thread_main(void *arg)
         if (!t->pending)
             return NULL;
         t->pending = false;
-        /* Release: who reads the result also sees everything the write did to its struct. */
+        /* Release: a reader of the result also sees everything the write did to its struct. */
         atomic_store_explicit(&t->result, write_durably(&t->write), memory_order_release);
         if (write(t->eventfd, &one, sizeof(one)) != sizeof(one))
             ND_ASSERT(errno == EAGAIN);

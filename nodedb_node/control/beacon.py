@@ -65,7 +65,7 @@ class Beacon:
         asyncio.get_running_loop().add_reader(sock, self._read)
 
     def say(self, place: Place) -> None:
-        """Once; who does not hear it hears the next one."""
+        """Sends one announcement. A node that misses it gets the next."""
         body = msgspec.msgpack.encode(place)
         said = Said(self._cluster_id, body)
         if not self._credentials.insecure:

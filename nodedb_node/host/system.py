@@ -1,6 +1,6 @@
 """Reads what the kernel tells: small files (/proc, /sys), limits of this process. World file.
 
-Invariant: a file that is missing, forbidden or vanishes is None, never an error: who asks has a default. Nothing here
+Invariant: a file that is missing, forbidden or vanishes is None, never an error: callers have defaults. Nothing here
 knows what a file means; the pure functions of pinplan.py, cgroup.py and cli/examine.py do.
 """
 

@@ -215,7 +215,7 @@ def restored(group: int, log: Book, applied: int, promised: bool) -> Restored:
 
 def settled(group: int, log: Book, node: NodeNumber) -> Restored:
     """The state of a sole voter that has applied its whole log: everything durable here is committed, and Raft goes on
-    behind it. The entries stay in the log until a checkpoint holds them; who joins later is sent a snapshot."""
+    behind it. The entries stay in the log until a checkpoint holds them; a later member gets a snapshot."""
     book = log.group(group)
     term, vote, vote_replica = book.hard_state or (0, NOBODY, 0)
     newest = book.configs[-1]

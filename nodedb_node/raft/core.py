@@ -276,7 +276,7 @@ class Raft(State):
 
     def settle(self, index: LogIndex) -> None:
         """The owner appended entries of this term up to index by itself, and they are durable and applied. They are
-        remembered as if they were compacted: who becomes a member later is sent a snapshot, or what comes after."""
+        remembered as if they were compacted: a later member gets a snapshot, or the entries after them."""
         assert self.is_alone() and index >= self.log.last_index
         if index > self.log.last_index:
             self.log.reset(index, self.term)

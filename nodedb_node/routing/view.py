@@ -5,8 +5,8 @@ of a cluster differ only in which member is `myself`. Values are plain (dict, li
 frontend's part, and so is knowing which member accepted the connection.
 
 A worker leads some groups and follows in others; a cluster node is a master or a replica, and clients remember it as
-one of them. So who leads anything is a master and nobody's replica; who leads nothing is a replica of one master, which
-leads most of its vShards.
+one of them. So a worker that leads anything is a master and nobody's replica. Any other is a replica of one master,
+which leads most of its vShards.
 """
 
 import hashlib

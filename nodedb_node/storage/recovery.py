@@ -4,8 +4,7 @@ explain.
 The chain of appends (sequence, CRC of the one before) runs through all segments. A bad append with nothing valid
 after it is a torn tail: it was never acknowledged, and is passed over. A bad one with a valid one after it is damage,
 as n + 1 is written only after n is durable. Invariant: entries given out form, per group, one run without a hole. It
-changes no byte: who opens the log for writing first makes the last append durable again (`again`), as only the page
-cache may hold it.
+changes no byte: a writer first makes the last append durable again (`again`), as only the page cache may hold it.
 """
 
 import errno

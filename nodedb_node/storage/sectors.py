@@ -1,6 +1,6 @@
 """The sizes of a disk's sectors, which it reads, changes and writes at once, from the files below /sys. Pure.
 
-Invariant: who writes into a part of a physical sector may lose the rest of it with power. Where the device does not
+Invariant: a power cut during a write to part of a physical sector may destroy the rest. Where the device does not
 tell (some file systems hide theirs, some containers /sys), physical sectors count as 4096 bytes, which most disks have.
 """
 

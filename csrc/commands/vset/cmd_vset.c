@@ -300,7 +300,7 @@ static bool is_within(const nd_arg *member, const bound *from, const bound *to)
 typedef struct names { /* the first ones by their bytes, and others until they are too many */
     nd_arg *v;
     uint64_t n, cap, most;
-    bool full; /* who comes behind v[most - 1] is none of the first */
+    bool full; /* a name that sorts after v[most - 1] is not wanted */
 } names;
 
 static int by_bytes(const void *a, const void *b) { return compare(a, b); }

@@ -606,7 +606,7 @@ bool coordinator_take(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const
             submit_write(e, row, vshard, argv, argc, to, NULL);
     } else if (row == all->fate_row) {
         take_fate(e, argv);
-        deliver(e, to, (const uint8_t *)"+", 1); /* who asked waits for answers before it turns to another leader */
+        deliver(e, to, (const uint8_t *)"+", 1); /* the sender waits for replies before it tries another leader */
     } else if (row == e->spread_row) {
         txn_ask asked = {
             .commands = argv[3], .watches = argv[2], .n = get32(argv[1].ptr), .single = argv[1].ptr[4] & 1};

@@ -104,7 +104,7 @@ bool coordinator_reply(nd_engine *e, const command *c, nd_reply *reply);
 void coordinator_query_outcome(nd_engine *e, uint32_t vshard, const nd_tx *tx); /* of a claim that stays open */
 /* Whether who leads the vShard's group has to do this, and nobody but it. */
 bool coordinator_goes_on(const nd_engine *e, const nd_cmdrow *row);
-void coordinator_led(nd_engine *e);  /* who leads group 0, or its term, may have changed */
+void coordinator_led(nd_engine *e);  /* group 0's leader or term may have changed */
 void coordinator_look(nd_engine *e); /* does what is due; after commands and after commits */
 void coordinator_tick(nd_engine *e); /* the time has come for more, every 100 ms or so */
 void coordinator_peer_died(nd_engine *e, uint32_t worker);

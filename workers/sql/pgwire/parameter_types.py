@@ -43,7 +43,7 @@ def inferred(text: str, count: int, tables: dict[str, pa.Schema]) -> list[int]:
     try:
         question = parsed(text).copy()
     except SqlError:
-        return [types.TEXT.oid] * count  # who runs it will say what is wrong
+        return [types.TEXT.oid] * count  # the error is reported when it runs
     named = {table.name for table in question.find_all(exp.Table)}
     columns = dict[str, int]()
     for name, schema in tables.items():
