@@ -38,7 +38,7 @@ def test_a_group_is_led_by_whom_operators_name_until_they_say_otherwise(tmp_path
         cluster.spawn(1)
         wait_for(lambda: not cluster.missing(), "it to be back", 30)
         wait_for(lambda: leaders(cluster, 2)[chosen] == 1, "what operators want to outlast that", 30)
-        assert "led as asked for" in run_verb("group", "list", *first).splitlines()[chosen + 1]
+        wait_for(lambda: "led as asked for" in run_verb("group", "list", *first).splitlines()[chosen + 1], "its remark")
         run_verb("group", "transfer", str(chosen), "--auto", *first)
         wait_for(lambda: leaders(cluster, 2) == before, "the leaders to be spread as they were", 30)
 
