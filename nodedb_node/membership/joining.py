@@ -32,6 +32,7 @@ from nodedb_node.transport.credentials.files import CredentialFiles
 CONNECT_S = 5.0
 AGAIN_S = 0.2
 ANSWER_S = 30.0
+ATTEMPTS = 3
 
 
 def join(config: Config, address: str, token: str) -> str:
@@ -111,10 +112,7 @@ def ask(address: str, token: str, request: Request) -> Answer:
     nonce = secrets.token_bytes(joinwire.NONCE_BYTES)
     sent = joinwire.seal(number, key, request, nonce)
     try:
-        with _connected(host, port) as link:
-            link.settimeout(ANSWER_S)
-            link.sendall(sent)
-            sealed = joinwire.read(_received(link))
+        sealed = joinwire.read(_exchange(host, port, sent))
     except OSError as error:
         why = error.strerror or str(error) or "no answer"
         line = f"{address} does not let nodes join ({why}); is it a member's --peer-port, and the token still valid?"
@@ -130,6 +128,19 @@ def ask(address: str, token: str, request: Request) -> Answer:
     if answer.why or answer.cluster is None:
         raise StartError(Exit.UNAVAILABLE, f"the cluster refused this node: {answer.why}")
     return answer
+
+
+def _exchange(host: str, port: int, request: bytes, attempts: int = ATTEMPTS) -> bytes:
+    """The member's control process may restart before it replies. A repeated request gets the same number."""
+    with _connected(host, port) as link:
+        link.settimeout(ANSWER_S)
+        try:
+            link.sendall(request)
+            return _received(link)
+        except ConnectionError:
+            if attempts == 1:
+                raise
+    return _exchange(host, port, request, attempts - 1)
 
 
 def _connected(host: str, port: int) -> socket.socket:

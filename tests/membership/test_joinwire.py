@@ -1,9 +1,12 @@
 """What two nodes say when one joins: nobody without the token reads, makes or changes it."""
 
+import socket
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
-from nodedb_node.membership import joinwire, rules
-from nodedb_node.membership.cluster import Node
+from nodedb_node.membership import joining, joinwire, rules
+from nodedb_node.membership.cluster import Cluster, Node
 from nodedb_node.membership.joinwire import Answer, Request
 
 REQUEST = Request("1.2.3", Node(0, "a" * 40, "", 1, 2, 3, 4), 2, b"request", b"key")
@@ -33,3 +36,15 @@ def test_changed_bytes_and_other_tokens_are_not_believed() -> None:
         except ValueError:
             continue
         assert found == REQUEST, "only the name of a field that says nothing"
+
+
+def test_a_node_asks_again_if_the_member_closes_without_a_reply() -> None:
+    answer = Answer(cluster=Cluster("c" * 32, 8, 1, (REQUEST.node,)), number=4)
+    with socket.create_server(("127.0.0.1", 0)) as member, ThreadPoolExecutor() as pool:
+        member.settimeout(30)
+        asking = pool.submit(joining.ask, f"127.0.0.1:{member.getsockname()[1]}", WRITTEN, REQUEST)
+        member.accept()[0].close()
+        with member.accept()[0] as link:
+            sealed = joinwire.read(link.recv(int.from_bytes(link.recv(4), "little"), socket.MSG_WAITALL))
+            link.sendall(joinwire.seal(TOKEN.id, TOKEN.key, answer, NONCE, sealed.nonce))
+        assert asking.result() == answer
