@@ -10,6 +10,7 @@ import asyncio
 import socket
 import struct
 from collections.abc import Awaitable, Callable
+from functools import cache
 from typing import Any, cast
 
 import msgspec
@@ -30,6 +31,14 @@ def say_why(fd: int, why: str) -> None:
 
 
 ENDED = "TRYAGAIN the helper process has ended and is restarting: try again in a moment"
+
+
+_decoder = cache(msgspec.msgpack.Decoder)
+
+
+def decode(body: bytes, kind: Any) -> Any:
+    """Keeps a decoder for each type: to analyse a union takes longer than to decode most messages."""
+    return _decoder(kind).decode(body)
 
 
 class Refused(resp.ReplyError):
@@ -55,7 +64,7 @@ class Link(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._buffer = bytearray()
         # Failures are results, not exceptions: an exception that nobody retrieves would stop the worker.
-        self._calls: dict[int, asyncio.Future[bytes | Refused]] = {}
+        self._calls: dict[int, tuple[asyncio.Future[Any], Any, Callable[[Any], Any] | None]] = {}
         self._number = 0
         self._tasks: set[asyncio.Task[None]] = set()
         self.full = False  # the other side takes no more now
@@ -78,12 +87,17 @@ class Link(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
         calls, self._calls = self._calls, {}
-        for future in calls.values():
+        for future, _, _ in calls.values():
             if not future.done():
                 future.set_result(Ended(self.why or ENDED))
         self._ended()
 
     def data_received(self, data: bytes) -> None:
+        if not self._buffer and len(data) >= HEAD.size:
+            size, kind, number = HEAD.unpack_from(data)
+            if len(data) == HEAD.size + size:  # mostly one whole frame arrives
+                self._take(kind, number, data[HEAD.size :])
+                return
         self._buffer += data
         at = 0
         while len(self._buffer) - at >= HEAD.size:
@@ -104,8 +118,8 @@ class Link(asyncio.Protocol):
             self._begin(number, body)
         elif kind == END:
             self.why = body.decode()
-        elif (future := self._calls.pop(number, None)) is not None and not future.done():
-            future.set_result(body if kind == ANSWER else Refused(body.decode()))
+        elif (call := self._calls.pop(number, None)) is not None and not call[0].done():
+            call[0].set_result(_outcome(kind, body, *call[1:]))
 
     def _begin(self, number: int, body: bytes) -> None:
         """A call is begun before anything behind it is looked at; one that waits goes on as a task."""
@@ -114,7 +128,7 @@ class Link(asyncio.Protocol):
         except Exception as error:  # noqa: BLE001 - nobody may wait for ever, whatever is wrong
             self._refuse(number, error)
             return
-        if isinstance(answer, Awaitable):
+        if hasattr(answer, "__await__"):
             task = asyncio.ensure_future(self._reply(number, answer))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
@@ -145,22 +159,34 @@ class Link(asyncio.Protocol):
     def send_records(self, records: bytes) -> None:
         self._send(RECORDS, 0, records)
 
-    def call(self, question: Any, answer: Any) -> Awaitable[Any]:
-        """Sends the question at once. Returns the other side's answer, of the type `answer`; raises Refused."""
+    def call(self, question: Any, answer: Any, then: Callable[[Any], Any] | None = None) -> Awaitable[Any]:
+        """Sends the question at once. Returns the other side's answer, of the type `answer`; raises Refused.
+        then: turns the answer into the result as it arrives, before any later frame is processed."""
         self._number = self._number % 0xFFFFFFFF + 1
-        future: asyncio.Future[bytes | Refused] = asyncio.get_running_loop().create_future()
+        future = asyncio.get_running_loop().create_future()
         if self._transport is None:
             future.set_result(Ended(self.why or ENDED))
         else:
-            self._calls[self._number] = future
+            self._calls[self._number] = future, answer, then
             self._send(CALL, self._number, msgspec.msgpack.encode(question))
-        return self._said(self._number, future, answer)
+        return self._said(self._number, future)
 
-    async def _said(self, number: int, future: asyncio.Future[bytes | Refused], answer: Any) -> Any:
+    async def _said(self, number: int, future: asyncio.Future[Any]) -> Any:
         try:
             outcome = await future
         finally:
             self._calls.pop(number, None)
-        if isinstance(outcome, Refused):
+        if isinstance(outcome, Exception):
             raise outcome
-        return msgspec.msgpack.decode(outcome, type=answer)
+        return outcome
+
+
+def _outcome(kind: int, body: bytes, answer: Any, then: Callable[[Any], Any] | None) -> Any:
+    """The result of a call, or the exception that it raises."""
+    if kind != ANSWER:
+        return Refused(body.decode())
+    try:
+        found = decode(body, answer)
+        return found if then is None else then(found)
+    except Exception as error:  # noqa: BLE001 - the caller gets it
+        return error
