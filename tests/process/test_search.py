@@ -22,6 +22,7 @@ from redis.commands.search.index_definition import IndexDefinition, IndexType
 from redis.commands.search.query import Query
 
 from tests.process.node import Node, wait_for
+from tests.process.wire import Connection
 from tests.seeds import run_seed
 
 pytestmark = pytest.mark.process
@@ -436,3 +437,16 @@ def test_a_full_index_answers_again_after_deletes(tmp_path: Path) -> None:
             found.search("word")
         client.delete(*(f"a:{number}" for number in range(35)))
         assert patiently(lambda: found.search(Query("word").no_content()).total) == 5
+
+
+def test_a_worker_that_leads_all_keys_replies_as_its_index_process_would(tmp_path: Path) -> None:
+    """FT.PROFILE has the process read the documents. So does a page with the large document, or with too many."""
+    with Node(tmp_path, workers=1) as node, Connection(node.start().port, 60) as link:
+        link.call("FT.CREATE", "i", "SCHEMA", "t", "TEXT", "n", "NUMERIC")
+        link.pipeline(("HSET", f"k{n}", "t", "a cat", "n", n, "more", "x" * (n == 20) * 200_000) for n in range(120))
+        wait_for(lambda: isinstance(link.call("FT.SEARCH", "i", "cat"), list), "the index")
+        for count in (3, 30, 120):
+            for options in ("", "WITHSCORES WITHSORTKEYS RETURN 5 more none n AS m", "HIGHLIGHT"):
+                query = ("cat", "SORTBY", "n", "LIMIT", 0, count, *options.split())
+                found = link.call("FT.SEARCH", "i", *query)
+                assert len(found) > 2 * count and found == link.call("FT.PROFILE", "i", "SEARCH", "QUERY", *query)[0]

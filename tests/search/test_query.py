@@ -1,8 +1,12 @@
 """Queries: what is understood, and what is refused at once."""
 
+import re
+from collections.abc import Callable
+from functools import partial
+
 import pytest
 
-from workers.search.query import Node, QueryError, parse
+from workers.search.query import Node, Parser, QueryError, parse
 
 
 def term(word: str, *fields: str) -> Node:
@@ -30,6 +34,32 @@ def term(word: str, *fields: str) -> Node:
 )
 def test_what_is_understood(text: str, tree: Node) -> None:
     assert parse(text, {"q": b"two words", "low": b"3", "none": b"?"}) == (tree, None)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "a1 b @t:c=>[KNN $k @v $v]",
+        "@v:[VECTOR_RANGE 1 $v]=>[KNN 3 @v $v]",
+        "a $v",
+        "a =>{$weight: 2} w'b' c* d",
+        "*=>[KNN 1 @v $none]",
+        "a " * 1000 + "a",
+    ],
+    ids=range(6),
+)
+def test_shortcuts_change_no_query(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def outcome(parsed: Callable[[], object]) -> object:
+        try:
+            return parsed()
+        except QueryError as error:
+            return str(error)
+
+    for parameters in ({"k": k, "v": v} for k in (b"1", b"2") for v in (b"x", b"y" * 40, b"z" * 40)):
+        found = outcome(partial(parse, text, parameters))
+        with monkeypatch.context() as plain:
+            plain.setattr("workers.search.query.PLAIN_WORD", re.compile("(?!)"))
+            assert found == outcome(Parser(text, parameters, 0).query)
 
 
 def test_neighbours() -> None:

@@ -14,10 +14,10 @@ from msgspec import structs
 
 from nodedb_node._native import lib
 from nodedb_node.native.index import TAG_MARK, Wanted, fold
-from workers import resp
 from workers.search import scorers
 from workers.search.highlight import leaves, meant_by
 from workers.search.lexicon import Synonyms
+from workers.search.page import Page, Row, Shown, Stored, short
 from workers.search.plan import Plan, by_ideographs, joined, vector_for, with_synonyms
 from workers.search.query import Nearest, Node, QueryError, has_words
 from workers.search.request import Request, path_of
@@ -26,6 +26,7 @@ from workers.search.wire import HITS_MAX, TERMS_MAX, Count, Find, Found, Hit, Kn
 
 Distances = dict[str, dict[bytes, float]]  # by their name in the reply, then by key
 TOO_MANY = f"ERR more than {HITS_MAX} documents match, which is too many for this query: narrow it"
+ALL_FIELDS = Stored(None, [])
 
 
 class Others(Protocol):
@@ -38,14 +39,6 @@ class Others(Protocol):
         """Fields and values of documents, or the values of named fields; null = it has gone."""
 
     def now_ms(self) -> int: ...
-
-
-class Row:
-    """A document of the answer."""
-
-    def __init__(self, hit: Hit, fields: list[bytes]) -> None:
-        self.key, self.score, self.fields = hit.key, hit.score, fields
-        self.order = hit.order
 
 
 async def known(others: Others, schema: Schema, plan: Plan) -> Known:
@@ -123,6 +116,8 @@ def field_of(schema: Schema, name: str, kind: str = "") -> int:
 
 def merged(parts: Sequence[Found], wanted: Wanted, caseless: bool) -> list[Hit]:
     """The first ones of all, in the order in which each part is sorted."""
+    if len(parts) == 1:
+        return parts[0].hits[: wanted.hits_max]
 
     def order(hit: Hit) -> tuple[bool, Any, bytes]:
         if wanted.by == lib.ND_BY_SCORE:
@@ -166,36 +161,39 @@ class Search:
     def __init__(self, others: Others, schema: Schema, request: Request, synonyms: Synonyms) -> None:
         self._others, self._schema, self._request = others, schema, request
         tree, knn = request.parsed(schema)
-        tree = with_synonyms(tree, synonyms, schema) if request.synonyms else tree
+        tree = with_synonyms(tree, synonyms, schema) if synonyms and request.synonyms else tree
         self._tree = tree if request.keys is None else among([*map(raw, request.keys)], tree)
-        self._nearest = knn or required_range(tree)
+        ranges = [*yielded_ranges(tree)] if request.parameters else []  # a vector is always a parameter
+        self._nearest = knn or (required_range(tree) if ranges else None)
         self._main = self._nearest.name if self._nearest else ""  # the name of the distance that orders the hits
-        self._ranges = {name: node for name, node in yielded_ranges(tree) if name != self._main}
-        self._sorted = next((field for field in schema.fields if field.name == request.sortby), None)
-        self._caseless = self._sorted is not None and self._sorted.caseless
-        unkept = self._sorted is not None and self._sorted.kind == "TEXT" and not self._sorted.sortable
+        self._ranges = {name: node for name, node in ranges if name != self._main}
+        by = next((field for field in schema.fields if field.name == request.sortby), None) if request.sortby else None
+        self._caseless = by is not None and by.caseless
+        unkept = by is not None and by.kind == "TEXT" and not by.sortable
         self._late = unkept or request.sortby in self._ranges  # the index does not have the values to sort by
 
-    async def run(self) -> tuple[int, list[Row]]:
-        """How many documents match, and those that were asked for."""
-        request = self._request
+    async def run(self) -> Page:
+        """The documents' fields are left unread, unless they must be marked."""
+        request, distances = self._request, Distances()
         total, hits = await self._find()
-        distances = {self._main: {hit.key: hit.order for hit in hits if isinstance(hit.order, float)}}
-        hits = (await self._resorted(hits))[request.offset : request.offset + request.count]
+        if self._nearest and not request.nocontent:
+            distances[self._main] = {hit.key: hit.order for hit in hits if isinstance(hit.order, float)}
+        hits = (await self._resorted(hits) if self._resorts else hits)[request.offset : request.offset + request.count]
         if request.scores and self._nearest:
             hits = await self._scored(hits)
+        shown = Shown(request.scores, request.payloads, request.sortkeys, not request.nocontent)
         if request.nocontent:
-            rows = [Row(hit, []) for hit in hits]
+            page = Page(total, [Row(hit.key, hit.score, hit.order, []) for hit in hits], shown)
         else:
-            distances = distances if self._nearest else {}
             for name in self._ranges:
                 distances[name] = await self._distances(name, hits)
-            rows = await contents(self._others, self._schema, request, distances, hits)
+            rows, stored = described(self._schema, request, distances, hits)
+            page = Page(total, rows, shown, stored if rows and stored.names != [] else None)
             if request.highlight or request.summary:
-                mark(rows, self._schema, request, self._tree)
-        for row in rows if request.sortkeys else ():
-            row.order = sort_value(row.order, self._caseless)
-        return total, rows
+                mark((await read(self._others, page)).rows, self._schema, request, self._tree)
+        for row in page.rows if request.sortkeys else ():
+            row.order = sort_value(row.order, self._caseless) if request.sortby else None
+        return page
 
     async def _ask(self, tree: Node, request: Request, nearest: Nearest | None, beside: int) -> tuple[int, list[Hit]]:
         """The number of matches and the first ones of all processes, in the order that the index can give."""
@@ -236,8 +234,6 @@ class Search:
 
     async def _resorted(self, hits: list[Hit]) -> list[Hit]:
         """The hits in the order of SORTBY, each with its value as `order`."""
-        if not self._resorts:
-            return hits
         name, values = self._request.sortby, list[Value]()
         if name in self._ranges:
             distances = await self._distances(name, hits)
@@ -267,7 +263,8 @@ class Search:
 
 async def search(others: Others, schema: Schema, request: Request, synonyms: Synonyms) -> tuple[int, list[Row]]:
     """How many documents match, and those that were asked for."""
-    return await Search(others, schema, request, synonyms).run()
+    page = await read(others, await Search(others, schema, request, synonyms).run())
+    return page.total, page.rows
 
 
 def among(keys: Sequence[bytes], tree: Node) -> Node:
@@ -289,40 +286,28 @@ def mark(rows: list[Row], schema: Schema, request: Request, tree: Node) -> None:
                     row.fields[at + 1] = change.apply(row.fields[at + 1], meant, schema.rules)
 
 
-async def contents(
-    others: Others, schema: Schema, request: Request, distances: Distances, hits: list[Hit]
-) -> list[Row]:
-    """The documents with their distances and fields."""
-    returned = request.returned
-    shown = [(name, name) for name in distances] if returned is None else [r for r in returned if r[0] in distances]
-    stored = [(name, label) for name, label in returned or () if name not in distances]
-    names = None if returned is None else [raw(path_of(schema, name)) for name, _ in stored]
-    documents: list[list[bytes | None] | None] = [[] for _ in hits]
-    if hits and names != []:
-        documents = await others.fetch([hit.key for hit in hits], names)
-    rows = []
-    for hit, values in zip(hits, documents, strict=True):
-        if values is None:
-            continue
-        fields = list[bytes]()
-        for name, label in shown:
-            if hit.key in distances[name]:
-                fields += [raw(label), short(distances[name][hit.key])]
-        if returned is None:
-            if schema.json and request.sortby and not distances and hit.order is not None:  # beside the document
-                fields += [raw(request.sortby), hit.order if isinstance(hit.order, bytes) else short(hit.order)]
-            fields += [value for value in values if value is not None]
-        else:
-            for (_, label), value in zip(stored, values, strict=True):
-                if value is not None:
-                    fields += [raw(label), value]
-        rows.append(Row(hit, fields))
-    return rows
+def described(schema: Schema, request: Request, distances: Distances, hits: list[Hit]) -> tuple[list[Row], Stored]:
+    """The rows with their distances, and the fields that are to be read."""
+    returned, rows = request.returned, [Row(hit.key, hit.score, hit.order, []) for hit in hits]
+    for name, label in [(name, name) for name in distances] if returned is None else returned:
+        by_key, shown = distances.get(name, {}), raw(label)
+        for row in rows if by_key else ():
+            if (distance := by_key.get(row.key)) is not None:
+                row.fields += (shown, short(distance))
+    if returned is not None:
+        stored = [(name, label) for name, label in returned if name not in distances]
+        return rows, Stored([raw(path_of(schema, name)) for name, _ in stored], [raw(label) for _, label in stored])
+    for row in rows if schema.json and request.sortby and not distances else ():  # beside the document
+        if row.order is not None:
+            row.fields += (raw(request.sortby), row.order if isinstance(row.order, bytes) else short(row.order))
+    return rows, ALL_FIELDS
 
 
-def short(value: float) -> bytes:
-    """As few digits as tell it apart: 12 of them, like the distances and numbers of other servers."""
-    return b"%d" % int(value) if abs(value) < 1e15 and value == int(value) else b"%.12g" % value
+async def read(others: Others, page: Page) -> Page:
+    """The same page with all its fields."""
+    if page.unread is not None:
+        page.fill(await others.fetch(page.keys, page.unread.names))
+    return page
 
 
 def yielded_ranges(tree: Node) -> Iterator[tuple[str, Node]]:
@@ -343,55 +328,3 @@ def required_range(node: Node) -> Nearest | None:
         return all_in(node)
     found = (required_range(child) for child in node.children if node.op == "and")
     return next((nearest for nearest in found if nearest), None)
-
-
-def sort_key(order: Value) -> bytes | None:
-    if order is None:
-        return None
-    return b"$" + order if isinstance(order, bytes) else b"#" + short(order)
-
-
-def reply(total: int, rows: list[Row], request: Request, version: int) -> bytes:
-    """As RESP2 or RESP3 has it."""
-    if version == 3:
-        return _reply3(total, rows, request)
-    parts = [
-        b"*%d\r\n:%d\r\n"
-        % (
-            1 + len(rows) * (1 + request.scores + request.payloads + request.sortkeys + (not request.nocontent)),
-            total,
-        )
-    ]
-    for row in rows:
-        parts.append(resp.bulk(row.key))
-        if request.scores:
-            parts.append(resp.bulk(b"%.17g" % row.score))
-        if request.payloads:
-            parts.append(resp.encode(None, 2))  # no index keeps any
-        if request.sortkeys:
-            parts.append(resp.encode(sort_key(row.order) if request.sortby else None, 2))
-        if not request.nocontent:
-            parts.append(b"*%d\r\n" % len(row.fields))
-            parts += [b"$%d\r\n%b\r\n" % (len(value), value) for value in row.fields]
-    return b"".join(parts)
-
-
-def _reply3(total: int, rows: list[Row], request: Request) -> bytes:
-    results = []
-    for row in rows:
-        pairs = [resp.bulk(b"id") + resp.bulk(row.key)]
-        if request.scores:
-            pairs.append(resp.bulk(b"score") + resp.double(row.score, 3))
-        if request.payloads:
-            pairs.append(resp.bulk(b"payload") + resp.encode(None, 3))
-        if request.sortkeys:
-            pairs.append(resp.bulk(b"sortkey") + resp.encode(sort_key(row.order) if request.sortby else None, 3))
-        if not request.nocontent:
-            fields: dict[resp.Value, resp.Value] = dict(zip(row.fields[::2], row.fields[1::2], strict=True))
-            pairs.append(resp.bulk(b"extra_attributes") + resp.encode(fields, 3))
-        pairs.append(resp.bulk(b"values") + resp.encode([], 3))
-        results.append(resp.map_head(len(pairs), 3) + b"".join(pairs))
-    head = resp.map_head(5, 3) + resp.bulk(b"attributes") + resp.encode([], 3) + resp.bulk(b"total_results")
-    body = resp.bulk(b"results") + b"*%d\r\n" % len(results) + b"".join(results)
-    tail = resp.bulk(b"format") + resp.bulk(b"STRING") + resp.bulk(b"warning") + resp.encode([], 3)
-    return head + resp.encode(total, 3) + body + tail

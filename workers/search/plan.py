@@ -27,6 +27,7 @@ ALL_FIELDS = (1 << 64) - 1
 FORMATS = {2: "e", 4: "f", 8: "d"}  # of a vector's numbers, by their size
 FLOAT_MAX = 3.4028234663852886e38
 EXPANSIONS_MAX = 1000  # a pattern that matches more terms gives all of its documents the same score
+PLAIN_CHARS_MAX = 64  # All text rules fold so short a word of ASCII alike.
 LEGACY_EXPANSIONS_MAX = 20_000  # older nodes must be sent each term, so more are an error
 HOW = {
     "prefix": lib.ND_EXPAND_PREFIX,
@@ -88,6 +89,10 @@ class Plan:
         self._documents = known.documents
         return self._compiled(self._tree, 1.0)
 
+    def _fold(self, word: str) -> bytes:
+        is_plain = len(word) <= PLAIN_CHARS_MAX and word.isascii() and word.isalnum()
+        return word.lower().encode() if is_plain else self._schema.fold(word)
+
     # ---- what has to be known ----
 
     def _patterns(self, node: Node) -> Iterator[Pattern]:
@@ -95,16 +100,14 @@ class Plan:
             yield from self._patterns(child)
         if node.op == "tag":
             yield from (pattern for pattern in self._tags(node) if pattern.how >= 0)
-        elif node.op == "term" and (word := self._schema.fold(node.words[0])) not in self._stopwords:
+        elif node.op == "term" and (word := self._fold(node.words[0])) not in self._stopwords:
             with_stem = self._stemmed(node, word)
             if with_stem is not None:
                 yield with_stem
             if (with_stem is None and self._scored) or self._is_foreign(with_stem):
                 yield Pattern(AS_IT_IS, word)
         elif node.op == "phrase" and self._scored:
-            yield from (
-                Pattern(AS_IT_IS, word) for word in map(self._schema.fold, node.words) if word not in self._stopwords
-            )
+            yield from (Pattern(AS_IT_IS, word) for word in map(self._fold, node.words) if word not in self._stopwords)
         elif node.op in HOW:
             yield self._pattern(node)
 
@@ -120,7 +123,7 @@ class Plan:
 
     def _pattern(self, node: Node) -> Pattern:
         how = HOW[node.op] + sum(map(int, node.numbers))
-        return Pattern(how, self._schema.fold(node.words[0]), 0, self._expansions_max + 1)
+        return Pattern(how, self._fold(node.words[0]), 0, self._expansions_max + 1)
 
     def _field(self, node: Node, *kinds: str) -> tuple[int, Field]:
         name = node.fields[0]
@@ -167,9 +170,9 @@ class Plan:
             case "all":
                 return [Condition(lib.ND_NODE_ALL)]
             case "term":
-                return self._term(node, self._schema.fold(node.words[0]), weight)
+                return self._term(node, self._fold(node.words[0]), weight)
             case "phrase":
-                texts = [text for text in map(self._schema.fold, node.words) if text not in self._stopwords]
+                texts = [text for text in map(self._fold, node.words) if text not in self._stopwords]
                 words = [[self._word(node, text, Pattern(AS_IT_IS, text), weight)] for text in texts]
                 if not words:
                     return _nothing()
@@ -231,7 +234,7 @@ class Plan:
         return found[0] if len(found) == 1 else _any(found)
 
     def _is_passed_over(self, node: Node) -> bool:
-        return node.op == "term" and self._schema.fold(node.words[0]) in self._stopwords
+        return node.op == "term" and self._fold(node.words[0]) in self._stopwords
 
     def _column(self, node: Node) -> list[Condition]:
         if node.op == "range":

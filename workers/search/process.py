@@ -10,7 +10,7 @@ import asyncio
 import socket
 import time
 from collections.abc import Awaitable
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
@@ -24,6 +24,7 @@ from workers.search.cursors import Cursors, Rows
 from workers.search.explain import explained
 from workers.search.indexes import LATE, Indexes
 from workers.search.lexicon import Lexicon, Synonyms
+from workers.search.page import Page
 from workers.search.plan import Plan, with_synonyms
 from workers.search.query import QueryError
 from workers.search.request import parse_search
@@ -32,6 +33,7 @@ from workers.search.scorers import usable
 from workers.search.wire import (
     UNKNOWN,
     Ask,
+    Complete,
     CountVectors,
     Crossed,
     Fetch,
@@ -48,11 +50,12 @@ from workers.search.wire import (
     Scatter,
     ToIndex,
 )
-from workers.sidecar.link import Link, Refused
+from workers.sidecar.link import Link, Refused, decode
 from workers.sidecar.wire import Begin
 
 Contents = list[tuple[list[int], list[list[bytes | None] | str | None]]]  # of documents; a text is an error
 FETCHED_AT_ONCE = 1000  # documents: about a millisecond of the worker's
+UNREAD_ROWS_MAX = 100  # of a page that the worker completes
 TEND_MS = 2  # that a query may have to wait for work on graphs
 TEND_REST_S = 0.01  # between such work while rows come: taking them is more urgent
 PART_MS = 60_000  # the worker that asked has stopped waiting long before
@@ -78,6 +81,15 @@ class Process:
         self._tasks: set[asyncio.Future[None]] = set()
         self._takes = 0
         self._tending = False
+        self._runs = {  # FT.SEARCH is not among them
+            b"ft.aggregate": self._aggregate,
+            b"ft.tagvals": self._tags,
+            b"ft.explain": self._explain,
+            b"ft.explaincli": self._explain,
+            b"ft.spellcheck": self._spell,
+            b"ft.profile": self._profile,
+            b"ft.hybrid": self._hybrid,
+        }
 
     def _take(self, records: bytes) -> None:
         """Changed rows."""
@@ -108,7 +120,11 @@ class Process:
         self._tending = False
 
     def _answer(self, body: bytes) -> Any:
-        match msgspec.msgpack.decode(body, type=ToIndex):
+        match decode(body, ToIndex):
+            case Ask() as asked:
+                return self._command(asked)
+            case Complete(asked, page):
+                return _completed(Node(self, asked.index, asked, 0), page, asked)
             case Open(indexes, fences, lexicon):
                 self.indexes.open(indexes, fences)
                 self.lexicon = lexicon
@@ -117,10 +133,8 @@ class Process:
                 return self.indexes.rescan(number, done)
             case CountVectors():
                 return self.indexes.vectors_by_vshard()
-            case Ask() as asked:
-                return self._command(asked)
             case Part(question, vshards):
-                wanted = msgspec.msgpack.decode(question, type=PartQuestion)
+                wanted = decode(question, PartQuestion)
                 self.cursors.forget(now_ms())  # its worker asks for its figures each second
                 if isinstance(wanted, ReadCursor):
                     return self._read(wanted)
@@ -131,31 +145,29 @@ class Process:
                     return None
                 return self.indexes.answer(wanted, now_ms() + PART_MS, vshards)
 
-    async def _command(self, asked: Ask) -> bytes:
+    async def _command(self, asked: Ask) -> bytes | Page:
         held = self.indexes.find(asked.index)
         if held is None:
             return resp.error(UNKNOWN)
-        runs = {
-            b"ft.aggregate": self._aggregate,
-            b"ft.tagvals": self._tags,
-            b"ft.explain": self._explain,
-            b"ft.explaincli": self._explain,
-            b"ft.spellcheck": self._spell,
-            b"ft.profile": self._profile,
-            b"ft.hybrid": self._hybrid,
-        }
-        run = runs.get(asked.argv[0].lower(), self._search)
         try:
-            return await run(held.schema, asked.argv[2:], asked)
+            if (run := self._runs.get(asked.argv[0].lower())) is not None:
+                return await run(held.schema, asked.argv[2:], asked)
+            return await self._page(held.schema, asked.argv[2:], asked, asked.reads_documents)
         except (QueryError, SchemaError) as error:
             return resp.error(str(error))
 
-    async def _search(self, schema: Schema, argv: list[bytes], asked: Ask) -> bytes:
+    async def _page(self, schema: Schema, argv: list[bytes], asked: Ask, may_be_unread: bool) -> bytes | Page:
+        """The reply to FT.SEARCH, or a page that the worker completes."""
         request = parse_search(argv)
         request.scorer = usable(request.scorer, asked.level)
         others = Node(self, schema.number, asked, request.timeout_ms)
-        total, rows = await execute.search(others, schema, request, self._synonyms(schema))
-        return execute.reply(total, rows, request, asked.resp)
+        page = await execute.Search(others, schema, request, self._synonyms(schema)).run()
+        if may_be_unread and page.unread is not None and len(page.rows) <= UNREAD_ROWS_MAX:
+            return page
+        return await _completed(others, page, asked)
+
+    async def _search(self, schema: Schema, argv: list[bytes], asked: Ask) -> bytes:
+        return cast(bytes, await self._page(schema, argv, asked, may_be_unread=False))
 
     def _synonyms(self, schema: Schema) -> Synonyms:
         return self.lexicon.synonyms.get(schema.name, {})
@@ -215,6 +227,10 @@ class Process:
             return resp.OK
         except SchemaError as error:
             return resp.error(str(error))
+
+
+async def _completed(others: Node, page: Page, asked: Ask) -> bytes:
+    return (await execute.read(others, page)).reply(asked.resp)
 
 
 def _piece(rows: Rows, cursor: int, version: int) -> bytes:

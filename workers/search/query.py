@@ -17,23 +17,30 @@ from __future__ import annotations
 
 import math
 import re
+from collections.abc import Container
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
+
+from msgspec import Struct, structs
 
 from nodedb_node._native import lib
 from nodedb_node.native.index import tokenize
 from workers.search.schema import REACH_MAX, raw, text
 
 WORD = re.compile(r"(?:\\.|[\w\u0080-\U0010ffff])+", re.ASCII)
+PLAIN_WORD = re.compile(r"[A-Za-z0-9]{1,64}(?=\Z| [A-Za-z0-9@])")  # the usual item, which needs no other rule
 NUMBER = re.compile(r"\(?[+-]?(?:inf|\d*\.?\d+(?:e[+-]?\d+)?)", re.IGNORECASE)
 COMPARE = re.compile(r"==|!=|>=|<=|>|<")
 TAG = re.compile(r"""(?:"((?:\\.|[^\\"])*)"\s*|((?:\\.|[^\\|}])*))([|}])""", re.DOTALL)
 FUZZY = re.compile(r"(%{1,3})((?:\\.|[\w\u0080-\U0010ffff])+)\1", re.ASCII)
+ATTRIBUTES_AHEAD = re.compile(r"\s*=>\s*\{")
 RELATIONS = ("WITHIN", "CONTAINS", "INTERSECTS", "DISJOINT")
 METRES = {"m": 1.0, "km": 1000.0, "mi": 1609.34, "ft": 0.3048}
 DEPTH_MAX = 40
 ANY_SLOP = 1 << 20
 TERMS_MAX = 1000
 QUERY_CHARS_MAX = 1 << 20
+CACHED_CHARS_MAX, CACHED_PARAMETERS_MAX, CACHED_BYTES_MAX = 1000, 16, 32  # of a query; of a parameter's value
 PATTERN_CHARS_MAX: int = lib.ND_FUZZY_CHARS_MAX  # of wildcard and fuzzy patterns, whose cost grows with their length
 WORDY = ("term", "phrase", "prefix", "suffix", "infix", "pattern", "fuzzy")  # the conditions that match words
 COUNT, REAL, ANY = r"\d{1,9}", r"(\d+\.?\d*|\.\d+)(e[+-]?\d{1,2})?", r".+"
@@ -68,8 +75,7 @@ class Node:
     attributes: dict[str, str] = field(default_factory=dict)
 
 
-@dataclass(frozen=True)
-class Nearest:
+class Nearest(Struct, frozen=True):
     """The documents whose vectors are nearest."""
 
     count: int  # 0: all that the query finds
@@ -83,10 +89,12 @@ class Nearest:
 class Parser:
     """One query; raises QueryError."""
 
-    def __init__(self, text: str, parameters: dict[str, bytes], rules: int) -> None:
+    def __init__(self, text: str, parameters: dict[str, bytes], rules: int, withheld: Container[str] = ()) -> None:
+        """withheld: parameters that exist, but whose values are not given."""
         if len(text) > QUERY_CHARS_MAX:
             raise QueryError(f"ERR a query may have at most {QUERY_CHARS_MAX} characters")
         self.text, self.at, self.parameters = text, 0, parameters
+        self.withheld, self.withheld_vector = withheld, ""  # the latter names the vector of KNN
         self.depth = self.terms = 0
         self.rules = rules & ~lib.ND_TEXT_IDEOGRAPHS  # plan.py splits these, after it has added synonyms
 
@@ -120,6 +128,9 @@ class Parser:
         return items[0] if len(items) == 1 else Node("and", children=tuple(items))
 
     def item(self) -> Node:
+        if self.terms < TERMS_MAX and (plain := PLAIN_WORD.match(self.text, self.at)):
+            self.at, self.terms = plain.end(), self.terms + 1
+            return Node("term", (plain[0],))
         signs = []
         while self.peek() in ("-", "~"):
             signs.append({"-": "not", "~": "optional"}[self.text[self.at]])
@@ -263,7 +274,9 @@ class Parser:
         self.want("@")
         name = self.match(WORD)
         self.want("$")
-        vector = self.parameter(self.match(WORD))
+        if (parameter := self.match(WORD)) in self.withheld:
+            self.withheld_vector = parameter
+        vector = b"" if self.withheld_vector else self.parameter(parameter)
         options = {"AS": f"__{name}_score"}
         while not self.take("]"):
             option = self.match(WORD).upper()
@@ -280,7 +293,7 @@ class Parser:
 
     def attributes(self) -> dict[str, str]:
         """What stands behind a condition as =>{$name: value; …}."""
-        if not re.compile(r"\s*=>\s*\{").match(self.text, self.at):
+        if not ATTRIBUTES_AHEAD.match(self.text, self.at):
             return {}
         self.take("=>")
         pairs = (part.split(":", 1) for part in self.until("{", "}").split(";") if part.strip())
@@ -352,7 +365,7 @@ class Parser:
 
 
 def unescaped(text: str) -> str:
-    return re.sub(r"\\(.)", r"\1", text, flags=re.DOTALL)
+    return re.sub(r"\\(.)", r"\1", text, flags=re.DOTALL) if "\\" in text else text
 
 
 def escaped(text: str) -> str:
@@ -441,4 +454,23 @@ def within(node: Node, fields: tuple[str, ...]) -> Node:
 
 def parse(text: str, parameters: dict[str, bytes], rules: int = 0) -> tuple[Node, Nearest | None]:
     """rules: those of the index's texts (Schema.rules)."""
+    if len(text) <= CACHED_CHARS_MAX and 0 < len(parameters) <= CACHED_PARAMETERS_MAX:
+        small = tuple([(name, value if len(value) <= CACHED_BYTES_MAX else None) for name, value in parameters.items()])
+        if sum(map(len, parameters)) <= CACHED_CHARS_MAX and (found := _prepared(text, small, rules)):
+            tree, nearest, vector = found
+            return tree, structs.replace(nearest, vector=parameters[vector]) if nearest and vector else nearest
     return Parser(text, parameters, rules).query()
+
+
+@lru_cache(256)
+def _prepared(
+    text: str, parameters: tuple[tuple[str, bytes | None], ...], rules: int
+) -> tuple[Node, Nearest | None, str] | None:
+    """Clients repeat a query with other vectors, which are withheld here as None. Returns the name of KNN's vector too
+    if that was withheld, and None if the query is invalid or needs a withheld value anywhere else."""
+    given = {name: value for name, value in parameters if value is not None}
+    parser = Parser(text, given, rules, dict(parameters).keys() - given.keys())
+    try:
+        return *parser.query(), parser.withheld_vector
+    except QueryError:
+        return None

@@ -20,11 +20,13 @@ from nodedb_node.routing.partition import VSHARDS
 from nodedb_node.routing.table import vshard_of_slot
 from workers import resp
 from workers.search.info import Progress
+from workers.search.page import Document, Page
 from workers.search.schema import IndexCatalog, Schema, packed, raw
 from workers.search.wire import (
     UNKNOWN,
     Ask,
     AskIndex,
+    Complete,
     CountVectors,
     Crossed,
     Figure,
@@ -38,7 +40,7 @@ from workers.search.wire import (
     Scatter,
     ToWorker,
 )
-from workers.sidecar.link import Link, Refused
+from workers.sidecar.link import Link, Refused, decode
 from workers.sidecar.manager import MOVED, MOVED_S, PASSING, PATIENCE, Host, Program, Sidecar
 from workers.sidecar.metrics import SILENT_S, MetricsPoller, row_of, state_of
 from workers.sidecar.router import Peers
@@ -46,6 +48,9 @@ from workers.sidecar.wire import Share
 
 FENCE = "__fence__:"  # before its name: the channel that tells who crosses it
 INDEXES = Program("workers.search", "index", "index", UNKNOWN, base_bytes=24 << 20)
+FILLED_BYTES_MAX = 1 << 17  # of the documents of a page that the worker encodes itself
+REPLY = bytes | Page
+DOCUMENTS = list[Document | str]  # a text is an error
 
 
 class Search:
@@ -107,8 +112,21 @@ class Search:
         usual_ms = int(self.schemas.settings.get("TIMEOUT", 0))
         self._follow_level()
         link = await self.sidecar.fresh([number], vshards)
-        asked = Ask(number, argv, version, deadline_ms, self.sidecar.level, usual_ms, vshards, others)
-        return bytes(await link.call(asked, bytes))
+        asked = Ask(number, argv, version, deadline_ms, self.sidecar.level, usual_ms, vshards, others, not others)
+        found: bytes | Page = await link.call(asked, REPLY)
+        if isinstance(found, bytes):
+            return found
+        return found.reply(version) if self._fill(found) else bytes(await link.call(Complete(asked, found), bytes))
+
+    def _fill(self, page: Page) -> bool:
+        """Reads the page's documents, unless they are large, unreadable or led elsewhere by now."""
+        assert page.unread is not None
+        answer = self.documents(packed(page.keys), packed(page.unread.names or ()))
+        documents = decode(answer, DOCUMENTS) if len(answer) <= FILLED_BYTES_MAX else []
+        if len(documents) < len(page.rows) or str in map(type, documents):
+            return False
+        page.fill(documents)
+        return True
 
     async def answer(self, request: AskIndex | LookAtIndex | ReadDocuments) -> Any:
         """The reply to another worker's request about this worker's share; raises Refused."""
@@ -155,7 +173,7 @@ class Search:
         return [msgspec.msgpack.decode(answer, type=Progress) for answer in await asyncio.gather(*asked)]
 
     def _answer(self, body: bytes) -> Any:
-        asked = msgspec.msgpack.decode(body, type=ToWorker)
+        asked = decode(body, ToWorker)
         if isinstance(asked, Crossed):
             for fence, vshard, key, enters in map(msgspec.structs.astuple, asked.crossings):
                 if self.sidecar.leads((1 << vshard).to_bytes(VSHARDS // 8, "little")):  # others tell of theirs

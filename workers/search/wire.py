@@ -7,6 +7,8 @@ from msgspec import Struct
 
 from nodedb_node.native.index import Condition, Wanted
 from workers.search.lexicon import Lexicon
+from workers.search.page import Page
+from workers.search.page import Value as Value
 from workers.search.schema import Fence, Schema
 from workers.sidecar.wire import Share
 
@@ -24,7 +26,7 @@ class Open(Struct, frozen=True, tag="open"):
 
 
 class Ask(Struct, frozen=True, tag="ask"):
-    """A client's command. Answer: its reply, as bytes."""
+    """A client's command. Answer: its reply, as bytes; with `reads_documents`, FT.SEARCH may give a Page instead."""
 
     index: int  # number
     argv: list[bytes]
@@ -34,6 +36,14 @@ class Ask(Struct, frozen=True, tag="ask"):
     usual_ms: int  # the time of a query that names none; 0 = timeout_ms
     vshards: bytes  # that this process answers for
     others: list[Share]
+    reads_documents: bool = False  # the worker leads all keys, and completes a page itself
+
+
+class Complete(Struct, frozen=True, tag="complete"):
+    """The worker could not read the documents of this page in one short step. Answer: the reply, as bytes."""
+
+    asked: Ask
+    page: Page
 
 
 class Part(Struct, frozen=True, tag="part"):
@@ -54,7 +64,7 @@ class CountVectors(Struct, frozen=True, tag="vectors"):
     """Answer: the number of indexed vectors by vShard."""
 
 
-ToIndex = Open | Ask | Part | Rescan | CountVectors
+ToIndex = Open | Ask | Complete | Part | Rescan | CountVectors
 
 # ---- from the index process ----
 
@@ -176,8 +186,6 @@ class Find(Struct, frozen=True, tag="find"):
 
 SHAPE = 100  # the op of a condition that each process replaces by the keys it found: low is a place in RELATIONS
 RELATIONS = ("WITHIN", "CONTAINS", "INTERSECTS", "DISJOINT", "THERE")  # THERE: documents that have any shape
-
-Value = float | bytes | None
 
 
 class Hit(Struct, frozen=True, array_like=True):
