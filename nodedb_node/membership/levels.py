@@ -33,6 +33,7 @@ SWIM = 8  # nodes that detect failures by datagrams, and ask for reports only wh
 SQL_COLUMNS = 8  # columns with a unit, or with capitals in an unquoted name: workers/sql/table.py
 ARRAYS = 8  # array processes that reduce tiles for those of other nodes: workers/arrays/aggregate.py
 SQL_PAUSES = 8  # sequencers that pause for the snapshot of a query: workers/sql/isolation.py
+SQL_LOOKUPS = 8  # SQL processes that send the rows of given keys: workers/sql/lookup.py
 MIRRORS = 8  # the archive and mirrors: nodedb_node/mirror/
 TIMED = 6  # entries that name the time by which they judge expiry: csrc/groups/entry_time.h
 

@@ -5,10 +5,13 @@ Invariant: what a batch holds is a copy, so the next one leaves it as it is.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import struct
+from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 from nodedb_node._native import ffi, lib
+
+RECORD_HEAD = struct.Struct("<I12xI")  # csrc/search/record.h: the sizes of the record and of its key, in place 0
 
 
 class Texts(NamedTuple):
@@ -50,6 +53,12 @@ class ColumnReader:
                 raise ValueError("bad records")
             at += passed
             yield self._copy()
+
+    def hashes(self, keys: Iterable[bytes]) -> list[int]:
+        """Those that a batch has for these keys."""
+        records = b"".join([RECORD_HEAD.pack(RECORD_HEAD.size + len(key), len(key)) + key for key in keys])
+        lib.nd_columns_take(self._handle, 0, records, len(records), self._batch)
+        return list(ffi.unpack(self._batch.hashes, self._batch.changes))
 
     def _copy(self) -> Batch:
         b = self._batch

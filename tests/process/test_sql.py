@@ -127,6 +127,7 @@ def check_totals_during_transfers(ports: list[int], turns: int, disturb: Callabl
     readers, stop = [redis.Redis(port=port, protocol=2) for port in ports], threading.Event()
     apart, together = [f"bank:{n}" for n in range(20)], [f"bank:{{one}}{n}" for n in range(600)]
     total = "SELECT coalesce(sum(balance), 0), sum(balance * balance) FROM bank"
+    looked_up = f"SELECT balance FROM bank WHERE key IN {tuple(apart)}"
     script = "for i, key in ipairs(KEYS) do redis.call('HINCRBY', key, 'balance', i <= #KEYS / 2 and -1 or 1) end"
     sql(readers[0], "CREATE TABLE IF NOT EXISTS bank (balance bigint) WITH (prefix = 'bank:')")
     sql(readers[0], total)
@@ -147,6 +148,7 @@ def check_totals_during_transfers(ports: list[int], turns: int, disturb: Callabl
             for turn in range(turns):
                 ((found, state),) = sql(readers[turn % len(readers)], total)
                 assert found == 0
+                assert sum(row[0] for row in sql(readers[turn % len(readers)], looked_up)) == 0
                 states.add(state)
                 if turn == turns * 2 // 3:
                     disturb()

@@ -7,6 +7,8 @@ import json
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
+from functools import partial
+from unittest.mock import AsyncMock, Mock
 
 import asyncpg
 import psycopg
@@ -15,6 +17,9 @@ import redis
 
 from tests.process.node import Node
 from tests.process.test_postgresql import again, connected
+from workers.frontend.handlers.sql import sql as sql_command
+from workers.sidecar.link import ENDED, Ended, Refused
+from workers.sql.service import Sql
 
 pytestmark = pytest.mark.process
 
@@ -62,7 +67,7 @@ def names(client):
 @pytest.mark.parametrize("kind", ["hash", "json"])
 def test_values_are_read_as_they_were_written(declare, keys, kind):
     client = declare(kind=kind)
-    row = ("t:1", "O'Neil \\ \"é\"", -(2**63), Decimal("12.50"), True, datetime.datetime.now(datetime.UTC))
+    row = ("t:1", 'O\'Neil \\ "é"', -(2**63), Decimal("12.50"), True, datetime.datetime.now(datetime.UTC))
     assert client.execute("INSERT INTO t VALUES (%s, %s, %s, %s, %s, %s)", row).rowcount == 1
     client.execute("INSERT INTO public.t (key, name, n) VALUES ('t:' || 2, '007', 1 + 1), ('t:3', 8, DEFAULT)")
     client.execute("INSERT INTO t SELECT key || '0', name, n, price, ok, seen FROM t WHERE ok")
@@ -75,6 +80,43 @@ def test_values_are_read_as_they_were_written(declare, keys, kind):
         ("t:2", None, 4),
         ("t:3", "8", None),
     ]
+
+
+def test_lookups_follow_writes_rights_and_declarations(node, declare, keys):
+    """The keys lie on both workers, and each statement is repeated, so its plan is kept."""
+    client, text = declare(), "SELECT * FROM t WHERE key = %s"
+    keys.execute_command("ACL", "SETUSER", "bob", "on", ">pw", "~t:*", "+@all")
+    bobs_keys = redis.Redis(port=node.port, username="bob", password="pw", decode_responses=True, protocol=2)
+    with connected(node, user="bob", password="pw") as bob, bobs_keys:
+        for turn in range(40):
+            key, name = f"t:{turn % 8}", "x" * (300_000 if turn % 9 == 0 else turn)
+            keys.hset(key, "name", name) if turn % 5 else keys.delete(key)
+            wanted = [(key, name, None, None, None, None)] * bool(turn % 5)
+            assert bob.execute(text, [key], binary=turn % 2 == 0).fetchall() == wanted
+            assert bobs_keys.execute_command("SQL", text % repr(key))[1:] == [*map(list, wanted)]
+        with client.transaction(force_rollback=True):
+            client.execute("UPDATE t SET n = 5 WHERE key = 't:7'")
+            assert [one.execute(text, ["t:7"]).fetchone()[2] for one in (client, bob)] == [5, None]
+        keys.execute_command("ACL", "SETUSER", "bob", "resetkeys", "~t:7")
+        assert state(bob, text, "t:7") == "42501"
+        with pytest.raises(redis.exceptions.NoPermissionError, match="permission denied for table t"):
+            bobs_keys.execute_command("SQL", text % "'t:7'")
+        keys.execute_command("ACL", "SETUSER", "bob", "~t:*", "-sql")
+        assert state(bob, text, "t:7") == "42501"
+    assert client.execute(text, ["t:7"]).fetchall() and keys.execute_command("SQL", text % "'t:7'")[1:]
+    client.execute("DROP TABLE t")
+    assert declare("name text").execute(text, ["t:7"], prepare=False).fetchall() == [("t:7", "x" * 39)]
+    assert keys.execute_command("SQL", text % "'t:7'") == [["key", "name"], ["t:7", "x" * 39]]
+
+
+def test_a_write_whose_process_ends_is_not_to_be_sent_again():
+    """The process may have committed it."""
+    link = Mock(call=AsyncMock(side_effect=Ended(ENDED)))
+    service = Mock(sidecar=Mock(ready=AsyncMock(return_value=link)))
+    context = Mock(db=0, sql=Mock(command=partial(Sql.command, service)))
+    for text, word in {"SELECT 1": "TRYAGAIN", "update t": "UNKNOWN", " " * 5000 + "DELETE FROM t": "UNKNOWN"}.items():
+        with pytest.raises(Refused, match=f"^{word}"):
+            asyncio.run(sql_command(context, [b"sql", text.encode()]))
 
 
 def test_an_update_keeps_what_it_does_not_assign(declare, keys):

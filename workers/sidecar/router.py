@@ -33,6 +33,12 @@ class Peers(Protocol):
     def shares(self) -> list[Share]:
         """The current leaders' shares, which cover each vShard exactly once. Raises Refused."""
 
+    def shares_of(self, vshards: Iterable[int]) -> list[Share]:
+        """The same for only these vShards."""
+
+    def require_loaded(self, share: Share) -> None:
+        """Raises Refused while the rows of this worker's share are being replaced."""
+
     async def ask(self, worker: int, request: Routed) -> bytes:
         """The msgpack reply of the worker with this number on the node of the request's share. Raises ReplyError."""
 
@@ -147,9 +153,7 @@ class Router(Generic[C]):
 
     async def answer(self, request: Routed) -> Any:
         """The reply of the service that declared the request's type. Raises Refused."""
-        bits = int.from_bytes(request.share.vshards, "little")
-        if bits and self._host.store.fence(bits.bit_length() - 1) == FENCE_LOADING:
-            raise Refused(Kind.LOADING.value)
+        self.require_loaded(request.share)
         return await self._by_request[type(request)].answer(request)
 
     # ---- Peers ----
@@ -157,15 +161,23 @@ class Router(Generic[C]):
     def shares(self) -> list[Share]:
         routes = self._host.page.routes()
         if routes is not self._routes:
-            found = dict[tuple[int, int], int]()
-            for vshard, route in enumerate(routes):
-                if not route.serving:
-                    raise Refused(NO_LEADER)
-                leader = route.node, int(route.worker)
-                found[leader] = found.get(leader, 0) | 1 << vshard
-            self._routes = routes
-            self._shares = [Share(*leader, bits.to_bytes(VSHARDS // 8, "little")) for leader, bits in found.items()]
+            self._shares, self._routes = self.shares_of(range(VSHARDS)), routes
         return self._shares
+
+    def shares_of(self, vshards: Iterable[int]) -> list[Share]:
+        routes, found = self._host.page.routes(), dict[tuple[int, int], int]()
+        for vshard in vshards:
+            route = routes[vshard]
+            if not route.serving:
+                raise Refused(NO_LEADER)
+            leader = route.node, int(route.worker)
+            found[leader] = found.get(leader, 0) | 1 << vshard
+        return [Share(*leader, bits.to_bytes(VSHARDS // 8, "little")) for leader, bits in found.items()]
+
+    def require_loaded(self, share: Share) -> None:
+        bits = int.from_bytes(share.vshards, "little")
+        if bits and self._host.store.fence(bits.bit_length() - 1) == FENCE_LOADING:
+            raise Refused(Kind.LOADING.value)
 
     async def ask(self, worker: int, request: Routed) -> bytes:
         boot, node = self._host.boot, request.share.node

@@ -46,6 +46,13 @@ class Segment:
         found[found] = self.hashes[at[found]] == hashes[found]
         return self.order[at[found]]
 
+    def live_row(self, wanted: Any) -> int | None:
+        """The number of the live row with this hash, which must be an np.uint64."""
+        at = self.hashes.searchsorted(wanted)
+        if at == len(self.hashes) or self.hashes[at] != wanted:
+            return None
+        return int(self.order[at]) if self.alive[self.order[at]] else None
+
 
 class Columns:
     """All rows of one table in one process."""
@@ -155,9 +162,7 @@ class Columns:
         """The rows as they are now; served: of each vShard whether its rows are wanted."""
         parts = [(segment.rows, segment.alive, segment.vshards, segment.expires) for segment in self._segments]
         if self._chunks:
-            vshards, expires = np.concatenate(self._vshards), np.concatenate(self._expires)
-            self._vshards, self._expires = [vshards], [expires]
-            parts.append((pa.concat_tables(self._chunks), self._alive, vshards, expires))
+            parts.append((pa.concat_tables(self._chunks), self._alive, *self._tail_vshards_and_expiries()))
         found = list[Part]()
         for rows, alive, vshards, expires in parts:
             shown = alive & served[vshards] & ((expires == 0) | (expires > now_ms))
@@ -166,6 +171,33 @@ class Columns:
             elif shown.any():
                 found.append(Part(rows, pa.array(shown)))
         return found
+
+    def _tail_vshards_and_expiries(self) -> tuple[Any, Any]:
+        if len(self._vshards) > 1:
+            self._vshards, self._expires = [np.concatenate(self._vshards)], [np.concatenate(self._expires)]
+        return self._vshards[0], self._expires[0]
+
+    def pick(self, hashes: Iterable[int], vshards: bytes, now_ms: int) -> list[pa.Table]:
+        """Those rows of `moment` whose keys have these hashes, each as a table. vshards: the served ones, as bits."""
+        found = list[pa.Table]()
+        for row, vshard, expires in filter(None, map(self._live_row, hashes)):
+            if vshards[vshard // 8] >> vshard % 8 & 1 and not 0 < expires <= now_ms:
+                found.append(row)
+        return found
+
+    def _live_row(self, wanted: int) -> tuple[pa.Table, int, int] | None:
+        """The row with this hash, its vShard and its expiry."""
+        if (row := self._places.get(wanted)) is not None and self._alive[row]:
+            vshards, expires = self._tail_vshards_and_expiries()
+            first = len(self._alive)
+            for chunk in reversed(self._chunks):
+                if (first := first - chunk.num_rows) <= row:
+                    return chunk.slice(row - first, 1), int(vshards[row]), int(expires[row])
+        number = np.uint64(wanted)
+        for segment in self._segments:
+            if (row := segment.live_row(number)) is not None:
+                return segment.rows.slice(row, 1), int(segment.vshards[row]), int(segment.expires[row])
+        return None
 
 
 def scanned(parts: Iterable[Part], columns: list[str] | None, condition: Any) -> Iterator[pa.Table]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from datetime import UTC, datetime
 from typing import NamedTuple
 
@@ -19,12 +19,15 @@ from msgspec import structs
 from workers.sidecar.link import Refused
 from workers.sql.database import BATCH_ROWS, PASSING, bound, collected, connect, explained
 from workers.sql.exchange import Exchange
+from workers.sql.fixed_keys import fixed_keys, may_fix_keys
 from workers.sql.join_placement import placed
 from workers.sql.joins import Shown, input_name
 from workers.sql.lexer import SqlError, names_in
+from workers.sql.lookup import Plan, planned
 from workers.sql.peers import Held, Home, Peers
 from workers.sql.query_split import PARTIALS, Halves, split
 from workers.sql.statement import Prepared, prepare
+from workers.sql.syntax_tree import UNREAD, folded, parsed
 from workers.sql.table import KEY, Table
 from workers.sql.tables import schema_of
 from workers.sql.time_zones import without_zones
@@ -85,9 +88,9 @@ class Query:
             prepared = self._prepared(tables)
             if not tables:
                 return prepared.named(self._pulled(prepared.text, []))
-            kept = [table.number for table in tables if table.kept]
+            kept, keys = [table.number for table in tables if table.kept], self._fixed_keys(prepared.query, tables)
             try:
-                held = exchange.end(exchange.begin(self._peers.hold(kept, self._keep_ms, self._dialect)))
+                held = exchange.end(exchange.begin(self._peers.hold(kept, keys, self._keep_ms, self._dialect)))
                 return prepared.named(self._answer(prepared, tables, held))
             finally:
                 exchange.begin(self._peers.release())
@@ -103,6 +106,21 @@ class Query:
         with self._cursor() as cursor:
             return prepare(cursor, self._text, self._parameters, self._dialect, schemas)
 
+    def _fixed_keys(self, text: str, tables: list[Table]) -> dict[int, list[str]]:
+        """By the number of each table that is needed only for some keys."""
+        if may_fix_keys(text):
+            with suppress(*UNREAD), self._cursor() as cursor:
+                found = fixed_keys(parsed(cursor, text))
+                return {table.number: found[folded(table.name)] for table in tables if folded(table.name) in found}
+        return {}
+
+    def lookup_plan(self) -> Plan | None:
+        """The text must be a Shape's. Returns None if it is no lookup; raises SqlError if it cannot run at all."""
+        schema = self.describe()
+        with suppress(*UNREAD), self._cursor() as cursor:
+            return planned(parsed(cursor, self._text), self.tables(), schema)
+        return None
+
     def _why(self, error: Exception) -> SqlError:
         why = self._exchange.why(error)
         if why.code == "42P01" and (name := why.message.split('"')[1]) in self._visible.hidden:
@@ -117,7 +135,8 @@ class Query:
                 for table in self.tables():
                     cursor.register(table.name, schema_of(table).empty_table())
                 found = bound(cursor, prepared.text)
-                return prepared.named(found.limit(0).to_arrow_table()).schema
+                empty = found.limit(0).to_arrow_table().rename_columns(found.columns)  # LIMIT renames duplicates
+                return prepared.named(empty).schema
         except Exception as error:  # noqa: BLE001 - the client gets it, whatever it is
             raise self._why(error) from None
 

@@ -12,10 +12,9 @@ from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-import msgspec
 import pyarrow as pa
 
-from workers.sidecar.link import Refused
+from workers.sidecar.link import Refused, decode
 from workers.sql import shuffle
 from workers.sql.cancellation import unheard
 from workers.sql.columns import scanned
@@ -33,7 +32,7 @@ FORGOTTEN_S = 5.0  # a query asks again at once: after so long it has ended, and
 
 def answer(home: Home, raw: bytes, vshards: bytes) -> Any:
     """The answer to the question of a query, at once or later. Raises Refused."""
-    asked = msgspec.msgpack.decode(raw, type=Question)
+    asked = decode(raw, Question)
     if not isinstance(asked, Scan | Fragment):
         return home.shelf.answer(asked, vshards)
     moment = home.shelf.moment(asked.moment)

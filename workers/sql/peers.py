@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, Protocol
 import duckdb
 import msgspec
 
-from workers.sidecar.link import Refused
+from workers.sidecar.link import Refused, decode
 from workers.sidecar.wire import Share
 from workers.sql.database import ENGINE
 from workers.sql.snapshot import Snapshot
@@ -71,11 +71,11 @@ class Peers:
         told: list[Told] = await self.home.worker.call(asked, list[Told])
         return told
 
-    async def hold(self, tables: Sequence[int], keep_ms: int, dialect: Dialect) -> Held:
+    async def hold(self, tables: Sequence[int], keys: dict[int, list[str]], keep_ms: int, dialect: Dialect) -> Held:
         """Each process that answers for vShards keeps the rows of these tables as they are now. Raises Refused."""
-        told = await self._gather(Hold(self.moment, [*tables], keep_ms, ENGINE, dialect), [], tables)
+        told = await self._gather(Hold(self.moment, [*tables], keep_ms, ENGINE, dialect, keys), [], tables)
         self.places = [(one.node, one.worker) for one in told]
-        answers = [msgspec.msgpack.decode(one.answer, type=Counted | list[int]) for one in told]
+        answers = [decode(one.answer, Counted | list[int]) for one in told]
         counts = [one if isinstance(one, Counted) else Counted(one) for one in answers]
         return Held(
             {table: sum(one.rows[at] for one in counts) for at, table in enumerate(tables)},

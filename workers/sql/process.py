@@ -11,32 +11,62 @@ import os
 import resource
 import socket
 import time
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
-import msgspec
+import pyarrow as pa
 
 from nodedb_node.client import Connection
 from workers import resp
 from workers.sidecar import client
-from workers.sidecar.link import Link, Refused
+from workers.sidecar.link import Link, Refused, decode
 from workers.sidecar.wire import Begin
 from workers.sql import fragments, reply
 from workers.sql.cancellation import begin_anew
 from workers.sql.database import explained, open_database, refusal
+from workers.sql.lookup import Plan
+from workers.sql.lookup_shape import ByShape
 from workers.sql.peers import Home
 from workers.sql.pgwire.server import Server
 from workers.sql.pgwire.service import served
-from workers.sql.session import Mode, Session, SqlError
+from workers.sql.session import Answer, Mode, Session, SqlError
+from workers.sql.snapshot import decoded
 from workers.sql.tables import Tables
-from workers.sql.wire import Ask, Declare, Disconnect, Look, MayWrite, Measure, Open, Part, ToSql, Visible
+from workers.sql.wire import (
+    Ask,
+    Declare,
+    Disconnect,
+    FinishLookUp,
+    Look,
+    LookUp,
+    MayWrite,
+    Measure,
+    Open,
+    Part,
+    Pick,
+    Picked,
+    Piece,
+    ToSql,
+    Visible,
+)
 
 SPARE_BYTES = 1 << 30
 ANSWERED_S = 1.0  # until whoever dropped a table has heard of it
+PICKED = Picked | None
 
 
 def now_ms() -> int:
     return time.time_ns() // 1_000_000
+
+
+def _with_all_rows(work: Callable[..., Any], *messages: Any) -> Any:
+    """Does work that takes in the waiting rows, or ends the process."""
+    try:
+        return work(*messages)
+    except MemoryError:
+        begin_anew("memory ran out: rows that came may be missing")
 
 
 class Process:
@@ -48,18 +78,14 @@ class Process:
         self.shelf = Tables(begin.bytes_max, os.urandom(16), now_ms)
         self.port: Server | None = None  # for PostgreSQL's clients
         self.ended = asyncio.Event()
-        self.link = Link(self._answer, self.shelf.take, self.ended.set)
+        self.link = Link(partial(_with_all_rows, self._answer), self.shelf.take, self.ended.set)
         self.home = Home((begin.node, begin.worker), db, self.shelf, self.link)
+        self.plans = ByShape[Plan | None]()
 
     def _answer(self, body: bytes) -> Any:
-        try:
-            return self._said(body)
-        except MemoryError:
-            begin_anew("memory ran out: rows that came may be missing")
-            raise
-
-    def _said(self, body: bytes) -> Any:
-        match msgspec.msgpack.decode(body, type=ToSql):
+        match decode(body, ToSql):
+            case FinishLookUp() as asked:
+                return self._finish_lookup(asked)
             case Open(tables):
                 self.shelf.open(tables)
                 if self.shelf.stale:
@@ -74,12 +100,23 @@ class Process:
             case Part(raw, vshards):
                 return fragments.answer(self.home, raw, vshards)
 
+    def _finish_lookup(self, asked: FinishLookUp) -> bytes | None:
+        plan = self.plans.get(asked.lookup.shape)
+        if plan is not None and plan.table == asked.lookup.table:
+            with suppress(Refused, SqlError):
+                if (found := self._rows(asked.lookup, asked.picked)) is not None:
+                    return reply.encoded(Answer("", plan.result(found)), asked.resp, asked.bytes_max)
+        return None
+
     async def _command(self, asked: Ask) -> bytes:
         """The reply to the command SQL."""
         session = Session(self, asked.user)
         session.mode = Mode.REFUSED if asked.begun else Mode.AT_ONCE
+        session.timeout_max_ms -= asked.spent_ms
         try:
             answer = await session.answer(asked.text)
+            if answer.table is None:
+                return reply.encoded(answer, asked.resp, asked.bytes_max)
             return await asyncio.to_thread(reply.encoded, answer, asked.resp, asked.bytes_max)
         except SqlError as error:
             return resp.error(refusal(error))
@@ -92,6 +129,19 @@ class Process:
         except Refused as error:
             raise explained(error) from None
         return found
+
+    async def look_up(self, asked: LookUp) -> list[pa.Table] | None:
+        found: list[pa.Table] | None = await self.link.call(asked, PICKED, partial(_with_all_rows, self._rows, asked))
+        return found
+
+    def _rows(self, asked: LookUp, picked: Picked | None) -> list[pa.Table] | None:
+        """Must be called as `picked` arrives. Raises Refused."""
+        if picked is None:
+            return None
+        if picked.own_vshards:
+            return self.shelf.pick(Pick(asked.table.number, asked.keys, asked.columns), picked.own_vshards)
+        pieces = [decode(answer, Piece) for answer in picked.answers]
+        return None if any(one.more for one in pieces) else [decoded(one.rows) for one in pieces if one.rows]
 
     async def may_write(self, asked: MayWrite) -> bool:
         try:

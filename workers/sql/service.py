@@ -11,23 +11,29 @@ from functools import partial
 from typing import Any, ClassVar, Protocol
 
 import msgspec
+from msgspec import structs
 
 from nodedb_node import log
 from nodedb_node._native import lib
 from nodedb_node.membership import levels
 from nodedb_node.native.feed import FeedEngine
+from nodedb_node.native.kernels import slot_of_key
 from nodedb_node.native.metrics import IndexRow, show_tables
 from nodedb_node.routing.partition import VSHARDS, worker_of_vshard
+from nodedb_node.routing.table import vshard_of_slot
+from workers.resp import ReplyError
 from workers.sidecar.dependencies import SQL, lacking
-from workers.sidecar.link import Link, Refused
-from workers.sidecar.manager import Host, Program, Sidecar
+from workers.sidecar.link import Ended, Link, Refused, decode
+from workers.sidecar.manager import PATIENCE, Host, Program, Sidecar
 from workers.sidecar.metrics import MetricsPoller, row_of, state_of
 from workers.sidecar.router import Peers
 from workers.sidecar.wire import Share
 from workers.sql.isolation import Sequencer, between_transactions, serve_pause
 from workers.sql.lexer import SqlError
+from workers.sql.lookup_shape import ByShape, shape_and_keys
 from workers.sql.table import Table
 from workers.sql.wire import (
+    DUCKDB,
     Ask,
     AskTables,
     Declare,
@@ -37,14 +43,18 @@ from workers.sql.wire import (
     Enter,
     Entered,
     Figure,
+    FinishLookUp,
     Gather,
     Listen,
     Look,
+    LookUp,
     MayWrite,
     Measure,
     Open,
     Part,
     PauseTransactions,
+    Pick,
+    Picked,
     Series,
     Told,
     ToWorker,
@@ -52,7 +62,8 @@ from workers.sql.wire import (
 )
 
 UNKNOWN = "TRYAGAIN the table was just created or dropped: try again in a moment"
-
+LOST = "UNKNOWN the SQL process has ended: the statement was applied completely or not at all"
+REPLY_OR_NONE = bytes | None
 
 TABLES = Program("workers.sql", "sql", "table", UNKNOWN, base_bytes=72 << 20, is_client=True)
 
@@ -72,9 +83,11 @@ class Sql:
 
     def __init__(self, host: Host, feed: FeedEngine, peers: Peers) -> None:
         self._host, self._call, self._ask, self._shares = host, peers.call, peers.ask, peers.shares
+        self._peers = peers
         self.sidecar = Sidecar[Table](host, feed, TABLES, self._answer, Open)
         self.declared = list[Table]()  # all tables, including those over time series
         self._tables = list[Table]()  # whose rows the process holds
+        self._lookups = ByShape[LookUp]()  # that the process has made for the command SQL
         self._poller = MetricsPoller(self.sidecar.spawn, self._rows, show_tables)
         self.sequencer: Sequencer
         self.visible: Callable[[bytes, frozenset[str] | None], Awaitable[Visible]]  # what a user may read
@@ -90,10 +103,31 @@ class Sql:
         if len(self._tables) < len(catalog.tables):  # other processes have this one read its share of the series
             self.sidecar.spawn(self.sidecar.ready())
 
-    async def command(self, asked: Ask) -> bytes:
+    async def command(self, asked: Ask, may_write: bool) -> bytes:
         """The reply to a client's statement; raises Refused."""
+        if (known := shape_and_keys(asked.text, (), DUCKDB)) and (last := self._lookups.get(known[0])):
+            begun = self._host.loop.time()
+            if reply := await self._repeat_lookup(structs.replace(last, user=asked.user, keys=known[1]), asked):
+                return reply
+            self._lookups.pop(last.shape, None)
+            asked = structs.replace(asked, spent_ms=int((self._host.loop.time() - begun) * 1000))
         link = await self.sidecar.ready()
-        return bytes(await link.call(asked, bytes))
+        try:
+            return bytes(await link.call(asked, bytes))
+        except Ended:
+            if may_write:
+                raise Refused(LOST) from None
+            raise
+
+    async def _repeat_lookup(self, lookup: LookUp, asked: Ask) -> bytes | None:
+        """Does the worker's part before the process asks for it, which saves a round trip. None if anything fails."""
+        with suppress(ReplyError, TimeoutError):
+            async with asyncio.timeout(self._host.boot.config.clients.deadline_ms * PATIENCE / 1000):
+                if (picked := await self._look_up(lookup)) is not None:
+                    finish = FinishLookUp(lookup, picked, asked.resp, asked.bytes_max)
+                    reply: bytes | None = await self.sidecar.link().call(finish, REPLY_OR_NONE)
+                    return reply
+        return None
 
     async def kill_clients(self, wanted: Disconnect) -> int:
         """Ends connections to this node's SQL port, and returns their number. Any worker may call it."""
@@ -151,9 +185,13 @@ class Sql:
         return IndexRow(table.name, state, found.rows, found.refused, found.bytes, left, parts)
 
     def _answer(self, body: bytes) -> Any:
-        match msgspec.msgpack.decode(body, type=ToWorker):
+        match decode(body, ToWorker):
             case Look(user, names):
                 return self.visible(user, names)
+            case LookUp() as asked:
+                if asked.shape.dialect == DUCKDB:
+                    self._lookups.keep(asked.shape, asked)
+                return self._look_up(asked)
             case Declare(user, text):
                 return self._declared(user, text)
             case MayWrite() as asked:
@@ -200,6 +238,25 @@ class Sql:
         except SqlError as error:
             return [error.code, error.message, error.hint]
         return []
+
+    async def _look_up(self, asked: LookUp) -> Picked | None:
+        """Only the leaders of the keys take part. A transaction changes one vShard in one step, so the sequencer
+        pauses only for keys in several."""
+        table, boot = asked.table, self._host.boot
+        visible = await self.visible(asked.user, frozenset([table.name.lower()]))
+        if table not in visible.tables or self.sidecar.level < levels.SQL_LOOKUPS:
+            return None
+        vshards = {vshard_of_slot(slot_of_key(key.encode())) for key in asked.keys}
+        shares = self._peers.shares_of(vshards)
+        if len(vshards) == 1 and (shares[0].node, shares[0].worker) == (boot.node_number, boot.worker):
+            self._peers.require_loaded(shares[0])
+            await self._caught_up([table.number], shares[0].vshards)
+            return Picked(own_vshards=shares[0].vshards)
+        question = msgspec.msgpack.encode(Pick(table.number, asked.keys, asked.columns))
+        pick, deadline_ms = partial(self._gathered, [table.number], question, shares), boot.config.clients.deadline_ms
+        if len(vshards) > 1:
+            pick = partial(between_transactions, self._ask, self._peers.shares_of([0]), deadline_ms, pick)
+        return Picked([told.answer for told in await pick()])
 
     async def _gathered(self, tables: list[int], question: bytes, shares: list[Share]) -> list[Told]:
         asked = (self._ask(share.worker, AskTables(tables, question, share)) for share in shares)

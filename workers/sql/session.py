@@ -14,24 +14,27 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 import pyarrow as pa
 from msgspec import structs
 
 from nodedb_node.client import Connection
+from workers.sidecar.link import Refused
 from workers.sidecar.manager import MOVED_S, PATIENCE
 from workers.sql import dml
 from workers.sql.cancellation import CANCELLED
 from workers.sql.database import PASSING
 from workers.sql.execute import QUERIES_MAX, Query
 from workers.sql.lexer import Pieces, SqlError, names_in, unqualified
+from workers.sql.lookup import Plan
+from workers.sql.lookup_shape import ByShape, shape_and_keys
 from workers.sql.peers import Home
 from workers.sql.statement import SEVERAL
 from workers.sql.storing import Texts, needed_commands
 from workers.sql.tables import schema_of
 from workers.sql.transaction import Step, Transaction
-from workers.sql.wire import DUCKDB, MayWrite, Visible
+from workers.sql.wire import DUCKDB, LookUp, MayWrite, Visible
 from workers.sql.writes import Writer
 
 __all__ = ["Answer", "Listed", "Mode", "Node", "Session", "SqlError"]
@@ -44,6 +47,7 @@ READS = ("SELECT", "WITH", "VALUES", "TABLE", "FROM", "(", "DESCRIBE", "EXPLAIN"
 CONFLICT_S, CONFLICT_S_MAX = 0.02, 0.4  # the longest pause after the first conflict, and after later ones
 TIMEOUT = "statement_timeout"
 TIMED_OUT = "57014", "canceling statement due to statement timeout", "[clients] deadline_ms is the upper limit"
+T = TypeVar("T")
 
 
 class Mode(Enum):
@@ -83,9 +87,13 @@ class Node(Protocol):
     """The process that sessions are in."""
 
     home: Home
+    plans: ByShape[Plan | None]  # None for a shape that is no lookup
     timeout_ms: int  # of a statement; a client can only lower it
 
     async def visible(self, user: bytes, names: frozenset[str] | None) -> Visible: ...
+    async def look_up(self, asked: LookUp) -> list[pa.Table] | None:
+        """The rows of the keys, or None if the general path has to decide. Raises Refused."""
+
     async def may_write(self, asked: MayWrite) -> bool: ...
     def connect(self) -> Connection:
         """A new connection to the worker, which no user's rules restrict."""
@@ -105,11 +113,15 @@ class Session:
         self.mode = Mode.AT_ONCE
         self._transaction = Transaction(node.connect)
         self._query: Query | None = None
+        self._lookup_limit: asyncio.Timeout | None = None
         self._cancelled = False
 
     async def answer(self, text: str, parameters: Sequence[str | None] = ()) -> Answer:
         """The answer to one statement, with values for $1, $2 … Raises SqlError."""
-        pieces, self._cancelled = Pieces(text), False
+        begun, self._cancelled = asyncio.get_running_loop().time(), False
+        if (found := await self._looked_up(text, parameters)) is not None:
+            return Answer(f"SELECT {found.num_rows}", found)
+        pieces = Pieces(text)
         if pieces.several:
             raise SqlError(*SEVERAL)
         word = pieces.peek()
@@ -128,7 +140,7 @@ class Session:
         if word == "SHOW":
             found = await self._show(pieces)
         elif word in READS:
-            found = await self._rows(text, parameters)
+            found = await self._rows(text, parameters, begun=begun)
         elif not word:
             return Answer("", None)
         else:
@@ -156,6 +168,8 @@ class Session:
         self._cancelled = True
         if self._query is not None:
             self._query.stop()
+        elif self._lookup_limit is not None and not self._lookup_limit.expired():
+            self._lookup_limit.reschedule(0)
 
     async def tables(self) -> list[Listed]:
         """Those that this user may read."""
@@ -274,12 +288,44 @@ class Session:
     def _timeout_s(self) -> float:
         return min(int(self.settings.get(TIMEOUT, "0")) or self.timeout_max_ms, self.timeout_max_ms) / 1000
 
+    async def _looked_up(self, text: str, parameters: Sequence[str | None]) -> pa.Table | None:
+        """The rows of a lookup. None for other statements, and after errors: `_rows` retries or reports them."""
+        lookup = None if self._transaction.has_written else shape_and_keys(text, parameters, self.dialect)
+        if lookup is None:
+            return None
+        (shape, keys), plans = lookup, self._node.plans
+        try:
+            async with asyncio.timeout(self._timeout_s) as self._lookup_limit:
+                if shape not in plans:
+                    plans.keep(shape, await self._plan(unqualified(shape.text)))
+                if (plan := plans[shape]) is None:
+                    return None
+                found = await self._node.look_up(LookUp(self._user, shape, plan.table, keys, plan.columns))
+        except TimeoutError:
+            raise SqlError(*CANCELLED if self._cancelled else TIMED_OUT) from None
+        except (SqlError, Refused):
+            return None
+        finally:
+            self._lookup_limit = None
+        if found is None:
+            plans.pop(shape, None)
+            return None
+        return plan.result(found)
+
+    async def _plan(self, text: str) -> Plan | None:
+        query = Query(self._node.home, await self._visible(names_in(text)), text, 0, ["", ""], self.dialect)
+        return await self._run(query, query.lookup_plan)
+
     async def _rows(
-        self, text: str, parameters: Sequence[str | None], local: Mapping[str, pa.Table] | None = None
+        self,
+        text: str,
+        parameters: Sequence[str | None],
+        local: Mapping[str, pa.Table] | None = None,
+        begun: float | None = None,
     ) -> pa.Table:
         """The rows of a question. A change of leaders, and all else that passes by itself, is waited for."""
         text, loop = unqualified(text), asyncio.get_running_loop()
-        begun = loop.time()
+        begun = loop.time() if begun is None else begun
         while True:
             left = begun + self._timeout_s - loop.time()
             try:
@@ -295,7 +341,7 @@ class Session:
                     raise
                 await asyncio.sleep(MOVED_S)
 
-    async def _run(self, query: Query, work: Callable[[], pa.Table]) -> pa.Table:
+    async def _run(self, query: Query, work: Callable[[], T]) -> T:
         if self._cancelled:
             raise SqlError(*CANCELLED)
         self._query = query

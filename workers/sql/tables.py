@@ -15,12 +15,12 @@ import pyarrow.compute as pc
 from nodedb_node.native.columns import Batch, ColumnReader, places_in
 from nodedb_node.routing.partition import VSHARDS
 from workers.sidecar.link import Refused
-from workers.sql.columns import Columns
+from workers.sql.columns import Columns, Part
 from workers.sql.conversion import arrow_type, converted
 from workers.sql.database import ENGINE
-from workers.sql.snapshot import GONE, Rows, Snapshot
+from workers.sql.snapshot import GONE, PIECE_BYTES, Rows, Snapshot, encoded
 from workers.sql.table import Table
-from workers.sql.wire import Counted, Dialect, Figure, Hold, Release
+from workers.sql.wire import Counted, Figure, Hold, Pick, Piece, Release
 
 WAITING_BYTES = 1 << 18  # of records, until they are taken in without a question
 MOMENTS_MAX = 256
@@ -44,6 +44,19 @@ class Held:
         for batch in self.reader.read(place, records):
             if batch.changes or batch.emptied >= 0:
                 self.columns.apply(batch, *self._typed(batch))
+
+    def pick(self, keys: list[str], vshards: bytes, now_ms: int) -> list[pa.Table]:
+        """The rows of these keys in one table, or no table if there are none."""
+        rows = self.columns.pick(self.reader.hashes(map(str.encode, keys)), vshards, now_ms)
+        return rows if len(rows) < 2 else [pa.concat_tables(rows).combine_chunks()]
+
+    def parts(self, keys: list[str] | None, vshards: bytes, now_ms: int) -> list[Part]:
+        """The rows of these keys, or all rows, as they are now."""
+        if keys is not None:
+            return [Part(rows, None) for rows in self.pick(keys, vshards, now_ms)]
+        served = np.unpackbits(np.frombuffer(vshards, np.uint8), bitorder="little").astype(np.bool_)
+        assert len(served) == VSHARDS
+        return self.columns.moment(served, now_ms)
 
     def _typed(self, batch: Batch) -> tuple[pa.Table, Any]:
         """The rows with the table's types, and how many values of each did not fit: they are NULL."""
@@ -69,6 +82,7 @@ class Tables:
         """secret: 16 random bytes."""
         self._bytes_max, self._secret, self._now_ms = bytes_max, secret, now_ms
         self._held = dict[int, Held]()  # by place
+        self._by_number = dict[int, Held]()
         self._waiting, self._waiting_bytes = list[bytes](), 0
         self._moments = dict[int, Snapshot]()
         self.full = False  # rows are missing
@@ -83,6 +97,7 @@ class Tables:
         for place, table in wanted.items():
             if place not in self._held:
                 self._held[place] = Held(table, self._secret)
+        self._by_number = {held.table.number: held for held in self._held.values()}
         self.stale = self.stale or (self.full and bool(gone))
 
     def take(self, records: bytes) -> None:
@@ -93,6 +108,8 @@ class Tables:
             self._take_in()
 
     def _take_in(self) -> None:
+        if not self._waiting:
+            return
         records, self._waiting, self._waiting_bytes = b"".join(self._waiting), [], 0
         if not records or self.full:
             return
@@ -104,44 +121,57 @@ class Tables:
                 self._held[place].take(place, records)
         self.full = sum(held.columns.bytes for held in self._held.values()) > self._bytes_max
 
-    def answer(self, question: Hold | Release, vshards: bytes) -> Counted | list[int] | None:
+    def answer(self, question: Hold | Release | Pick, vshards: bytes) -> Counted | list[int] | Piece | None:
         """Raises Refused."""
         match question:
-            case Hold(moment, tables, keep_ms, engine, dialect):
-                counted = self._hold(moment, tables, keep_ms, vshards, dialect)
-                return counted if engine == ENGINE else counted.rows
+            case Hold():
+                counted = self._hold(question, vshards)
+                return counted if question.engine == ENGINE else counted.rows
             case Release(moment):
                 if held := self._moments.pop(moment, None):
                     held.end()
                 return None
+            case Pick():
+                rows = self.pick(question, vshards)
+                data = encoded(rows[0]) if rows else b""
+                return Piece(b"", True) if rows is None or len(data) > PIECE_BYTES else Piece(data, False)
 
-    def _hold(self, moment: int, tables: list[int], keep_ms: int, vshards: bytes, dialect: Dialect) -> Counted:
+    def _find(self, table: int) -> Held:
+        """A table with all changes so far. Raises Refused."""
         self._take_in()
-        if self.full and tables:
+        if table not in self._by_number:
+            raise Refused(UNKNOWN)
+        return self._by_number[table]
+
+    def _complete(self, table: int) -> Held:
+        """The same, for a query."""
+        self._take_in()
+        if self.full:
             raise Refused(ANEW if self.stale else FULL)
-        now_ms = self._now_ms()
+        return self._find(table)
+
+    def pick(self, asked: Pick, vshards: bytes) -> list[pa.Table] | None:
+        """As Held.pick, or None if several rows are too large for one Piece. Raises Refused."""
+        whole = self._complete(asked.table).pick(asked.keys, vshards, self._now_ms())
+        rows = [one.select(asked.columns) for one in whole]
+        return None if rows and rows[0].num_rows > 1 and rows[0].nbytes > PIECE_BYTES else rows
+
+    def _hold(self, asked: Hold, vshards: bytes) -> Counted:
+        tables, now_ms = {number: self._complete(number) for number in asked.tables}, self._now_ms()
         for old in [number for number, one in self._moments.items() if one.until_ms < now_ms]:
             self._moments.pop(old).end()
         if len(self._moments) >= MOMENTS_MAX:
             raise Refused("OVERLOAD too many queries at once: try again later")
-        served = np.unpackbits(np.frombuffer(vshards, np.uint8), bitorder="little").astype(np.bool_)
-        assert len(served) == VSHARDS
-        numbers = {held.table.number: held for held in self._held.values()}
-        if not set(tables) <= set(numbers):
-            raise Refused(UNKNOWN)
-        found = {n: Rows(numbers[n].table, numbers[n].columns.moment(served, now_ms)) for n in tables}
-        self._moments[moment] = Snapshot(found, vshards, now_ms + keep_ms, dialect)
-        rows = [sum(part.size for part in found[number].parts) for number in tables]
-        size = sum(count * numbers[number].columns.row_bytes for number, count in zip(tables, rows, strict=True))
+        found = {n: Rows(held.table, held.parts(asked.keys.get(n), vshards, now_ms)) for n, held in tables.items()}
+        self._moments[asked.moment] = Snapshot(found, vshards, now_ms + asked.keep_ms, asked.dialect)
+        rows = [sum(part.size for part in found[number].parts) for number in asked.tables]
+        size = sum(count * tables[number].columns.row_bytes for number, count in zip(asked.tables, rows, strict=True))
         return Counted(rows, ENGINE, size)
 
     def figure(self, table: int) -> Figure:
         """Raises Refused."""
-        self._take_in()
-        held = next((held for held in self._held.values() if held.table.number == table), None)
-        if held is None:
-            raise Refused(UNKNOWN)
-        return Figure(held.columns.rows, held.columns.refused, held.columns.bytes, self.full)
+        columns = self._find(table).columns
+        return Figure(columns.rows, columns.refused, columns.bytes, self.full)
 
     def moment(self, number: int) -> Snapshot:
         """The rows that a query sees; raises Refused."""

@@ -57,6 +57,10 @@ class Transaction:
         self._tables: dict[int, Table] = {}
         self._size = 0
 
+    @property
+    def has_written(self) -> bool:
+        return bool(self._rows)
+
     async def call(self, commands: Sequence[Command]) -> list[Any]:
         """The replies of commands that write nothing. Raises SqlError."""
         try:

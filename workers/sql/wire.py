@@ -8,6 +8,55 @@ from nodedb_node.config import ClientsSection
 from workers.sidecar.wire import Share
 from workers.sql.table import Table
 
+
+class Dialect(Struct, frozen=True):
+    """The settings that change what a statement means. All processes of a query use the same ones."""
+
+    postgres: bool = False  # PostgreSQL's semantics instead of duckdb's
+    zone: str = "UTC"  # as duckdb names it
+
+
+DUCKDB = Dialect()  # of the command SQL
+
+
+# ---- lookups (lookup.py) ----
+
+
+class Shape(Struct, frozen=True, array_like=True):
+    """A query without its keys."""
+
+    text: str  # with $1 in place of one key, or $1, $2 in place of several
+    dialect: Dialect
+
+
+class LookUp(Struct, frozen=True, tag="look-up"):
+    """To the worker: have the leaders of the keys answer a Pick. Answer: Picked, or null if the general path has to
+    decide: the user may not read the table, the table is not the current one, or older nodes may be present."""
+
+    user: bytes
+    shape: Shape
+    table: Table
+    keys: list[str]
+    columns: list[int]
+
+
+class Picked(Struct, frozen=True, array_like=True):
+    """Either the leaders' answers, or the vShard for which the asking process is up to date as this arrives."""
+
+    answers: list[bytes] = []
+    own_vshards: bytes = b""
+
+
+class FinishLookUp(Struct, frozen=True, tag="finish"):
+    """From the worker, which has recognised a client's statement by its shape. Answer: the reply as bytes, or null if
+    the process needs an Ask."""
+
+    lookup: LookUp
+    picked: Picked
+    resp: int
+    bytes_max: int
+
+
 # ---- from the worker ----
 
 
@@ -25,6 +74,7 @@ class Ask(Struct, frozen=True, tag="ask"):
     resp: int
     bytes_max: int  # of the reply
     begun: bool = False  # the client has sent BEGIN, and may expect ROLLBACK to undo writes
+    spent_ms: int = 0  # of its time limit
 
 
 class Part(Struct, frozen=True, tag="part"):
@@ -59,7 +109,7 @@ class Disconnect(Struct, frozen=True, tag="disconnect"):
     age_s: int = 0
 
 
-ToSql = Open | Ask | Part | Measure | Disconnect
+ToSql = Open | Ask | FinishLookUp | Part | Measure | Disconnect
 
 # ---- from the SQL process ----
 
@@ -145,22 +195,12 @@ class Series(Struct, frozen=True, tag="series"):
     words: list[bytes]
 
 
-ToWorker = Look | Declare | MayWrite | Gather | Series | Listen | Enter
+ToWorker = Look | LookUp | Declare | MayWrite | Gather | Series | Listen | Enter
 
 # ---- between SQL processes ----
 
 
 Place = tuple[int, int]  # of a process: its node and its worker
-
-
-class Dialect(Struct, frozen=True):
-    """The settings that change what a statement means. All processes of a query use the same ones."""
-
-    postgres: bool = False  # PostgreSQL's semantics instead of duckdb's
-    zone: str = "UTC"  # as duckdb names it
-
-
-DUCKDB = Dialect()  # of the command SQL
 
 
 class Hold(Struct, frozen=True, tag="hold"):
@@ -172,6 +212,7 @@ class Hold(Struct, frozen=True, tag="hold"):
     keep_ms: int
     engine: str = ""
     dialect: Dialect = DUCKDB
+    keys: dict[int, list[str]] = {}  # of tables whose other rows are not needed; older versions keep all rows
 
 
 class Counted(Struct, frozen=True):
@@ -236,7 +277,16 @@ class Release(Struct, frozen=True, tag="release"):
     moment: int
 
 
-Question = Hold | Scan | Fragment | Release
+class Pick(Struct, frozen=True, tag="pick"):
+    """From apply level 8 on. Answer: a Piece with the rows of these keys; it is empty and has `more` if they are too
+    large for one."""
+
+    table: int
+    keys: list[str]
+    columns: list[int]  # by their places
+
+
+Question = Hold | Scan | Fragment | Release | Pick
 
 
 # ---- between workers ----

@@ -98,7 +98,7 @@ def test_rows_are_fetched_in_pieces() -> None:
 def test_parameters_have_the_types_that_the_client_gives() -> None:
     talk = Talk().come()
     talk.say(parse("select '$1', $1, $2", oids=(23, 0)), bind(b"\0\0\0\7", b"x", binary=1), execute(), SYNC)
-    assert talk.asked[-2] == Ask("select '$1', CAST($1 AS INTEGER), $2", ["7", "x"], 0)
+    assert talk.asked[-1] == Ask("select '$1', CAST($1 AS INTEGER), $2", ["7", "x"], 0)
 
 
 def test_a_transaction_that_failed_takes_nothing_but_its_end() -> None:
@@ -129,9 +129,9 @@ def test_settings_are_kept_and_those_that_would_change_answers_are_refused() -> 
     assert code(talk.say(query("set client_encoding to 'latin1'"))) == "0A000"
     assert kinds(talk.say(query("set client_encoding to 'utf-8'"))) == "CZ"
     talk.say(query("show tables"))
-    assert talk.asked[-2].text == "show tables"  # what is no setting of the protocol is the session's
+    assert talk.asked[-1].text == "show tables"  # what is no setting of the protocol is the session's
     talk.say(query("set statement_timeout to '2s'"), query("select 1"))
-    assert talk.asked[-2].timeout_ms == 2000
+    assert talk.asked[-1].timeout_ms == 2000
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,8 @@ from workers.frontend.shared_documents import SharedDocument
 from workers.sidecar.dependencies import SQL, lacking
 from workers.sidecar.link import Refused
 from workers.sql.ddl import Create, Drop, parse
-from workers.sql.lexer import STATEMENT_BYTES_MAX, SqlError, tokens
+from workers.sql.dml import WRITES
+from workers.sql.lexer import QUERY_STARTS, STATEMENT_BYTES_MAX, SqlError, tokens
 from workers.sql.service import Sql
 from workers.sql.table import Table
 from workers.sql.wire import Ask, MayWrite, Visible
@@ -120,7 +121,8 @@ async def sql(ctx: Context, argv: list[bytes]) -> bytes:
     first = next((token.text.upper() for token in tokens(text[:PEEK_CHARS]) if token.kind != "space"), "")
     if first in ("BEGIN", "START", "COMMIT", "END", "ROLLBACK", "ABORT"):
         ctx.session.sql_begun = first in ("BEGIN", "START")
-    return await ctx.sql.command(Ask(ctx.user, text, ctx.resp, ctx.output_bytes_max, ctx.session.sql_begun))
+    may_write = first in WRITES or (len(text) > PEEK_CHARS and first not in QUERY_STARTS)
+    return await ctx.sql.command(Ask(ctx.user, text, ctx.resp, ctx.output_bytes_max, ctx.session.sql_begun), may_write)
 
 
 HANDLERS: dict[str, AsyncHandler] = {"sql": sql}

@@ -31,7 +31,8 @@ class Portal:
     def next(self, most: int) -> pa.Table:
         """The next rows, at most so many."""
         assert self.table is not None, "a statement without rows has no next ones"
-        part = self.table.slice(self.at, min(most, self.left))
+        is_whole = not self.at and most >= self.table.num_rows
+        part = self.table if is_whole else self.table.slice(self.at, min(most, self.left))
         self.at += part.num_rows
         return part
 

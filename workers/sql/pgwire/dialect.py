@@ -13,11 +13,12 @@ import sqlglot
 from sqlglot import exp
 
 from workers.sql.lexer import SqlError
-from workers.sql.pgwire.statements import words
+from workers.sql.pgwire.statements import first_word, words
 from workers.sql.pgwire.values import listed
 
 TEXT_MAX = 100_000
 CACHED = 256
+PLAIN_FROM = re.compile(r"[\w ,.*]* from ", re.ASCII)  # before any string or comment
 Tables = dict[str, pa.Schema]
 
 
@@ -27,9 +28,12 @@ def is_catalog(word: str) -> bool:
 
 def looks_around(text: str) -> bool:
     """Whether it may be about the catalog, or about no table at all."""
-    said = list(words(text))
-    asks = bool(said) and said[0] in ("select", "with", "(", "values")
-    return asks and ("from" not in said or any(map(is_catalog, said)))
+    if first_word(text) not in ("select", "with", "(", "values"):
+        return False
+    small = text.lower()
+    may_name_catalog = "pg_" in small or "information_schema" in small
+    has_from = PLAIN_FROM.match(small) or "from" in words(text)
+    return not has_from or (may_name_catalog and any(map(is_catalog, words(text))))
 
 
 def about(text: str, tables: Tables) -> exp.Expr | None:

@@ -34,7 +34,7 @@ from workers.sql.pgwire.requests import (
     Sent,
 )
 from workers.sql.pgwire.settings import Settings
-from workers.sql.pgwire.statements import parameters, replaced, split, words
+from workers.sql.pgwire.statements import first_word, parameters, replaced, split, words
 from workers.sql.pgwire.types import TEXT, duck_of, oid_of
 from workers.sql.pgwire.values import needs_type, text_of
 from workers.sql.session import READS, Mode
@@ -42,6 +42,7 @@ from workers.sql.session import READS, Mode
 T = TypeVar("T")
 Talk = Generator[Question, Any, T]
 STATEMENTS_MAX, PORTALS_MAX = 1_000, 100
+UNSENT_BYTES = 1 << 16  # Fewer rows leave together with the messages behind them.
 ANSWERS = {"show", "fetch", *map(str.lower, READS)}  # statements that give rows
 WRITING = {"copy", *map(str.lower, WRITES)}
 SET_CONFIG = re.compile(  # as Django sets the time zone
@@ -86,6 +87,7 @@ class Protocol:
         self._peer, self._key = peer, key
         self._buffer, self._tls = bytearray(), False
         self.written = list[bytes]()
+        self._unsent_bytes = 0  # of rows since the last wait for the client
         self._statements: dict[str, Statement] = {}
         self._bound: dict[str, Bound] = {}
         self._cursors = Cursors()
@@ -113,11 +115,17 @@ class Protocol:
         return data
 
     def _message(self, most: int = wire.BYTES_MAX) -> Talk[tuple[bytes, bytes]]:
-        head = yield from self._read(5)
-        size = int.from_bytes(head[1:], signed=True)
+        buffer = self._buffer
+        while len(buffer) < 5:
+            yield More()
+        size = int.from_bytes(buffer[1:5], signed=True)
         if not 4 <= size <= most:
             raise SqlError("54000", f"a message of {size} bytes is too long: the limit is {most}")
-        return head[:1], (yield from self._read(size - 4))
+        while len(buffer) <= size:
+            yield More()
+        kind, body = bytes(buffer[:1]), bytes(buffer[5 : size + 1])
+        del buffer[: size + 1]
+        return kind, body
 
     # ---- coming in ----
 
@@ -313,7 +321,7 @@ class Protocol:
         if not bound.text:
             self.written.append(wire.NO_ROWS)
             return
-        if _first(bound.text) not in ANSWERS:
+        if first_word(bound.text) not in ANSWERS:
             self.written.append(wire.NO_ROWS)
             return
         portal = yield from self._started(bound)
@@ -326,12 +334,12 @@ class Protocol:
             statement.oids = [own or other for own, other in zip(statement.oids, found, strict=True)]
 
     def _schema(self, statement: Statement) -> Talk[pa.Schema | None]:
-        if _first(statement.text) not in ANSWERS:
+        if first_word(statement.text) not in ANSWERS:
             return None
-        if _first(statement.text) == "fetch":  # describing must not move the cursor
+        if first_word(statement.text) == "fetch":  # describing must not move the cursor
             rows_ = self._cursors.find(unquoted([*words(statement.text)][-1])).table
             return None if rows_ is None else rows_.schema
-        if _first(statement.text) == "show":
+        if first_word(statement.text) == "show":
             table = (yield from self._run(statement.text, ())).table
             return None if table is None else table.schema
         return (yield Describe(_cast(statement, "NULL")))
@@ -356,7 +364,7 @@ class Protocol:
         if not bound.text:
             self.written.append(wire.EMPTY)
             return
-        if _first(bound.text) in WRITING:
+        if first_word(bound.text) in WRITING:
             while not self._buffer:  # the client gets no reply before it sends Sync or Flush
                 yield More()
             self._alone = self._buffer[:1] == b"S"
@@ -375,7 +383,10 @@ class Protocol:
         part = portal.next(most or portal.left)
         for some in rows.messages(part, _forms(formats, part.num_columns)):
             self.written.append(some)
-            yield Sent()
+            self._unsent_bytes += len(some)
+            if self._unsent_bytes > UNSENT_BYTES:
+                self._unsent_bytes = 0
+                yield Sent()
         if most and portal.left:
             self.written.append(wire.SUSPENDED)
             return
@@ -384,6 +395,8 @@ class Protocol:
 
     def _run(self, text: str, values: list[str | None] | tuple[()]) -> Talk[Portal]:
         """Runs one statement, and tells the client which settings it has changed."""
+        if self._state != "E" and first_word(text) == "select" and not SET_CONFIG.fullmatch(text):
+            return (yield from self._asked(text, values))
         before = self.settings.reported
         portal = yield from self._dispatch(text, values)
         now = self.settings.reported
@@ -453,7 +466,7 @@ class Protocol:
                 return (yield from self._asked(text, values))
 
     def _asked(self, text: str, values: list[str | None] | tuple[()]) -> Talk[Portal]:
-        mode = self._mode() if _first(text) in WRITING else Mode.READ_ONLY
+        mode = self._mode() if first_word(text) in WRITING else Mode.READ_ONLY
         answer = yield Ask(text, values, self.settings.timeout_ms, mode)
         self._writes += mode is Mode.DEFERRED
         return Portal(answer.tag, answer.table)
@@ -472,7 +485,7 @@ class Protocol:
             width = len((yield Describe(copy.query)))
             self.written.append(wire.copying(b"G", width))
             return Portal(f"COPY {(yield from self._copy_in(copy, Incoming(form, width)))}")
-        if _first(copy.query).upper() not in QUERY_STARTS:
+        if first_word(copy.query).upper() not in QUERY_STARTS:
             raise SqlError("42601", "COPY needs a table or a query")
         table = (yield from self._asked(copy.query, ())).table
         assert table is not None, "a query gave no rows"
@@ -552,10 +565,6 @@ def _oids(schema: pa.Schema) -> list[int]:
     return [*map(oid_of, schema.types)]
 
 
-def _first(text: str) -> str:
-    return next(words(text), "")
-
-
 def _forms(formats: list[int] | list[bool], count: int) -> list[bool]:
     """Whether each column is binary; one form counts for all, none means text."""
     if len(formats) > 1 and len(formats) != count:
@@ -573,4 +582,5 @@ def _cast(statement: Statement, value: str) -> str:
             kind = kind or TEXT.duck
         return f"CAST({said} AS {kind})" if kind else said
 
-    return replaced(statement.text, parameter) if statement.oids else statement.text
+    changes = statement.oids if value == "NULL" else any(map(duck_of, statement.oids))
+    return replaced(statement.text, parameter) if changes else statement.text

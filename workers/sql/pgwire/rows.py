@@ -17,7 +17,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from workers.sql.conversion import INFINITE_DAYS, INFINITE_MICROS, with_infinities
-from workers.sql.pgwire import zones
+from workers.sql.pgwire import few_rows, zones
 from workers.sql.pgwire.types import is_bytes, is_list, is_nested, type_of
 
 ROWS = 5_000  # made at once: some milliseconds
@@ -28,6 +28,9 @@ EMPTY = pa.scalar(b"", pa.binary())
 
 def messages(table: pa.Table, binary: Sequence[bool]) -> Iterator[bytes]:
     """All rows, some at a time; binary: the form of each column."""
+    if 0 < table.num_rows <= few_rows.ROWS_MAX and table.num_columns:
+        yield few_rows.messages(table, binary, cells)
+        return
     for at in range(0, table.num_rows, ROWS):
         yield from _some(table.slice(at, ROWS).combine_chunks(), binary)
 

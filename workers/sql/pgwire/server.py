@@ -231,7 +231,7 @@ class Client(asyncio.Protocol):
     async def _world(self, question: Question) -> Any:
         if self._gone:
             raise Gone
-        if self._asker is not None:
+        if self._asker is not None and not isinstance(question, More):
             self._asker.use(self._protocol.settings.dialect)
         match question:
             case More():

@@ -66,11 +66,14 @@ _OF_ARROW = {
     pa.date32(): DATE,
     pa.date64(): DATE,
     pa.month_day_nano_interval(): INTERVAL,
+    pa.string(): TEXT,
 }
+_BY_ID = {kind.id: shown for kind, shown in _OF_ARROW.items()}  # to hash a type takes long
+_LISTS = {kind.id for kind in (pa.list_(pa.null()), pa.large_list(pa.null()), pa.list_(pa.null(), 1))}
 
 
 def is_list(kind: pa.DataType) -> bool:
-    return bool(pa.types.is_list(kind) or pa.types.is_large_list(kind) or pa.types.is_fixed_size_list(kind))
+    return kind.id in _LISTS
 
 
 def is_bytes(kind: pa.DataType) -> bool:
@@ -84,8 +87,8 @@ def is_nested(kind: pa.DataType) -> bool:
 
 def type_of(kind: pa.DataType) -> Type:
     """The type by which values of this one are shown; of a list, that of its values."""
-    if kind in _OF_ARROW:
-        return _OF_ARROW[kind]
+    if kind.id in _BY_ID:
+        return _BY_ID[kind.id]
     if is_nested(kind):
         return JSON
     if is_list(kind):

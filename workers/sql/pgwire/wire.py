@@ -59,11 +59,11 @@ def parameters(oids: Sequence[int]) -> bytes:
 def columns(schema: pa.Schema, binary: Sequence[bool]) -> bytes:
     """The names, types and forms of the columns."""
     body = [struct.pack(">h", len(schema))]
-    for field, form in zip(schema, binary, strict=True):
-        shown = type_of(field.type)
-        listed = is_list(field.type) and not is_nested(field.type)
+    for name, kind, form in zip(schema.names, schema.types, binary, strict=True):
+        shown = type_of(kind)
+        listed = is_list(kind) and not is_nested(kind)
         oid, length = (shown.array, -1) if listed else (shown.oid, shown.length)
-        body.append(field.name.encode() + struct.pack(">xihIhih", 0, 0, oid, length, -1, form))
+        body.append(name.encode() + struct.pack(">xihIhih", 0, 0, oid, length, -1, form))
     return message(b"T", b"".join(body))
 
 

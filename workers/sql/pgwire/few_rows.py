@@ -1,0 +1,75 @@
+"""Encodes a few rows as DataRow messages, value by value: Arrow's kernels take longer to start than this. Pure.
+
+Invariant: the bytes are those of rows.py, which encodes every column that has an unusual type or value.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from datetime import date, datetime, timedelta
+from typing import Any
+
+import pyarrow as pa
+
+ROWS_MAX = 16
+NULL = b"\xff" * 4
+START = datetime(2000, 1, 1)  # of PostgreSQL's binary dates
+MICROSECOND = timedelta(microseconds=1)
+TIMESTAMP = pa.timestamp("us").id
+Cells = Callable[[pa.Array, bool], pa.Array]
+
+
+def messages(table: pa.Table, binary: Sequence[bool], cells: Cells) -> bytes:
+    """cells: the general encoding of a column."""
+    columns = [_column(column, form, cells) for column, form in zip(table.columns, binary, strict=True)]
+    found = list[bytes]()
+    for row in zip(*columns, strict=True):
+        body = b"".join([NULL if value is None else len(value).to_bytes(4) + value for value in row])
+        found.append(struct.pack(">cih", b"D", len(body) + 6, len(row)) + body)
+    return b"".join(found)
+
+
+def _column(column: pa.ChunkedArray, binary: bool, cells: Cells) -> list[bytes | None]:
+    kind = column.type
+    write = (BINARY if binary else TEXT).get(kind.id)
+    if write is not None and (kind.id != TIMESTAMP or (kind.unit == "us" and kind.tz in (None, "UTC"))):
+        with suppress(ValueError, OverflowError):  # such as a date outside the years 1 to 9999
+            return [None if value is None else write(value) for value in column.to_pylist()]
+    return list(cells(column.combine_chunks(), binary).to_pylist())
+
+
+def _float(value: float) -> bytes:
+    if value and not 1e-4 <= abs(value) < 1e10:
+        raise ValueError("Python and Arrow use exponents differently")
+    return repr(value).removesuffix(".0").encode()
+
+
+def _timestamp(value: datetime) -> bytes:
+    text = value.replace(tzinfo=None).isoformat(" ", "microseconds").rstrip("0").removesuffix(".")
+    return text.encode() + b"+00" * (value.tzinfo is not None)
+
+
+def _packed(code: str) -> Callable[[Any], bytes]:
+    return struct.Struct(f">{code}").pack
+
+
+TEXT: dict[int, Callable[[Any], bytes]] = {
+    pa.string().id: str.encode,
+    pa.bool_().id: lambda value: b"t" if value else b"f",
+    **dict.fromkeys((pa.int16().id, pa.int32().id, pa.int64().id), lambda value: b"%d" % value),
+    pa.float64().id: _float,
+    pa.date32().id: lambda value: date.isoformat(value).encode(),
+    TIMESTAMP: _timestamp,
+}
+BINARY: dict[int, Callable[[Any], bytes]] = {
+    pa.string().id: str.encode,
+    pa.bool_().id: _packed("?"),
+    pa.int16().id: _packed("h"),
+    pa.int32().id: _packed("i"),
+    pa.int64().id: _packed("q"),
+    pa.float64().id: _packed("d"),
+    pa.date32().id: lambda value: struct.pack(">i", (value - START.date()).days),
+    TIMESTAMP: lambda value: struct.pack(">q", (value.replace(tzinfo=None) - START) // MICROSECOND),
+}
