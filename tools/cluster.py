@@ -48,6 +48,8 @@ LAST = ROOT / "build" / "last-cluster"
 HOST = "127.0.0.1"
 PORT_END = 32_768  # above it the kernel takes ports for outgoing connections
 WORKERS_MAX = 30
+SQL_PORT_OFFSET = 5
+SQL_PORTS = {"NODEDB_SQL_PORT": "1"}  # in the settings; each node gets its own port
 READY_S = 60.0
 JOIN_S = 5.0  # more for each node
 STOP_S = 20.0
@@ -254,7 +256,7 @@ class Local:
         tls = {"TLS_PORT": self.port(node, 4), "TLS_WORKER_PORT": self.port(node, 70)}
         ours |= {f"NODEDB_CLIENTS_{name}": str(port) for name, port in tls.items()}
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("NODEDB_")}
-        sql = {"NODEDB_SQL_PORT": str(self.port(node, 5))} if "NODEDB_SQL_PORT" in self.settings else {}
+        sql = {"NODEDB_SQL_PORT": str(self.port(node, SQL_PORT_OFFSET))} if "NODEDB_SQL_PORT" in self.settings else {}
         sql |= {"NODEDB_MIRROR_PORT": str(self.port(node, 6))} if sql else {}  # by default it would have that port
         return inherited | ours | self.settings | sql | {"PYTHONPATH": self.checkout}
 

@@ -5,7 +5,7 @@ import pwd
 import signal
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -22,8 +22,9 @@ def programs() -> Path:
 
 
 @contextmanager
-def postgresql() -> Iterator[str]:
+def postgresql(binaries: Path | None = None, more_settings: Sequence[str] = ()) -> Iterator[str]:
     """Yields the connection string. PostgreSQL refuses to run as root, so root runs it as nobody."""
+    binaries = binaries or programs()
     with tempfile.TemporaryDirectory(prefix="postgresql-", dir="/tmp") as directory:  # pytest's own is private
         options = {"cwd": directory, "stdin": subprocess.DEVNULL, "stdout": subprocess.DEVNULL}
         if os.geteuid() == 0:
@@ -31,11 +32,11 @@ def postgresql() -> Iterator[str]:
             os.chown(directory, nobody.pw_uid, nobody.pw_gid)
             options |= {"user": nobody.pw_uid, "group": nobody.pw_gid, "extra_groups": []}
         create = ["--no-sync", "--auth=trust", "--username=test", "--no-locale", "--encoding=UTF8", "data"]
-        subprocess.run([programs() / "initdb", *create], check=True, **options)
+        subprocess.run([binaries / "initdb", *create], check=True, **options)
         port = free_ports(1)
         settings = ["--listen_addresses=127.0.0.1", f"--port={port}", "--unix_socket_directories=", "--fsync=off"]
         settings += ["--timezone=UTC", "--jit=off", "--shared_buffers=8MB", "--log_min_messages=panic"]
-        server = subprocess.Popen([programs() / "postgres", "-D", "data", *settings], **options)
+        server = subprocess.Popen([binaries / "postgres", "-D", "data", *settings, *more_settings], **options)
         address = f"host=127.0.0.1 port={port} user=test dbname=postgres"
 
         def serves() -> bool:

@@ -390,6 +390,26 @@ def graph(directory: Path, nodes: int, workers: int, people: int, falkordb: Path
 
 
 @main.command()
+@directory_option
+@click.option(
+    "--postgresql",
+    required=True,
+    type=click.Path(path_type=Path, exists=True, file_okay=False, resolve_path=True),
+    help="The directory with initdb and postgres, of a PostgreSQL that has pgvector.",
+)
+@click.option("--only", multiple=True, type=click.Choice(["words", "neighbours", "rows"]), help="Default: all.")
+@click.option("--scale", default=1.0, show_default=True, help="Of 200,000 documents, 40,000 vectors and 500,000 rows.")
+@click.option("--rounds", default=5, show_default=True, help="Of 200 queries to each server.")
+def queries(directory: Path, postgresql: Path, only: tuple[str, ...], scale: float, rounds: int) -> None:
+    """Two words, ten neighbours and one row by its key: the median latency against PostgreSQL's."""
+    from tools.bench import queries as query_run  # psycopg is slow to import
+
+    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
+        for line in query_run.measure(Path(base), postgresql, only or [*query_run.KINDS], scale, rounds):
+            console.print(line, highlight=False, soft_wrap=True)
+
+
+@main.command()
 @click.option("--busy", default=64, show_default=True, help="Groups that all propose 1 KiB in every turn.")
 @click.option("--turns", default=500, show_default=True)
 @click.option("--idle", default=1000, show_default=True, help="Groups in which nothing happens.")
