@@ -366,35 +366,15 @@ static bool take_place(const value *v, double *longitude, double *latitude)
            fabs(*longitude) <= 180 && fabs(*latitude) <= 90;
 }
 
-static float from_half(uint16_t h)
-{
-    const int exponent = h >> 10 & 31, fraction = h & 1023;
-    const double size = exponent == 0    ? ldexp(fraction, -24)
-                        : exponent == 31 ? NAN
-                                         : ldexp(fraction + 1024, exponent - 25);
-    return (float)(h >> 15 ? -size : size);
-}
-
 static bool take_vector(const nd_index_field *f, const value *v, float *out)
 {
-    const uint32_t wide = v->kind == RECORD_NUMBERS ? 8 : f->wide;
-    bool whole = v->len == f->dimension * wide;
-    for (uint32_t i = 0; i < f->dimension && whole; i++) {
-        double d = 0;
-        uint16_t h = 0;
-        if (wide == 8)
-            memcpy(&d, v->p + 8 * i, 8);
-        else if (wide == 2)
-            memcpy(&h, v->p + 2 * i, 2);
-        else
-            memcpy(&out[i], v->p + 4 * i, 4);
-        if (wide != 4)
-            out[i] = wide == 8 ? (float)d : from_half(h);
-        whole = isfinite(out[i]);
-    }
-    if (whole && f->metric == ND_METRIC_COSINE)
+    const bool numbers = v->kind == RECORD_NUMBERS;
+    if (v->len != f->dimension * (numbers ? sizeof(double) : nd_vector_width(f->type)) ||
+        !(numbers ? vector_from_json : nd_vector_read)(f->type, v->p, f->dimension, out))
+        return false;
+    if (f->metric == ND_METRIC_COSINE)
         nd_vector_norm(out, f->dimension);
-    return whole;
+    return true;
 }
 
 /* Adds a number, or a place, to the next document. The first one goes into the column, where sorting reads it. The values of a field

@@ -25,11 +25,18 @@
 #define ND_METRIC_L2 0       /* the square of the distance */
 #define ND_METRIC_IP 1       /* 1 - the inner product */
 #define ND_METRIC_COSINE 2   /* 1 - the cosine */
+/* The types of a vector's numbers in a hash or a query. The index keeps floats, whatever the type. */
+#define ND_VECTOR_FLOAT32 0
+#define ND_VECTOR_FLOAT64 1
+#define ND_VECTOR_FLOAT16 2
+#define ND_VECTOR_BFLOAT16 3
+#define ND_VECTOR_INT8 4
+#define ND_VECTOR_UINT8 5
 
 typedef struct nd_index_field {
     uint8_t kind, flags;
     uint8_t separator;  /* of tags; 0 = a value is one tag */
-    uint8_t wide;       /* of vectors: bytes of a number in a hash, 2, 4 or 8 */
+    uint8_t type;       /* of vectors: ND_VECTOR_* */
     uint32_t dimension; /* of vectors */
     uint32_t metric;    /* of vectors */
     uint16_t links;     /* of vectors: how many each has in a graph; 0 = there is none */

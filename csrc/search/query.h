@@ -94,7 +94,12 @@ double nd_index_latitude(const nd_index *x, uint32_t document, uint32_t field);
 int64_t nd_index_kept(const nd_index *x, uint32_t document, uint32_t field, const uint8_t **text); /* -1 = none */
 
 void nd_vector_norm(float *v, uint32_t n); /* to length 1, but for zeros */
+uint32_t nd_vector_width(uint32_t type);   /* bytes of a number of an ND_VECTOR_* type */
+/* Converts n numbers of the type to floats. False: one is not finite as a float. */
+bool nd_vector_read(uint32_t type, const uint8_t *p, uint32_t n, float *out);
 /* cffi:end */
 
+/* The same for the doubles of a JSON array. They are rounded to BFLOAT16; for an integer type, false if one is not of it. */
+bool vector_from_json(uint32_t type, const uint8_t *p, uint32_t n, float *out);
 double vector_distance(uint32_t metric, const float *a, const float *b, uint32_t n);
 #endif

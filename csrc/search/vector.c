@@ -1,4 +1,4 @@
-/* vector.c: distances of vectors. */
+/* vector.c: the types of vectors, and their distances. */
 #include <math.h>
 #include <string.h>
 
@@ -57,4 +57,87 @@ void nd_vector_norm(float *v, uint32_t n)
     const double length = sqrt(inner(v, v, n));
     for (uint32_t i = 0; i < n && length > 0; i++)
         v[i] = (float)(v[i] / length);
+}
+
+/* ---- types ---- */
+
+uint32_t nd_vector_width(uint32_t type)
+{
+    static const uint8_t widths[] = {[ND_VECTOR_FLOAT32] = 4,  [ND_VECTOR_FLOAT64] = 8, [ND_VECTOR_FLOAT16] = 2,
+                                     [ND_VECTOR_BFLOAT16] = 2, [ND_VECTOR_INT8] = 1,    [ND_VECTOR_UINT8] = 1};
+    ND_ASSERT(type < sizeof widths);
+    return widths[type];
+}
+
+static float from_half(uint32_t h)
+{
+    const int exponent = h >> 10 & 31, fraction = h & 1023;
+    const double size = exponent == 0    ? ldexp(fraction, -24)
+                        : exponent == 31 ? NAN
+                                         : ldexp(fraction + 1024, exponent - 25);
+    return (float)(h >> 15 ? -size : size);
+}
+
+static float from_bits(uint32_t bits)
+{
+    float f;
+    memcpy(&f, &bits, sizeof f);
+    return f;
+}
+
+static double double_at(const uint8_t *p)
+{
+    double d;
+    memcpy(&d, p, sizeof d);
+    return d;
+}
+
+static float number_at(uint32_t type, const uint8_t *p)
+{
+    float f;
+    switch (type) {
+    case ND_VECTOR_FLOAT64:
+        return (float)double_at(p);
+    case ND_VECTOR_FLOAT16:
+        return from_half(p[0] | (uint32_t)p[1] << 8);
+    case ND_VECTOR_BFLOAT16:
+        return from_bits((uint32_t)p[0] << 16 | (uint32_t)p[1] << 24);
+    case ND_VECTOR_INT8:
+        return (int8_t)p[0];
+    case ND_VECTOR_UINT8:
+        return p[0];
+    default:
+        memcpy(&f, p, sizeof f);
+        return f;
+    }
+}
+
+bool nd_vector_read(uint32_t type, const uint8_t *p, uint32_t n, float *out)
+{
+    const uint64_t width = nd_vector_width(type);
+    for (uint32_t i = 0; i < n; i++)
+        if (!isfinite(out[i] = number_at(type, p + i * width)))
+            return false;
+    return true;
+}
+
+/* To the nearest BFLOAT16, which is the upper half of a float; a tie goes to the even one. */
+static float rounded(float f)
+{
+    uint32_t bits;
+    memcpy(&bits, &f, sizeof bits);
+    return from_bits((bits + 0x7FFF + (bits >> 16 & 1)) & 0xFFFF0000);
+}
+
+bool vector_from_json(uint32_t type, const uint8_t *p, uint32_t n, float *out)
+{
+    const bool integers = type == ND_VECTOR_INT8 || type == ND_VECTOR_UINT8;
+    const double least = type == ND_VECTOR_INT8 ? INT8_MIN : 0;
+    for (uint32_t i = 0; i < n; i++) {
+        const double d = double_at(p + i * sizeof d);
+        out[i] = type == ND_VECTOR_BFLOAT16 ? rounded((float)d) : (float)d;
+        if (!isfinite(out[i]) || (integers && (d != floor(d) || d < least || d > least + UINT8_MAX)))
+            return false;
+    }
+    return true;
 }

@@ -25,6 +25,7 @@ SPREAD = 6  # transactions whose parts are in several logs: csrc/groups/txn/coor
 COLD = 7  # series, some of which lies in objects: csrc/commands/series/cold.h
 SCORERS = 7  # of searches: workers/search/scorers.py; texts in Chinese
 SEARCH_RULES = 8  # Unicode's text rules (csrc/search/text.h), more field options, and 1,000 indexes and tables
+VECTOR_TYPES = 8  # vector fields of BFLOAT16, INT8 and UINT8: workers/search/schema.py
 SERIES_SLICES = 8  # leaders that answer TS.MRANGE and its kin a slice at a time: csrc/commands/series/cmd_series_find.c
 GATHERING = 7  # nodes that follow every group for a while: placement.py
 REPAIRS: int = lib.ND_LEVEL_REPAIRS  # of damaged keys: csrc/groups/damage.h

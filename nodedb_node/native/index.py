@@ -28,7 +28,7 @@ class FieldSpec(NamedTuple):
     kind: int
     flags: int = 0
     separator: int = 0
-    wide: int = 0
+    type: int = lib.ND_VECTOR_FLOAT32
     dimension: int = 0
     metric: int = 0
     weight: float = 1.0
@@ -79,7 +79,7 @@ class Index:
     def __init__(self, fields: Sequence[FieldSpec], stopwords: Iterable[bytes]) -> None:
         rows = ffi.new("nd_index_field[]", len(fields) + 1)
         for row, spec in zip(rows, fields, strict=False):
-            row.kind, row.flags, row.separator, row.wide = spec.kind, spec.flags, spec.separator, spec.wide
+            row.kind, row.flags, row.separator, row.type = spec.kind, spec.flags, spec.separator, spec.type
             row.dimension, row.metric, row.weight = spec.dimension, spec.metric, spec.weight
             row.links, row.tries = spec.links, spec.tries
         self.handle: Any = ffi.gc(lib.nd_index_new(rows, len(fields)), lib.nd_index_free)
@@ -240,6 +240,13 @@ def tokenize(data: bytes, rules: int = 0) -> Iterator[Word]:
 def is_close(a: bytes, b: bytes, most: int) -> bool:
     """Whether at most so many letters are added, left out or changed."""
     return bool(lib.nd_word_close(a, len(a), b, len(b), most))
+
+
+def floats(type: int, vector: bytes) -> bytes | None:
+    """A vector of an ND_VECTOR_* type as floats; None if one of them is not finite."""
+    n = len(vector) // lib.nd_vector_width(type)
+    out = ffi.new("float[]", n)
+    return bytes(ffi.buffer(out)) if lib.nd_vector_read(type, vector, n, out) else None
 
 
 def normal(vector: bytes) -> bytes:

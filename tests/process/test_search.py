@@ -231,6 +231,20 @@ def test_documents_and_vectors(node: Node) -> None:
     assert documents.dropindex(delete_documents=True) and not client.exists("j:3")
 
 
+def test_vectors_of_bytes_in_hashes_and_documents(node: Node) -> None:
+    client, shape = node.client(), {"TYPE": "INT8", "DIM": 2, "DISTANCE_METRIC": "L2"}
+    client.hset("bh:1", "v", struct.pack("2b", -100, 3))
+    client.json().set("bj:1", "$", {"v": [-100, 3]})
+    client.json().set("bj:2", "$", {"v": [-200, 3]})
+    hashes = index(client, "bh", "bh:", VectorField("v", "HNSW", shape))
+    documents = index(client, "bj", "bj:", VectorField("$.v", "FLAT", shape, as_name="v"), kind=IndexType.JSON)
+    for found, refused in ((hashes, 0), (documents, 1)):
+        answer = found.search(Query("*=>[KNN 2 @v $near AS far]").dialect(2), {"near": struct.pack("2b", -97, 7)})
+        assert [float(document.far) for document in answer.docs] == [25]
+        assert int(found.info()["hash_indexing_failures"]) == refused and "INT8" in str(found.info()["attributes"])
+        found.dropindex(delete_documents=True)
+
+
 # Proves: M18
 def test_many_vectors_get_a_graph_that_hides_nothing_new(node: Node) -> None:
     """More than each of two workers compares one by one."""

@@ -19,6 +19,7 @@ from tools.cluster import ROOT, Failed, Local, down, run_verb
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
 LEVEL = levels.OWN - 1  # of the older version
+L2 = "DISTANCE_METRIC", "L2"
 
 
 def version(path: Path, file: str, old: str, new: str) -> Path:
@@ -60,6 +61,10 @@ def test_what_is_new_is_refused_until_every_node_has_it_and_the_way_back_is_open
         with redis.Redis(port=cluster.port(1)) as one:
             return one.append("key", "x")
 
+    def declare(*command: str) -> object:
+        with redis.Redis(port=cluster.port(1)) as one:
+            return one.execute_command(*command, "v", "VECTOR", "FLAT", 6, "TYPE", "INT8", "DIM", 2, *L2)
+
     def status() -> str:
         return run_verb("node", "list", *first)
 
@@ -70,6 +75,9 @@ def test_what_is_new_is_refused_until_every_node_has_it_and_the_way_back_is_open
             cluster.restart(node, new)
         with pytest.raises(redis.ResponseError, match="upgrade all of them"):
             append()
+        if LEVEL < levels.VECTOR_TYPES:
+            with pytest.raises(redis.ResponseError, match="upgrade all of them"):
+                declare("FT.CREATE", "bytes", "SCHEMA")
         wait_for(lambda: f"node {third} must get the newer version" in status(), "the older node to be named")
         with pytest.raises(Failed, match=f"node {third} must get the newer version"):
             run_verb("upgrade", "finish", *first)
@@ -83,6 +91,7 @@ def test_what_is_new_is_refused_until_every_node_has_it_and_the_way_back_is_open
         run_verb("upgrade", "finish", *first)
         wait_for(lambda: cluster.document(3).level == LEVEL + 1, "every node to know")
         assert append() == 1 and "upgrade" not in status()
+        assert declare("FT.CREATE", "bytes", "SCHEMA") == b"OK"
 
         with pytest.raises(Failed, match="the cluster's upgrade to a newer version was finished"):
             cluster.restart(3, old)

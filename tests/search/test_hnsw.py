@@ -22,7 +22,7 @@ class Vectors:
 
     def __init__(self, dimension: int, metric: int = 0, seed: int | None = None) -> None:
         self.rng, self.dimension, self.metric = random.Random(seed or run_seed()), dimension, metric
-        spec = FieldSpec(5, wide=4, dimension=dimension, metric=metric, links=8, tries=40)
+        spec = FieldSpec(5, dimension=dimension, metric=metric, links=8, tries=40)
         self.index, self.places = Index([spec, FieldSpec(3)], []), Places()
         self.places.put(0, self.index)
 

@@ -15,17 +15,15 @@ from functools import lru_cache
 
 from nodedb_node._native import lib
 from nodedb_node.errors import Kind
-from nodedb_node.native.index import TAG_MARK, Condition, fold, normal, tokenize
+from nodedb_node.native.index import TAG_MARK, Condition, floats, fold, normal, tokenize
 from workers.search.lexicon import Synonyms
 from workers.search.query import Node, QueryError, bounded, unescaped
-from workers.search.schema import CHINESE, WIDTHS, Field, Schema, raw, text
+from workers.search.schema import CHINESE, VECTOR_TYPES, Field, Schema, raw, text
 from workers.search.scorers import USUAL, idf
 from workers.search.stems import stem
 from workers.search.wire import AS_IT_IS, RELATIONS, SHAPE, STEM, Known, Pattern
 
 ALL_FIELDS = (1 << 64) - 1
-FORMATS = {2: "e", 4: "f", 8: "d"}  # of a vector's numbers, by their size
-FLOAT_MAX = 3.4028234663852886e38
 EXPANSIONS_MAX = 1000  # a pattern that matches more terms gives all of its documents the same score
 PLAIN_CHARS_MAX = 64  # All text rules fold so short a word of ASCII alike.
 LEGACY_EXPANSIONS_MAX = 20_000  # older nodes must be sent each term, so more are an error
@@ -275,18 +273,15 @@ def tag_pattern(head: bytes, tag: str, rules: int, most: int) -> Pattern:
 
 def vector_for(field: Field, raw: bytes) -> bytes:
     """As the index has them: floats, of length 1 for cosines. Raises QueryError."""
-    width = WIDTHS[field.data_type]
+    width = lib.nd_vector_width(VECTOR_TYPES[field.data_type])
     if len(raw) != width * field.dimension:
         raise QueryError(
             f"Error parsing vector similarity query: query vector blob size ({len(raw)}) does not match index's "
             f"expected size ({width * field.dimension})."
         )
-    numbers = struct.unpack(f"<{field.dimension}{FORMATS[width]}", raw)
-    if not math.isfinite(sum(numbers)) or max(map(abs, numbers)) > FLOAT_MAX:
+    if (vector := floats(VECTOR_TYPES[field.data_type], raw)) is None:
         raise QueryError("ERR the query vector must consist of finite numbers within the range of FLOAT32")
-    if width != 4:
-        raw = struct.pack(f"<{field.dimension}f", *numbers)
-    return normal(raw) if field.metric == "COSINE" else raw
+    return normal(vector) if field.metric == "COSINE" else vector
 
 
 def _joined(op: int, parts: Sequence[list[Condition]], low: float = 0.0, high: float = 0.0) -> list[Condition]:

@@ -20,7 +20,10 @@ from workers.search.lexicon import Lexicon
 HASH, JSON = 3, 9  # row types: csrc/store/store.h
 KINDS = {"TEXT": 1, "TAG": 2, "NUMERIC": 3, "GEO": 4, "VECTOR": 5, "GEOSHAPE": 6}
 METRICS = {"L2": 0, "IP": 1, "COSINE": 2}
-WIDTHS = {"FLOAT32": 4, "FLOAT64": 8, "FLOAT16": 2}
+OLD_VECTOR_TYPES = ("FLOAT32", "FLOAT64", "FLOAT16")  # all that nodes below levels.VECTOR_TYPES know
+VECTOR_TYPES: dict[str, int] = {
+    name: getattr(lib, f"ND_VECTOR_{name}") for name in (*OLD_VECTOR_TYPES, "BFLOAT16", "INT8", "UINT8")
+}
 DIMENSIONS_MAX = 32_768
 LINKS, TRIES, REACH = 16, 200, 200  # M, EF_CONSTRUCTION and EF_RUNTIME of those who name none
 LINKS_MAX, TRIES_MAX = 128, 1000  # more is not worth its time, and counts as this
@@ -94,6 +97,11 @@ class Field(Struct, frozen=True, omit_defaults=True):
         """Its vectors get a graph once there are many."""
         return self.kind == "VECTOR" and self.algorithm == "HNSW"
 
+    @property
+    def has_new_type(self) -> bool:
+        """Nodes below levels.VECTOR_TYPES could not read its vectors."""
+        return self.data_type not in OLD_VECTOR_TYPES
+
     def legacy(self) -> Field:
         """The field as nodes below levels.SEARCH_RULES understand it."""
         return structs.replace(self, caseless=False, splits=False)
@@ -112,7 +120,7 @@ class Field(Struct, frozen=True, omit_defaults=True):
             KINDS[self.kind],
             flags,
             separator,
-            WIDTHS[self.data_type],
+            VECTOR_TYPES[self.data_type],
             self.dimension,
             METRICS[self.metric],
             self.weight,
@@ -415,9 +423,9 @@ def parse_vector(words: Words, found: Field) -> Field:
     found = structs.replace(found, tuning=tuning)
     data_type, metric = given.get("TYPE", "").upper(), given.get("DISTANCE_METRIC", "").upper()
     dimension = given.get("DIM", "")
-    if data_type not in WIDTHS or metric not in METRICS or not dimension.isdecimal():
+    if data_type not in VECTOR_TYPES or metric not in METRICS or not dimension.isdecimal():
         raise SchemaError(
-            f"ERR the vector field {found.name} needs TYPE ({', '.join(WIDTHS)}), DIM and DISTANCE_METRIC "
+            f"ERR the vector field {found.name} needs TYPE ({', '.join(VECTOR_TYPES)}), DIM and DISTANCE_METRIC "
             f"({', '.join(METRICS)})"
         )
     if len(dimension) > 9 or not 0 < int(dimension) <= DIMENSIONS_MAX:

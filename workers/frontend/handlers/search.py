@@ -77,7 +77,9 @@ def _fillable(ctx: Context, schemas: EngineCatalog) -> EngineCatalog:
 
 
 def _common(ctx: Context, fields: list[Field]) -> list[Field]:
-    """The fields with only the options that all nodes act on."""
+    """The fields with only the options that all nodes act on. Raises SchemaError if a node could not read them."""
+    if ctx.search.sidecar.level < levels.VECTOR_TYPES and any(field.has_new_type for field in fields):
+        raise SchemaError(Kind.NEWER.value)
     return [field.legacy() for field in fields] if ctx.search.sidecar.level < levels.SEARCH_RULES else fields
 
 
