@@ -310,9 +310,15 @@ class IndexSection(Struct, frozen=True):
         about(
             "bytes",
             "Memory for the indexes of one worker, and again for its SQL tables. Above it, queries get OVERLOAD. auto "
-            "is a quarter of the rows' memory, within the node's budget. A number is not checked against the budget.",
+            "is a quarter of the rows' memory, within the node's budget. A number is not checked against the budget. "
+            "The graphs of large vector sets may take as much.",
         ),
     ] = "auto"
+    vector_set_members_min: Annotated[
+        int,
+        Meta(ge=0, le=1 << 32),
+        about("members", "Size from which VSIM searches a vector set in a graph. 0: VSIM is always exact."),
+    ] = 5000
 
 
 class SqlSection(Struct, frozen=True):

@@ -17,6 +17,7 @@ def tiny_limits(rng: random.Random) -> dict[str, str]:
         "NODEDB_WAL_SEGMENT_BYTES": 20 * MIB,  # the smallest that holds the largest entry
         "NODEDB_RING_BYTES": 256 * KIB,  # messages between workers overflow their ring
         "NODEDB_INDEX_MEMORY_BYTES_MAX": 256 * MIB,  # the default would shrink with the rows' memory
+        "NODEDB_INDEX_VECTOR_SET_MEMBERS_MIN": rng.choice((2, 20)),  # the vector process answers VSIM
         "MALLOC_PERTURB_": rng.choice((1, 3, 0x81, 0xA5)),  # glibc and csrc/base/slab.c fill memory with junk
         "GLIBC_TUNABLES": "glibc.malloc.tcache_count=0",  # memory from the thread cache would not be filled
     }

@@ -91,6 +91,7 @@ typedef struct nd_metrics {
     uint64_t store_hidden_rows;
     uint64_t graphs, graph_nodes, graph_edges; /* of the graphs whose home this worker leads */
     uint64_t graph_requests, graph_errors, graph_commits, graph_conflicts, graph_cache_bytes, graph_starts;
+    uint64_t vector_sets, vector_set_bytes, vector_set_linked, vector_set_queries, vector_set_refusals, vector_starts;
     uint64_t ring_tx_full;
     uint64_t arrays_running, arrays_starts, arrays_tiles_read, arrays_tiles_written;
     uint64_t arrays_pruned_bytes, arrays_prune_errors;

@@ -211,7 +211,7 @@ struct nd_engine {
     node_place *others;
     uint32_t others_n;
     const nd_cmdrow *expire_row, *hexpire_row, *evict_row, *free_row, *time_row, *spread_row, *empty_row, *split_row;
-    const nd_cmdrow *mirror_row, *fence_row;
+    const nd_cmdrow *mirror_row, *fence_row, *vsim_row;
     bool in_record; /* a record of groups/mirror.h runs, which a fence admits */
     bytes splits;   /* nd_split of groups/split.h: applied, and not yet taken by Python */
     struct access_state *access;
@@ -231,6 +231,7 @@ struct nd_engine {
     struct tls_state *tls;
     struct feed *feed;
     struct colds *colds;
+    struct vector_sets *vector_sets;
     uint64_t vshard_commands[ND_VSHARDS + 1]; /* run by this process; the last: ND_VSHARD_PRIVATE */
     uint32_t cost_ns[ND_COMMAND_ROWS]; /* moving average of each TIMED command, by row; 0 = it has not run here */
 

@@ -22,6 +22,7 @@
 #include "groups/split.h"
 #include "groups/state_hash.h"
 #include "groups/txn/txn.h"
+#include "groups/vector_sets.h"
 #include "waiting/blocking.h"
 
 #define RUNS_TIMED 64 /* of so many runs of a quick command one is timed */
@@ -46,8 +47,7 @@ size_t reply_max(const nd_engine *e)
 /* A write that runs outside apply is tried out for an entry that is yet to be written. */
 static uint32_t write_level(const nd_engine *e) { return e->entry_level ? e->entry_level : e->level; }
 
-/* Adds a command's duration to its metrics, to the turn's budget and to the slow log. */
-static void count_time(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint64_t took_ns)
+void count_time(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint64_t took_ns)
 {
     nd_command_row *seen = &e->m->by_command[row->number];
     seen->timed++;
@@ -193,6 +193,9 @@ void run_read(nd_engine *e, batch *b, const op *o, bool committed)
     group *g = shared_group(e, o->vshard);
     /* Its batch precedes a split that is being proposed, so the paused lease still covers it. */
     const bool covered = committed && (o->early || (g && g->splitting && nd_clock_us() < g->paused_lease_us));
+    if (__builtin_expect(o->row == e->vsim_row, 0) &&
+        vector_sets_ask(e, covered ? NULL : g, o->vshard, e->argv, argc, read_ms(e), &o->to))
+        return;
     const bool leased = run_leased(e, covered ? NULL : g, o->row, o->vshard, e->argv, argc, &e->reply);
     if (__builtin_expect(e->lacks == LACKS_PARTS, 0))
         cold_fetch_keep(e, o->row, o->vshard, e->argv, argc, &o->to);

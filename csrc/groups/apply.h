@@ -30,6 +30,8 @@ bool is_leased(const group *g);   /* it leads, and nobody else does: reads may b
 origin *origin_of(nd_engine *e, const dest *to);
 void settle(nd_engine *e, const op *o); /* the command is decided: its connection no longer waits for it */
 void run_read(nd_engine *e, batch *b, const op *o, bool committed);
+/* Adds a command's duration to its metrics, to the turn's budget and to the slow log. */
+void count_time(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint64_t took_ns);
 size_t reply_max(const nd_engine *e);
 uint64_t command_seed(uint64_t seed, uint32_t n); /* of the entry's n-th command */
 
@@ -42,8 +44,7 @@ static inline void see_stamp(nd_engine *e, uint64_t stamp)
     e->newest = stamp > e->newest ? stamp : e->newest;
 }
 
-static inline entry_time read_moment(nd_engine *e)
-{
-    return (entry_time){e->stamp, (int64_t)(e->stamp >> 16), read_seed(e)};
-}
+static inline int64_t read_ms(const nd_engine *e) { return (int64_t)(e->stamp >> 16); }
+
+static inline entry_time read_moment(nd_engine *e) { return (entry_time){e->stamp, read_ms(e), read_seed(e)}; }
 #endif

@@ -39,6 +39,7 @@
 #include "groups/noop_writes.h"
 #include "groups/split.h"
 #include "groups/txn/txn.h"
+#include "groups/vector_sets.h"
 #include "waiting/blocking.h"
 
 #define POOL_MAX 64
@@ -364,6 +365,8 @@ void submit_led(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_ar
             return;
         }
     }
+    if (__builtin_expect(row == e->vsim_row, 0) && vector_sets_ask(e, shared, vshard, argv, argc, read_ms(e), to))
+        return;
     nd_reply *r = &e->reply;
     r->len = 0;
     r->resp = to->resp;

@@ -6,6 +6,7 @@
 #include "commands/series/rules.h"
 #include "groups/feed.h"
 #include "groups/txn/txn.h"
+#include "groups/vector_sets.h"
 #include "store/rowhash.h"
 #include "waiting/blocking.h"
 
@@ -14,12 +15,13 @@
 bool changes_followed(const nd_engine *e)
 {
     return e->txns->watched.n != 0 || blocking_has_lines(e->blocking) || tracking_listens(e->tracking) ||
-           feed_follows(e);
+           feed_follows(e) || e->vector_sets->n != 0;
 }
 
 void key_changed(nd_engine *e, uint32_t vshard, const nd_arg *key, change how)
 {
     feed_key(e, vshard, key);
+    vector_sets_key_changed(e, vshard, key);
     /* A transaction sees by itself that a watched key is gone. One that had expired when it was watched may go at any time. */
     if (e->txns->watched.n && how != CHANGE_EXPIRED)
         watch_changed(&e->txns->watched, key);
@@ -31,6 +33,7 @@ void key_changed(nd_engine *e, uint32_t vshard, const nd_arg *key, change how)
 void vshard_changed(nd_engine *e, uint32_t vshard, change how)
 {
     feed_vshard(e, vshard);
+    vector_sets_vshard_changed(e, vshard, how != CHANGE_FLUSHED);
     e->all_indexed[vshard] = false;
     if (how != CHANGE_FLUSHED)
         watch_void(&e->txns->watched, vshard);
@@ -108,6 +111,7 @@ void changes_of_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const
             series_targets(e->store, vshard, &argv[at + k], now_ms, target_changed, &(target){e, vshard});
         written++;
     }
+    vector_sets_written(e, inner, vshard, argv + at, argc - at);
     nd_arg to;
     if (databases_moves_to(inner, argv + at, argc - at, &to))
         key_changed(e, vshard, &to, how);

@@ -1,4 +1,4 @@
-/* changes.h: reports changed keys to everything that tracks them: WATCH, blocked commands and client-side caching.
+/* changes.h: reports changed keys to everything that tracks them: WATCH, blocked commands, client-side caching and sidecars.
  *
  * Every write, expiry, flush and installed snapshot is reported here after its rows have changed, on leaders and
  * followers alike. A key may be reported without a change, but no change goes unreported. While nothing tracks keys, a

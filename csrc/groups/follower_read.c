@@ -10,6 +10,7 @@
 #include "groups/apply.h"
 #include "groups/forward.h"
 #include "groups/txn/participants.h"
+#include "groups/vector_sets.h"
 
 #define ROW_BYTES 20
 #define ASK_AGAIN_US 1000000 /* a question without an answer keeps others back for so long */
@@ -118,16 +119,18 @@ bool follower_read_serve(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t 
         return false;
     const uint64_t asked_us = mark->asked_us;
     const int64_t now_ms = g->now_ms > mark->now_ms ? g->now_ms : mark->now_ms;
-    e->reply.len = 0;
-    e->reply.resp = to->resp;
-    run(e, row, vshard, argv, argc, &(entry_time){(uint64_t)now_ms << 16, now_ms, read_seed(e)}, &e->reply);
-    /* this worker stood still meanwhile, or the leader fetches what it lacks */
-    if (nd_clock_us() - asked_us > bound_us || e->lacks)
-        return false;
+    if (row != e->vsim_row || !vector_sets_ask(e, NULL, vshard, argv, argc, now_ms, to)) {
+        e->reply.len = 0;
+        e->reply.resp = to->resp;
+        run(e, row, vshard, argv, argc, &(entry_time){(uint64_t)now_ms << 16, now_ms, read_seed(e)}, &e->reply);
+        /* this worker stood still meanwhile, or the leader fetches what it lacks */
+        if (nd_clock_us() - asked_us > bound_us || e->lacks)
+            return false;
+        deliver(e, to, e->reply.buf, e->reply.len);
+    }
     e->m->commands_read++;
     e->m->commands_stale++;
     count_command(e, vshard);
-    deliver(e, to, e->reply.buf, e->reply.len);
     return true;
 }
 

@@ -186,10 +186,17 @@ static void begin_walk(hnsw *g)
     }
 }
 
-static bool is_wanted(const hnsw *g, uint32_t i, const uint64_t *bits, uint32_t end)
+typedef struct filter {  /* of a walk */
+    hnsw_wanted *wanted; /* NULL: all nodes with links, also those whose documents have gone */
+    void *ctx;
+} filter;
+
+static const filter ALL_NODES = {0};
+
+static bool is_wanted(const hnsw *g, uint32_t i, const filter *f)
 {
     const uint32_t document = g->nodes[i].document;
-    return !bits || (document < end && bits[document / 64] >> (document % 64) & 1);
+    return !f->wanted || (document != NONE && f->wanted(f->ctx, document));
 }
 
 /* The links whose copies are worth comparing, fetched into the cache; returns how many. */
@@ -208,11 +215,11 @@ static uint32_t unseen(hnsw *g, const uint32_t *links, uint32_t *out)
 }
 
 /* A node, and those that have the same copy, is found unless `most` others are nearer. */
-static void offer(hnsw *g, hnsw_near one, uint32_t most, const uint64_t *bits, uint32_t end)
+static void offer(hnsw *g, hnsw_near one, uint32_t most, const filter *f)
 {
     heap *found = &g->found;
-    for (; one.node != NONE; one.node = bits ? g->nodes[one.node].next : NONE) {
-        if (!is_wanted(g, one.node, bits, end))
+    for (; one.node != NONE; one.node = f->wanted ? g->nodes[one.node].next : NONE) {
+        if (!is_wanted(g, one.node, f))
             continue;
         if (found->n == most) {
             if (one.far >= found->p[0].far)
@@ -223,10 +230,9 @@ static void offer(hnsw *g, hnsw_near one, uint32_t most, const uint64_t *bits, u
     }
 }
 
-/* g->found becomes the `most` nearest wanted nodes that are reached from `at`. bits: of documents; NULL = all nodes with links. False: it took too many
- * comparisons. */
-static bool walk(hnsw *g, const uint8_t *target, hnsw_near at, uint32_t level, uint32_t most, const uint64_t *bits,
-                 uint32_t end, uint64_t compared_max)
+/* g->found becomes the `most` nearest wanted nodes that are reached from `at`. False: it took too many comparisons. */
+static bool walk(hnsw *g, const uint8_t *target, hnsw_near at, uint32_t level, uint32_t most, const filter *f,
+                 uint64_t compared_max)
 {
     uint32_t next[2 * HNSW_LINKS_MAX];
     uint64_t compared = 0;
@@ -235,7 +241,7 @@ static bool walk(hnsw *g, const uint8_t *target, hnsw_near at, uint32_t level, u
     begin_walk(g);
     g->seen[at.node] = g->walk;
     push(open, (hnsw_near){-at.far, at.node});
-    offer(g, at, most, bits, end);
+    offer(g, at, most, f);
     while (open->n) {
         const hnsw_near from = pop(open);
         if (found->n == most && -from.far > found->p[0].far)
@@ -248,19 +254,19 @@ static bool walk(hnsw *g, const uint8_t *target, hnsw_near at, uint32_t level, u
             if (found->n == most && far >= found->p[0].far)
                 continue;
             push(open, (hnsw_near){-far, next[i]});
-            offer(g, (hnsw_near){far, next[i]}, most, bits, end);
+            offer(g, (hnsw_near){far, next[i]}, most, f);
         }
     }
     return true;
 }
 
-int64_t hnsw_search(hnsw *g, const float *v, uint32_t most, const uint64_t *bits, uint32_t end, uint64_t compared_max,
+int64_t hnsw_search(hnsw *g, const float *v, uint32_t most, hnsw_wanted *wanted, void *ctx, uint64_t compared_max,
                     const hnsw_near **out)
 {
     if (g->entry == NONE || !most)
         return 0;
     codes_make(&g->codes, v, g->target);
-    if (!walk(g, g->target, enter(g, g->target, 0), 0, most, bits, end, compared_max))
+    if (!walk(g, g->target, enter(g, g->target, 0), 0, most, &(filter){wanted, ctx}, compared_max))
         return -1;
     for (uint32_t i = 0; i < g->found.n; i++)
         g->found.p[i].node = g->nodes[g->found.p[i].node].document;
@@ -356,7 +362,7 @@ uint32_t hnsw_add(hnsw *g, const float *v, uint32_t document)
     codes_make(&g->codes, v, g->target);
     const bool first = g->entry == NONE;
     if (!first)
-        walk(g, g->target, enter(g, g->target, 0), 0, g->tries, NULL, 0, UINT64_MAX);
+        walk(g, g->target, enter(g, g->target, 0), 0, g->tries, &ALL_NODES, UINT64_MAX);
     for (uint32_t k = 0; !first && k < g->found.n; k++) {
         const uint32_t same = g->found.p[k].node;
         if (memcmp(copy(g, same), g->target, g->codes.size) != 0)
@@ -372,7 +378,7 @@ uint32_t hnsw_add(hnsw *g, const float *v, uint32_t document)
     memcpy(g->copies + (uint64_t)i * g->codes.size, g->target, g->codes.size);
     for (uint32_t l = 0; !first && l <= level && l <= g->top; l++) {
         if (l)
-            walk(g, g->target, enter(g, g->target, l), l, g->tries, NULL, 0, UINT64_MAX);
+            walk(g, g->target, enter(g, g->target, l), l, g->tries, &ALL_NODES, UINT64_MAX);
         link_up(g, i, l, g->found.p, g->found.n);
     }
     if (first || level > g->top) {
@@ -495,7 +501,7 @@ static void link_anew(hnsw *g, uint32_t of, uint32_t level)
     const uint32_t *links = links_of(g, of, level);
     const uint8_t *target = copy(g, of);
     memcpy(old, links, (links[0] + 1ull) * sizeof *old);
-    walk(g, target, enter(g, target, level), level, g->tries, NULL, 0, UINT64_MAX);
+    walk(g, target, enter(g, target, level), level, g->tries, &ALL_NODES, UINT64_MAX);
     for (uint32_t i = 0; i < g->found.n; i++)
         if (g->found.p[i].node != of)
             g->found.p[n++] = g->found.p[i];

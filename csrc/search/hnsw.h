@@ -10,6 +10,7 @@
 #include <stdint.h>
 
 #define HNSW_LINKS_MAX 512
+#define HNSW_COMPARED_EACH 16 /* vectors that a search compares for each near one that it keeps */
 
 typedef struct hnsw hnsw;
 typedef struct hnsw_near {
@@ -34,8 +35,8 @@ void hnsw_move(hnsw *g, uint32_t node, uint32_t document); /* the document has a
 bool hnsw_renumber(hnsw *g, const uint32_t *to);
 /* Some of the work that documents leave that have gone. False: there is none, and others may be added. */
 bool hnsw_tend(hnsw *g);
-/* At most `most` documents whose bit is set, near v, in no order; documents from `end` on have no bits. Returns how many, or -1 once it has
- * compared more than `compared_max` vectors. */
-int64_t hnsw_search(hnsw *g, const float *v, uint32_t most, const uint64_t *bits, uint32_t end, uint64_t compared_max,
+typedef bool hnsw_wanted(void *ctx, uint32_t document);
+/* At most `most` wanted documents near v, in no order. Returns how many, or -1 once it has compared more than `compared_max` vectors. */
+int64_t hnsw_search(hnsw *g, const float *v, uint32_t most, hnsw_wanted *wanted, void *ctx, uint64_t compared_max,
                     const hnsw_near **out);
 #endif

@@ -4,8 +4,6 @@
 
 #include "search/query_impl.h"
 
-#define LINKS_USED 16 /* vectors that a graph compares for each near one that it keeps */
-
 bool near_applies(const nd_query *q)
 {
     const hnsw *g = q->wanted.by == ND_BY_DISTANCE ? q->x->columns[q->wanted.field].hnsw : NULL;
@@ -21,6 +19,13 @@ static uint64_t count(const uint64_t *bits, uint32_t end)
     return n + (uint64_t)__builtin_popcountll(bits[end / 64] & ((1ull << end % 64) - 1));
 }
 
+/* Documents that are not drawn yet are compared afterwards, even if they have a node. */
+static bool is_wanted(void *ctx, uint32_t number)
+{
+    const nd_query *q = ctx;
+    return number < q->x->columns[q->wanted.field].drawn && has_bit(q->matches, number);
+}
+
 /* Offers the near ones among the documents that are in the graph, and takes all of these away. Does nothing where whoever compares them all is as
  * quick, or finds more. */
 static void ask_graph(nd_query *q)
@@ -29,9 +34,9 @@ static void ask_graph(nd_query *q)
     const uint32_t wanted = q->wanted.hits_max, tries = q->wanted.tries > wanted ? q->wanted.tries : wanted;
     const uint64_t left = count(q->matches, c->drawn);
     const hnsw_near *found;
-    if (left < EXACT_MAX || (double)tries * LINKS_USED * hnsw_size(c->hnsw) / (double)left > (double)left)
+    if (left < EXACT_MAX || (double)tries * HNSW_COMPARED_EACH * hnsw_size(c->hnsw) / (double)left > (double)left)
         return;
-    const int64_t n = hnsw_search(c->hnsw, q->wanted.vector, tries, q->matches, c->drawn, left, &found);
+    const int64_t n = hnsw_search(c->hnsw, q->wanted.vector, tries, is_wanted, q, left, &found);
     if (n < wanted)
         return;
     for (int64_t i = 0; i < n; i++)

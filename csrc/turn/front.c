@@ -29,6 +29,7 @@
 #include "groups/txn/coordinator.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/txn.h"
+#include "groups/vector_sets.h"
 #include "peers/peer.h"
 #include "store/once.h"
 #include "turn/eval.h"
@@ -125,6 +126,8 @@ static enum way read_now(nd_engine *e, conn *c, const nd_cmdrow *row, uint32_t v
         return OTHERWISE;
     const group *shared = shared_group(e, vshard);
     if (shared && !shared->leads)
+        return OTHERWISE;
+    if (__builtin_expect(row == e->vsim_row, 0) && vector_sets_can_answer(e, vshard, argv, argc, read_ms(e)))
         return OTHERWISE;
     size_t before = c->out.len;
     if (!run_leased(e, shared, row, vshard, argv, argc, &c->out))

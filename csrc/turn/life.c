@@ -24,6 +24,7 @@
 #include "groups/txn/coordinator.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/txn.h"
+#include "groups/vector_sets.h"
 #include "peers/peer.h"
 #include "turn/front.h"
 #include "turn/multi.h"
@@ -120,6 +121,7 @@ static void make_parts(nd_engine *e)
     e->tls = several(1, sizeof *e->tls);
     e->feed = several(ND_FEEDS, sizeof *e->feed);
     e->colds = several(1, sizeof *e->colds);
+    e->vector_sets = several(1, sizeof *e->vector_sets);
     e->rbuf = several(READ_BYTES, 1);
 }
 
@@ -152,7 +154,8 @@ static void free_parts(nd_engine *e)
                      e->evictor,
                      e->feed,
                      e->follower_reads,
-                     e->colds};
+                     e->colds,
+                     e->vector_sets};
     for (size_t i = 0; i < sizeof parts / sizeof *parts; i++)
         free(parts[i]);
 }
@@ -202,6 +205,7 @@ static void find_rows(nd_engine *e, nd_cmdtab *tab)
     e->empty_row = find_row(tab, "nd.empty");
     e->mirror_row = find_row(tab, "nd.mirror");
     e->fence_row = find_row(tab, "nd.fence");
+    e->vsim_row = find_row(tab, "vsim");
     e->locks->claim_row = find_row(tab, "nd.claim");
     e->locks->slice_row = find_row(tab, "nd.slice");
     e->locks->glance_row = find_row(tab, "nd.glance");
@@ -298,6 +302,7 @@ void nd_engine_free(nd_engine *e)
     coordinator_free(e);
     follower_read_free(e);
     cold_fetch_end(e);
+    vector_sets_free(e);
     free(e->ends);
     free(e->splits.p);
     locks_free(e);

@@ -14,6 +14,7 @@
 #include "groups/follower_read.h"
 #include "groups/forward.h"
 #include "groups/txn/coordinator.h"
+#include "groups/vector_sets.h"
 #include "peers/peer.h"
 #include "waiting/blocking.h"
 #include "waiting/wait_queue.h"
@@ -47,6 +48,7 @@ int nd_engine_flush(nd_engine *e, uint64_t now_us)
     more = more || turn_time_exceeds(e, e->remote_ns);
     e->txns->left = false; /* said once: an append under way looks at them when it ends */
     bool answers = e->done_n || e->access->denials_n || e->access->first || e->owes || e->colds->cold.wants.len;
+    answers = answers || e->vector_sets->due;
     return (asks_python(e) ? ND_TURN_PYTHON : 0) | (answers ? ND_TURN_CALLS : 0) |
            (e->events_n || e->clients->slow_n ? ND_TURN_EVENTS : 0) | (more ? ND_TURN_MORE : 0) |
            (remote_has_mail(e) ? ND_TURN_REMOTE : 0);

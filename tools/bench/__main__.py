@@ -371,6 +371,27 @@ def arrays(directory: Path, nodes: int, workers: int, mib: int, tiles: int, oper
 
 @main.command()
 @directory_option
+@click.option(
+    "--redis",
+    "program",
+    type=click.Path(path_type=Path, exists=True, dir_okay=False, resolve_path=True),
+    required=True,
+    help="The redis-server of Redis 8.",
+)
+@click.option("--members", default=40_000, show_default=True, type=click.IntRange(5000))
+@click.option("--dimension", default=384, show_default=True)
+@click.option("--queries", default=1000, show_default=True)
+def vectors(directory: Path, program: Path, members: int, dimension: int, queries: int) -> None:
+    """VSIM on a large vector set beside Redis 8, with the recall of both: one worker, one client."""
+    from tools.bench import vectors as vector_run  # numpy is slow to import
+
+    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
+        for line in vector_run.measure(Path(base), program, members, dimension, queries):
+            console.print(line, highlight=False)
+
+
+@main.command()
+@directory_option
 @click.option("--nodes", default=1, show_default=True, help="Of the cluster.")
 @click.option("--workers", default=2, show_default=True, help="Of each node.")
 @click.option("--people", default=100_000, show_default=True, help="Nodes of the graph; each has ten edges.")

@@ -80,6 +80,7 @@ from workers.sidecar.router import Router
 from workers.sidecar.wire import Routed
 from workers.sql.pgwire.auth import enter
 from workers.sql.service import Sql
+from workers.vectors.service import VectorSets
 
 PART_BYTES = 1 << 20
 OWED_BYTES = 1 << 23  # of a reply that is made while it is sent
@@ -130,6 +131,7 @@ class Host(Protocol):
     loop: asyncio.AbstractEventLoop
     store: Store
     sidecar_memory: SidecarMemory
+    metrics: Any
 
     def facts(self) -> server_info.Figures: ...
     def calls(self) -> dict[str, Calls]: ...
@@ -370,6 +372,7 @@ class Sessions:
         self.local_admin.shared = {documents.SCHEMAS: self.indexes, documents.FUNCTIONS: self.libraries}
         self.rules = Rules(host.engine, self.call, host.boot.groups, workers)
         self.cold = Cold(host, self.call, self._go_on)
+        self.vector_sets = VectorSets(host, self.flush)
         self.arrays = Arrays(host, self.router)
         self.router.attach(self.arrays)
         tables = sql.Tables(host.access, self.sql, self.indexes)
@@ -398,6 +401,7 @@ class Sessions:
         if engine.owes():
             self.rules.look()
         self.cold.look()
+        self.vector_sets.look()
         self.host.turns.flush(self.host.now_us())
 
     def publish(self, channel: bytes, message: bytes) -> None:

@@ -35,11 +35,13 @@ class OnDemand:
         base_bytes: int,
         greeting: Any,
         answer: Callable[[bytes], Any] = _asks_nothing,
+        records: Callable[[bytes], None] = lambda _: None,
+        ended: Callable[[], None] = lambda: None,
     ) -> None:
         """base_bytes: its memory without data; greeting: the first request that each new process gets, with the
-        answer None; answer: replies to what the process asks, as in Link."""
+        answer None; answer, records and ended: as in Link."""
         self._host, self._module, self._kind, self._base_bytes = host, module, kind, base_bytes
-        self._greeting, self._answer = greeting, answer
+        self._greeting, self._answer, self._records, self._on_end = greeting, answer, records, ended
         self._opening: asyncio.Task[Link | Refused] | None = None
         self._acceptor: Acceptor | None = None
         self.link: Link | None = None  # while the process runs and has answered the greeting
@@ -70,7 +72,7 @@ class OnDemand:
     async def _start(self) -> Link:
         host = self._host
         bytes_max = host.sidecar_memory.grant(self._kind, self._base_bytes)
-        link = Link(self._answer, lambda _: None, lambda: self._ended(pid))
+        link = Link(self._answer, self._records, lambda: self._ended(pid))
         on_kill = partial(setattr, link, "why")
         self._acceptor = self._acceptor or Acceptor(host.loop, host.engine)
         pid, stream = spawn(host, self._module, self._kind, bytes_max, self._base_bytes, on_kill, self._acceptor.door)
@@ -84,3 +86,4 @@ class OnDemand:
         self.link = None
         os.kill(pid, signal.SIGKILL)
         os.waitpid(pid, 0)
+        self._on_end()

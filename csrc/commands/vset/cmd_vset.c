@@ -143,6 +143,17 @@ static void cmd_vsetattr(nd_cmd *c)
     reply_bool(c, found);
 }
 
+const nd_arg *vset_written_member(const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+{
+    if (row->fn != cmd_vadd)
+        return row->fn == cmd_vrem || row->fn == cmd_vsetattr ? &argv[2] : NULL;
+    const uint32_t i = cmd_word(&argv[2], "reduce") ? 4 : 2;
+    int64_t values = 0;
+    if (i + 2 >= argc || (cmd_word(&argv[i], "values") && !nd_parse_i64(argv[i + 1].ptr, argv[i + 1].len, &values)))
+        return NULL;
+    return (uint64_t)values < argc - i - 2 ? &argv[i + 2 + values] : NULL;
+}
+
 /* ---- reads ---- */
 
 static void cmd_vcard(nd_cmd *c)

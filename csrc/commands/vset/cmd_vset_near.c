@@ -1,6 +1,5 @@
-/* cmd_vset_near.c: VSIM and VLINKS: the members of a vector set that are most like one, or a vector. All are compared. */
-#include "commands/vset/filter.h"
-#include "commands/vset/vset.h"
+/* cmd_vset_near.c: VSIM and VLINKS: the members of a vector set that are most like one, or a vector. On rows, all are compared. */
+#include "commands/vset/near.h"
 
 #define ERR_SIM "ERR syntax error in VSIM command"
 
@@ -9,17 +8,6 @@ typedef struct near { /* one of the best */
     uint8_t *bytes; /* its name, and behind it the attributes */
     uint32_t len, attributes;
 } near;
-
-typedef struct search {
-    vset_target target;
-    uint64_t most; /* how many are wanted */
-    double least;  /* how like they must be */
-    bool scores, attributes;
-    vset_filter *filter;
-    const nd_arg *but; /* a member that is left out */
-    near *found;       /* a heap, the worst first */
-    uint64_t n, cap;
-} search;
 
 /* < 0: a is better. */
 static int compare(const near *a, const near *b)
@@ -30,7 +18,7 @@ static int compare(const near *a, const near *b)
     return order ? order : (a->len > b->len) - (a->len < b->len);
 }
 
-static void sink(search *s, uint64_t i, uint64_t n)
+static void sink(vsim *s, uint64_t i, uint64_t n)
 {
     const near moved = s->found[i];
     for (uint64_t k; (k = 2 * i + 1) < n; i = k) {
@@ -42,7 +30,7 @@ static void sink(search *s, uint64_t i, uint64_t n)
     s->found[i] = moved;
 }
 
-static void rise(search *s, uint64_t i)
+static void rise(vsim *s, uint64_t i)
 {
     const near moved = s->found[i];
     for (; i && compare(&s->found[(i - 1) / 2], &moved) < 0; i = (i - 1) / 2)
@@ -50,7 +38,7 @@ static void rise(search *s, uint64_t i)
     s->found[i] = moved;
 }
 
-static void keep(search *s, const nd_arg *name, const nd_arg *attributes, double likeness)
+static void keep(vsim *s, const nd_arg *name, const nd_arg *attributes, double likeness)
 {
     const uint32_t more = s->attributes ? attributes->len : 0;
     near one = {likeness, (uint8_t *)name->ptr, name->len, more};
@@ -77,39 +65,28 @@ static void keep(search *s, const nd_arg *name, const nd_arg *attributes, double
     rise(s, s->n++);
 }
 
-/* Compares all members; the best one becomes the first. */
-static void look(nd_coll *h, search *s)
+void vsim_offer(vsim *s, const nd_arg *name, const vset_member *m)
+{
+    const double likeness = vset_likeness(&s->target, m);
+    if (likeness < s->least || (s->n == s->most && likeness < s->found[0].likeness))
+        return;
+    if ((!s->but || !nd_same(s->but, name)) && (!s->filter || vset_filter_passes(s->filter, &m->attributes)))
+        keep(s, name, &m->attributes, likeness);
+}
+
+static void offer_all(nd_coll *h, vsim *s)
 {
     nd_walker w;
     nd_elem e;
     nd_walker_begin(&w, h, ND_TREE_MAIN, 0, nd_coll_count(h), false);
     while (nd_walker_next(&w, &e)) {
         const vset_member m = vset_read(&e.val);
-        const double likeness = vset_likeness(&s->target, &m);
-        if (likeness < s->least || (s->n == s->most && likeness < s->found[0].likeness))
-            continue;
-        if ((!s->but || !nd_same(s->but, &e.key)) && (!s->filter || vset_filter_passes(s->filter, &m.attributes)))
-            keep(s, &e.key, &m.attributes, likeness);
+        vsim_offer(s, &e.key, &m);
     }
     nd_walker_end(&w);
-    for (uint64_t i = s->n; i-- > 1;) {
-        const near worst = s->found[0];
-        s->found[0] = s->found[i];
-        s->found[i] = worst;
-        sink(s, 0, i);
-    }
 }
 
-static void search_free(search *s)
-{
-    for (uint64_t i = 0; i < s->n; i++)
-        free(s->found[i].bytes);
-    free(s->found);
-    vset_filter_free(s->filter);
-    vset_target_free(&s->target);
-}
-
-static void reply_near(nd_cmd *c, const near *one, const search *s)
+static void reply_near(nd_cmd *c, const near *one, const vsim *s)
 {
     cmd_reply_bulk(c, &(nd_arg){one->bytes, one->len});
     if (s->scores && s->attributes)
@@ -122,7 +99,7 @@ static void reply_near(nd_cmd *c, const near *one, const search *s)
         cmd_reply_nil(c);
 }
 
-static void reply_all(nd_cmd *c, const search *s)
+static void reply_all(nd_cmd *c, const vsim *s)
 {
     const size_t at = c->reply->len;
     if (cmd_stopped(c))
@@ -137,21 +114,43 @@ static void reply_all(nd_cmd *c, const search *s)
         reply_near(c, &s->found[i], s);
 }
 
-/* The vector of a member; NULL: there is none. */
-static float *vector_of(nd_coll *h, const nd_arg *member)
+void vsim_end(nd_cmd *c, vsim *s)
 {
-    nd_place p;
-    if (!nd_coll_find(h, ND_TREE_MAIN, member, &p))
-        return NULL;
-    const vset_member m = vset_read(&p.elem.val);
-    float *v = malloc(m.head.form.dimension * sizeof *v);
-    ND_ASSERT(v);
-    for (uint32_t i = 0; i < m.head.form.dimension; i++)
-        v[i] = vset_number(&m, i);
-    return v;
+    for (uint64_t i = s->n; i-- > 1;) { /* the best one becomes the first */
+        const near worst = s->found[0];
+        s->found[0] = s->found[i];
+        s->found[i] = worst;
+        sink(s, 0, i);
+    }
+    reply_all(c, s);
+    for (uint64_t i = 0; i < s->n; i++)
+        free(s->found[i].bytes);
+    free(s->found);
+    free(s->given);
+    vset_filter_free(s->filter);
+    vset_target_free(&s->target);
 }
 
-static void read_filter(nd_cmd *c, search *s, const nd_arg *text)
+static vset_target aim_at(const vset_member *m)
+{
+    float *v = malloc(m->head.form.dimension * sizeof *v);
+    ND_ASSERT(v);
+    for (uint32_t i = 0; i < m->head.form.dimension; i++)
+        v[i] = vset_number(m, i);
+    return vset_aim(&m->head.form, v);
+}
+
+/* Returns `out`, or NULL if the set has no such member. */
+static const vset_member *find_member(nd_coll *h, const nd_arg *name, vset_member *out)
+{
+    nd_place p;
+    if (!nd_coll_find(h, ND_TREE_MAIN, name, &p))
+        return NULL;
+    *out = vset_read(&p.elem.val);
+    return out;
+}
+
+static void read_filter(nd_cmd *c, vsim *s, const nd_arg *text)
 {
     nd_arg rest;
     vset_filter_free(s->filter);
@@ -161,7 +160,7 @@ static void read_filter(nd_cmd *c, search *s, const nd_arg *text)
                    rest.ptr);
 }
 
-static void sim_options(nd_cmd *c, uint32_t i, search *s)
+static void sim_options(nd_cmd *c, uint32_t i, vsim *s)
 {
     for (; i < c->argc && !cmd_stopped(c); i++) {
         const nd_arg *word = cmd_arg(c, i);
@@ -172,11 +171,11 @@ static void sim_options(nd_cmd *c, uint32_t i, search *s)
         else if (cmd_word(word, "withattribs"))
             s->attributes = true;
         else if (cmd_word(word, "truth") || cmd_word(word, "nothread"))
-            continue; /* all are compared, whoever asks */
+            continue; /* vsim_may_approximate has seen them */
         else if (cmd_word(word, "count") && more)
             s->most = (uint64_t)cmd_arg_within(c, ++i, 1, INT64_MAX, "ERR invalid COUNT");
         else if (cmd_word(word, "ef") && more)
-            cmd_arg_within(c, ++i, 1, 1000000, "ERR invalid EF");
+            s->reach = (uint32_t)cmd_arg_within(c, ++i, 1, 1000000, "ERR invalid EF");
         else if (cmd_word(word, "filter-ef") && more)
             cmd_arg_within(c, ++i, 1, INT64_MAX, "ERR invalid FILTER-EF");
         else if (cmd_word(word, "filter") && more)
@@ -190,21 +189,49 @@ static void sim_options(nd_cmd *c, uint32_t i, search *s)
     }
 }
 
-/* The vector that the others are compared with; of a set that projects, both as it was sent and as it is kept. If both
- * have the same size, it is taken as sent. */
-static float *sim_vector(nd_cmd *c, nd_coll *h, const vset_form *form, float *v, uint32_t n)
+bool vsim_may_approximate(const nd_arg *argv, uint32_t argc)
 {
-    if (!v || !h->exists || (n == form->dimension && n != form->given))
-        return v;
-    if (n != form->given) {
-        cmd_errorf(c, "ERR Vector dimension mismatch - got %u but set has %u", n, form->dimension);
-        return v;
+    int64_t count;
+    for (uint32_t i = 4; i < argc; i++) {
+        if (cmd_word(&argv[i], "truth") || cmd_word(&argv[i], "nothread"))
+            return false;
+        if (cmd_word(&argv[i - 1], "count") && nd_parse_i64(argv[i].ptr, argv[i].len, &count) &&
+            count > VSIM_APPROXIMATE_COUNT_MAX)
+            return false;
     }
-    float *reduced = malloc(form->dimension * sizeof *reduced);
-    ND_ASSERT(reduced);
-    vset_project(form, v, reduced);
-    free(v);
-    return reduced;
+    return true;
+}
+
+vsim vsim_begin(nd_cmd *c)
+{
+    vsim s = {.most = 10, .member = cmd_word(cmd_arg(c, 2), "ele") ? cmd_arg(c, 3) : NULL};
+    uint32_t i = 2;
+    s.given = s.member ? NULL : vset_arg_vector(c, &i, &s.given_n);
+    sim_options(c, s.member ? 4 : i, &s);
+    return s;
+}
+
+/* A set that projects takes a vector both as it is sent and as it is kept. If both have the same size, it is taken as sent. */
+bool vsim_aim(nd_cmd *c, vsim *s, const vset_form *form, const vset_member *member)
+{
+    if (s->member && !member)
+        cmd_error(c, "ERR element not found in set");
+    else if (s->given && s->given_n != form->given && s->given_n != form->dimension)
+        cmd_errorf(c, "ERR Vector dimension mismatch - got %u but set has %u", s->given_n, form->dimension);
+    if (cmd_stopped(c))
+        return false;
+    if (s->member) {
+        s->target = aim_at(member);
+    } else if (s->given_n == form->given) {
+        float *reduced = malloc(form->dimension * sizeof *reduced);
+        ND_ASSERT(reduced);
+        vset_project(form, s->given, reduced);
+        s->target = vset_aim(form, reduced);
+    } else {
+        s->target = vset_aim(form, s->given);
+        s->given = NULL;
+    }
+    return true;
 }
 
 /* VSIM key (ELE member | FP32 blob | VALUES n number…) [WITHSCORES] [WITHATTRIBS] [COUNT n] [EPSILON far] [EF n] [FILTER condition]
@@ -213,27 +240,12 @@ static void cmd_vsim(nd_cmd *c)
 {
     nd_coll h;
     vset_form form;
-    search s = {.most = 10};
-    uint32_t i = 2, n = 0;
-    const nd_arg *member = cmd_word(cmd_arg(c, 2), "ele") ? cmd_arg(c, 3) : NULL;
-    float *v = member ? NULL : vset_arg_vector(c, &i, &n);
-    sim_options(c, member ? 4 : i, &s);
+    vset_member m;
+    vsim s = vsim_begin(c);
     vset_open(c, &h, &form);
-    if (h.exists && member) {
-        v = vector_of(&h, member);
-        if (!v)
-            cmd_error(c, "ERR element not found in set");
-    } else {
-        v = sim_vector(c, &h, &form, v, n);
-    }
-    if (h.exists && !cmd_stopped(c)) {
-        s.target = vset_aim(&form, v);
-        v = NULL;
-        look(&h, &s);
-    }
-    reply_all(c, &s);
-    free(v);
-    search_free(&s);
+    if (h.exists && vsim_aim(c, &s, &form, s.member ? find_member(&h, s.member, &m) : NULL))
+        offer_all(&h, &s);
+    vsim_end(c, &s);
 }
 
 /* VLINKS key member [WITHSCORES]: one level, in which each member leads to those that are most like it. */
@@ -241,19 +253,18 @@ static void cmd_vlinks(nd_cmd *c)
 {
     nd_coll h;
     vset_form form;
+    vset_member m;
     if (c->argc == 4 && !cmd_word(cmd_arg(c, 3), "withscores"))
         cmd_wrong_arity(c, "vlinks");
     vset_open(c, &h, &form);
-    float *v = vector_of(&h, cmd_arg(c, 2));
-    if (!v) {
+    if (!find_member(&h, cmd_arg(c, 2), &m)) {
         cmd_reply_nil(c);
         return;
     }
-    search s = {.most = form.links, .scores = c->argc == 4, .but = cmd_arg(c, 2), .target = vset_aim(&form, v)};
-    look(&h, &s);
+    vsim s = {.most = form.links, .scores = c->argc == 4, .but = cmd_arg(c, 2), .target = aim_at(&m)};
+    offer_all(&h, &s);
     cmd_reply_array(c, 1);
-    reply_all(c, &s);
-    search_free(&s);
+    vsim_end(c, &s);
 }
 
 const nd_cmd_reg nd_cmds_vset_near[] = {{"vsim", cmd_vsim}, {"vlinks", cmd_vlinks}, {NULL, NULL}};

@@ -47,6 +47,8 @@ typedef struct vset_target {
 #define ERR_VECTOR "ERR invalid vector specification"
 /* FP32 and a blob, or VALUES, their number and they, to be freed; *i gets behind them. NULL: the command was answered. */
 float *vset_arg_vector(nd_cmd *c, uint32_t *i, uint32_t *n);
+/* The member that a VADD, VREM or VSETATTR names; NULL for other commands, or if its arguments have no place for one. */
+const nd_arg *vset_written_member(const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
 /* The set of argv[1]; *form is that of its members, if there are any. */
 void vset_open(nd_cmd *c, nd_coll *h, vset_form *form);
 uint64_t vset_bytes(const vset_form *form); /* of a member's numbers */
