@@ -260,6 +260,7 @@ class Worker:
             self._task(self.sessions.follow_settings())
         self.sessions.cold.begin()
         self.sessions.arrays.begin()
+        self._task(self.sessions.vector_sets.resume())
         for shared in self.sessions.local_admin.shared.values():
             self._task(shared.begin())
 

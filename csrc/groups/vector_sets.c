@@ -2,6 +2,7 @@
 #include "groups/vector_sets.h"
 
 #include "base/clock.h"
+#include "base/slot.h"
 #include "clients/clients.h"
 #include "commands/vset/messages.h"
 #include "commands/vset/near.h"
@@ -360,6 +361,18 @@ void nd_engine_vsets_lost(nd_engine *e, uint64_t now_us)
 /* ---- the engine's part ---- */
 
 void nd_engine_vsets_min(nd_engine *e, uint64_t members) { e->vector_sets->members_min = members; }
+
+bool nd_engine_vsets_follow(nd_engine *e, const uint8_t *key, uint32_t len)
+{
+    const vector_sets *all = e->vector_sets;
+    const nd_arg name = {key, len};
+    const uint32_t vshard = nd_vshard_of_key(&name);
+    nd_coll h;
+    if (all->members_min && vshard >= e->vshard_first && vshard <= e->vshard_last && !find(all, vshard, &name) &&
+        open_set(e, vshard, &name, 0, &h) >= all->members_min)
+        follow(e, vshard, &name);
+    return find(all, vshard, &name) != NULL;
+}
 
 bool nd_engine_vsets_due(nd_engine *e)
 {

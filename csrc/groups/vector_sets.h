@@ -12,6 +12,8 @@
 /* cffi:begin */
 /* Sets with at least so many members are followed; 0, as at first: none. */
 void nd_engine_vsets_min(nd_engine *e, uint64_t members);
+/* Follows the set as a VSIM would. False: the key has no large vector set. */
+bool nd_engine_vsets_follow(nd_engine *e, const uint8_t *key, uint32_t len);
 /* Whether nd_engine_vsets_take has got something new since the last call. */
 bool nd_engine_vsets_due(nd_engine *e);
 /* The next messages for the process, valid until the next call into the engine. True: there are more. */

@@ -137,20 +137,37 @@ static bool is_enough(const codes *c, const float *sample, uint32_t n)
     return gone <= MISSED_MAX;
 }
 
-void codes_open(codes *c, uint32_t metric, uint32_t dimension, const float *sample, uint32_t n)
+static void keep_whole(codes *c)
+{
+    c->whole = true;
+    c->size = c->dimension * (uint32_t)sizeof(float);
+}
+
+static void begin(codes *c, uint32_t metric, uint32_t dimension)
 {
     *c = (codes){.dimension = dimension, .metric = metric};
     c->inner = __builtin_cpu_supports("avx2") ? inner_avx2 : inner_sse;
     c->size = (uint32_t)sizeof(code) + numbers(c);
     c->middle = calloc(dimension, sizeof(float));
     ND_ASSERT(c->middle);
+}
+
+void codes_open(codes *c, uint32_t metric, uint32_t dimension, const float *sample, uint32_t n)
+{
+    begin(c, metric, dimension);
     for (uint32_t i = 0; i < n; i++)
         for (uint32_t k = 0; k < dimension; k++)
             c->middle[k] += sample[(uint64_t)i * dimension + k] / (float)n;
-    if (dimension < CODES_SHORT_MIN || !is_enough(c, sample, n)) {
-        c->whole = true;
-        c->size = dimension * (uint32_t)sizeof(float);
-    }
+    if (dimension < CODES_SHORT_MIN || !is_enough(c, sample, n))
+        keep_whole(c);
+}
+
+void codes_restore(codes *c, uint32_t metric, uint32_t dimension, bool whole, const void *middle)
+{
+    begin(c, metric, dimension);
+    memcpy(c->middle, middle, dimension * sizeof(float));
+    if (whole)
+        keep_whole(c);
 }
 
 void codes_close(codes *c) { free(c->middle); }

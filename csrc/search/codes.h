@@ -20,6 +20,8 @@ typedef struct codes {
 
 /* sample: vectors of those that will come, one behind the other; they tell whether a byte is enough. */
 void codes_open(codes *c, uint32_t metric, uint32_t dimension, const float *sample, uint32_t n);
+/* The codes that had this `whole` and `middle`. Saved graphs hold copies: docs/internals/formats/hnsw.md. */
+void codes_restore(codes *c, uint32_t metric, uint32_t dimension, bool whole, const void *middle);
 void codes_close(codes *c);
 void codes_make(const codes *c, const float *v, uint8_t *out);
 float codes_distance(const codes *c, const uint8_t *a, const uint8_t *b);

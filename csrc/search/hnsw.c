@@ -1,50 +1,11 @@
 /* hnsw.c: see hnsw.h. */
-#include "search/hnsw.h"
+#include "search/hnsw_impl.h"
 
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/nd.h"
-#include "search/codes.h"
-
-#define NONE UINT32_MAX
-#define LEVELS_MAX 12
-#define FREE 255 /* a node's level: nobody is there */
-
-typedef struct node {
-    uint32_t document; /* NONE = it has gone */
-    uint32_t next;     /* the next one with the same copy: only the first of them has links */
-    uint8_t level;
-    bool follows;    /* it is not the first */
-    bool leaving;    /* others get links around it */
-    bool lost;       /* half of its neighbours or more leave: it is linked anew when they have gone */
-    uint32_t *upper; /* links of levels 1, 2 …: {how many, nodes} each */
-} node;
-
-typedef struct heap { /* the largest `far` first */
-    hnsw_near *p;
-    uint32_t n, cap;
-} heap;
-
-struct hnsw {
-    codes codes;
-    uint32_t links, tries;
-    node *nodes;
-    uint8_t *copies;
-    uint32_t *lowest; /* links of level 0 */
-    uint32_t *seen;   /* by node: the walk that came by last */
-    uint32_t nodes_n, nodes_cap, walk;
-    uint32_t entry, top; /* a node of the highest level, and this */
-    uint32_t *free;      /* nodes that can be taken again */
-    uint32_t free_n, free_cap;
-    /* Nodes that have links around those that leave, and then those that were linked anew if they are lost. NONE: none leaves. */
-    uint32_t tended;
-    bool gone; /* documents went since then */
-    uint64_t random, bytes;
-    heap open, found; /* of a walk */
-    uint8_t *target;  /* the copy of what is looked for */
-};
+#include "base/hash.h"
 
 /* ---- memory ---- */
 
@@ -56,11 +17,9 @@ static void *more(hnsw *g, void *p, uint64_t before, uint64_t after)
     return p;
 }
 
-static uint64_t row(const hnsw *g) { return 2ull * g->links + 1; }
-
-static void grow(hnsw *g)
+void hnsw_reserve(hnsw *g, uint64_t cap)
 {
-    const uint64_t old = g->nodes_cap, cap = old + old / 4 + 4096;
+    const uint64_t old = g->nodes_cap;
     g->nodes = more(g, g->nodes, old * sizeof(node), cap * sizeof(node));
     g->copies = more(g, g->copies, old * g->codes.size, cap * g->codes.size);
     g->lowest = more(g, g->lowest, old * row(g) * 4, cap * row(g) * 4);
@@ -69,15 +28,22 @@ static void grow(hnsw *g)
     g->nodes_cap = (uint32_t)cap;
 }
 
-hnsw *hnsw_new(uint32_t metric, uint32_t dimension, uint32_t links, uint32_t tries, const float *sample, uint32_t n)
+hnsw *hnsw_of_codes(const codes *c, uint32_t links, uint32_t tries)
 {
     hnsw *g = calloc(1, sizeof *g);
     ND_ASSERT(g);
-    *g = (hnsw){.links = links, .tries = tries, .entry = NONE, .tended = NONE, .random = 0x9E3779B97F4A7C15};
-    codes_open(&g->codes, metric, dimension, sample, n);
+    *g = (hnsw){
+        .codes = *c, .links = links, .tries = tries, .entry = NONE, .tended = NONE, .random = 0x9E3779B97F4A7C15};
     g->target = malloc(g->codes.size);
     ND_ASSERT(g->target);
     return g;
+}
+
+hnsw *hnsw_new(uint32_t metric, uint32_t dimension, uint32_t links, uint32_t tries, const float *sample, uint32_t n)
+{
+    codes c;
+    codes_open(&c, metric, dimension, sample, n);
+    return hnsw_of_codes(&c, links, tries);
 }
 
 void hnsw_free(hnsw *g)
@@ -92,6 +58,7 @@ void hnsw_free(hnsw *g)
     free(g->lowest);
     free(g->seen);
     free(g->free);
+    free(g->by_code);
     free(g->open.p);
     free(g->found.p);
     free(g->target);
@@ -110,7 +77,7 @@ uint64_t hnsw_needs(const hnsw *g)
     return g->free_n || g->nodes_n < g->nodes_cap ? 0 : g->bytes / 4 + 4096 * (g->codes.size + row(g) * 4 + 64);
 }
 
-uint32_t hnsw_size(const hnsw *g) { return g->nodes_n - g->free_n; }
+uint32_t hnsw_size(const hnsw *g) { return g->nodes_n - g->free_n - g->vacant; }
 
 /* ---- heaps ---- */
 
@@ -143,15 +110,7 @@ static hnsw_near pop(heap *h)
 
 /* ---- going through it ---- */
 
-static const uint8_t *copy(const hnsw *g, uint32_t i) { return g->copies + (uint64_t)i * g->codes.size; }
-
 static float apart(const hnsw *g, uint32_t a, uint32_t b) { return codes_distance(&g->codes, copy(g, a), copy(g, b)); }
-
-/* {how many, nodes} */
-static uint32_t *links_of(const hnsw *g, uint32_t i, uint32_t level)
-{
-    return level ? g->nodes[i].upper + (level - 1) * (g->links + 1ull) : g->lowest + i * row(g);
-}
 
 /* The nearest node that is reached by steps which all come nearer. */
 static hnsw_near descend(const hnsw *g, const uint8_t *target, hnsw_near at, uint32_t level)
@@ -276,8 +235,6 @@ int64_t hnsw_search(hnsw *g, const float *v, uint32_t most, hnsw_wanted *wanted,
 
 /* ---- links ---- */
 
-static uint32_t room(const hnsw *g, uint32_t level) { return level ? g->links : 2 * g->links; }
-
 static int by_far(const void *a, const void *b)
 {
     const hnsw_near *x = a, *y = b;
@@ -332,10 +289,10 @@ static uint8_t draw_level(hnsw *g)
     return (uint8_t)(level < LEVELS_MAX ? level : LEVELS_MAX);
 }
 
-static uint32_t take_node(hnsw *g, uint32_t document, uint8_t level)
+uint32_t hnsw_take_node(hnsw *g, uint32_t document, uint8_t level)
 {
     if (!g->free_n && g->nodes_n == g->nodes_cap)
-        grow(g);
+        hnsw_reserve(g, g->nodes_cap + g->nodes_cap / 4 + 4096ull);
     const uint32_t i = g->free_n ? g->free[--g->free_n] : g->nodes_n++;
     node *n = &g->nodes[i];
     *n = (node){.document = document, .next = NONE, .level = level};
@@ -357,24 +314,60 @@ static void link_up(hnsw *g, uint32_t i, uint32_t level, hnsw_near *from, uint32
         link_back(g, links[k], i, level);
 }
 
+static bool has_code(const hnsw *g, uint32_t i, const uint8_t *code)
+{
+    return is_linked(&g->nodes[i]) && memcmp(copy(g, i), code, g->codes.size) == 0;
+}
+
+/* Where a node with this code stands in by_code, or would. The hash is keyed by addresses, which no client knows. */
+static uint32_t *code_slot(const hnsw *g, const uint8_t *code)
+{
+    for (uint64_t h = nd_sip13(&(nd_sip){(uintptr_t)g, (uintptr_t)&code_slot}, code, g->codes.size);; h++) {
+        uint32_t *slot = &g->by_code[h & g->code_mask];
+        if (*slot == NONE || has_code(g, *slot, code))
+            return slot;
+    }
+}
+
+static void forget_codes(hnsw *g)
+{
+    g->bytes -= g->by_code ? (g->code_mask + 1ull) * 4 : 0;
+    free(g->by_code);
+    g->by_code = NULL;
+}
+
+/* The document takes the node that has its code, if that is vacant, and otherwise follows it. */
+static uint32_t join(hnsw *g, uint32_t same, uint32_t document)
+{
+    if (g->nodes[same].vacant) {
+        g->nodes[same].vacant = false;
+        g->nodes[same].document = document;
+        if (--g->vacant == 0)
+            forget_codes(g);
+        return same;
+    }
+    const uint32_t i = hnsw_take_node(g, document, 0);
+    g->nodes[i].follows = true;
+    g->nodes[i].next = g->nodes[same].next;
+    g->nodes[same].next = i;
+    return i;
+}
+
 uint32_t hnsw_add(hnsw *g, const float *v, uint32_t document)
 {
     codes_make(&g->codes, v, g->target);
+    const uint32_t saved = g->by_code ? *code_slot(g, g->target) : NONE;
+    if (saved != NONE)
+        return join(g, saved, document);
     const bool first = g->entry == NONE;
     if (!first)
         walk(g, g->target, enter(g, g->target, 0), 0, g->tries, &ALL_NODES, UINT64_MAX);
-    for (uint32_t k = 0; !first && k < g->found.n; k++) {
-        const uint32_t same = g->found.p[k].node;
-        if (memcmp(copy(g, same), g->target, g->codes.size) != 0)
-            continue;
-        const uint32_t i = take_node(g, document, 0);
-        g->nodes[i].follows = true;
-        g->nodes[i].next = g->nodes[same].next;
-        g->nodes[same].next = i;
-        return i;
-    }
+    for (uint32_t k = 0; !first && k < g->found.n; k++)
+        if (has_code(g, g->found.p[k].node, g->target))
+            return join(g, g->found.p[k].node, document);
     const uint8_t level = draw_level(g);
-    const uint32_t i = take_node(g, document, level);
+    const uint32_t i = hnsw_take_node(g, document, level);
+    g->unsaved++;
     memcpy(g->copies + (uint64_t)i * g->codes.size, g->target, g->codes.size);
     for (uint32_t l = 0; !first && l <= level && l <= g->top; l++) {
         if (l)
@@ -403,7 +396,7 @@ bool hnsw_renumber(hnsw *g, const uint32_t *to)
         }
         without += n->document == NONE;
     }
-    return 2 * (without - g->free_n) <= hnsw_size(g);
+    return 2 * (without - g->free_n - g->vacant) <= hnsw_size(g);
 }
 
 static void let_go(hnsw *g, uint32_t i)
@@ -424,7 +417,7 @@ static void begin_leaving(hnsw *g)
 {
     for (uint32_t i = 0; i < g->nodes_n; i++) {
         node *n = &g->nodes[i];
-        if (n->follows || n->level == FREE)
+        if (!is_linked(n))
             continue;
         for (uint32_t *next = &n->next; *next != NONE;) {
             const uint32_t after = *next;
@@ -435,7 +428,8 @@ static void begin_leaving(hnsw *g)
             *next = g->nodes[after].next;
             let_go(g, after);
         }
-        n->leaving = n->document == NONE && n->next == NONE;
+        n->leaving = n->document == NONE && n->next == NONE && !n->vacant;
+        g->unsaved += n->leaving;
     }
     g->gone = false;
     g->tended = 0;
@@ -470,7 +464,7 @@ static void lead_around(hnsw *g, uint32_t of, uint32_t level)
 /* Whether a search had better begin at this node: in a high level, and not where hardly anybody is left. */
 static bool leads_better(const hnsw *g, const node *n)
 {
-    if (n->level == FREE || n->follows)
+    if (!is_linked(n))
         return false;
     if (g->entry == NONE || n->lost != g->nodes[g->entry].lost)
         return g->entry == NONE || !n->lost;
@@ -526,7 +520,7 @@ bool hnsw_tend(hnsw *g)
         return true;
     }
     node *n = &g->nodes[i];
-    const bool linked = n->level != FREE && !n->follows && !n->leaving;
+    const bool linked = is_linked(n) && !n->leaving;
     for (uint32_t l = 0; linked && !left && l <= n->level; l++)
         lead_around(g, i, l);
     for (uint32_t l = 0; linked && left && n->lost && l <= n->level && l <= g->top; l++)
@@ -534,4 +528,41 @@ bool hnsw_tend(hnsw *g)
     n->lost &= !left;
     g->tended++;
     return true;
+}
+
+/* ---- nodes that were read from a file ---- */
+
+void hnsw_list_vacant(hnsw *g)
+{
+    uint64_t slots = 64;
+    g->read = g->vacant;
+    while (slots < 2ull * g->vacant)
+        slots *= 2;
+    g->by_code = memset(more(g, NULL, 0, slots * 4), 0xFF, slots * 4);
+    g->code_mask = (uint32_t)slots - 1;
+    for (uint32_t i = 0; i < g->nodes_n; i++) {
+        if (!g->nodes[i].vacant) {
+            let_go(g, i);
+            continue;
+        }
+        uint32_t *slot = code_slot(g, copy(g, i));
+        if (*slot == NONE) {
+            *slot = i;
+            continue;
+        }
+        g->nodes[i].vacant = false; /* the other node gets all documents with this code */
+        g->vacant--;
+        g->gone = true;
+    }
+}
+
+bool hnsw_settle(hnsw *g)
+{
+    const bool mostly_taken = g->vacant <= g->read / 2;
+    for (uint32_t i = 0; g->vacant && i < g->nodes_n; i++)
+        g->nodes[i].vacant = false;
+    g->gone |= g->vacant > 0;
+    g->vacant = 0;
+    forget_codes(g);
+    return mostly_taken;
 }

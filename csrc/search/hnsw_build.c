@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "search/hnsw_file.h"
 #include "search/index_impl.h"
 
 #define SAMPLE 2048u /* vectors by which a graph learns how to make its copies */
@@ -22,7 +23,8 @@ static void drop(nd_index *x, uint32_t field)
     x->bytes -= hnsw_bytes(c->hnsw);
     hnsw_free(c->hnsw);
     c->hnsw = NULL;
-    memset(c->node, 0xFF, x->documents_n * 4ull);
+    for (uint32_t i = 0; i < x->documents_n; i++)
+        c->node[i] = NONE;
 }
 
 void index_drop_graphs(nd_index *x)
@@ -120,4 +122,32 @@ int nd_indexes_tend(nd_index *const *places, uint32_t n, uint64_t bytes_max)
             if (places[i]->fields[f].links && tend(places[i], f, room))
                 return 1;
     return 0;
+}
+
+/* ---- saved graphs ---- */
+
+hnsw *nd_index_graph(const nd_index *x, uint32_t field) { return x->columns[field].hnsw; }
+
+bool nd_index_adopt_graph(nd_index *x, uint32_t field, hnsw *g)
+{
+    const nd_index_field *f = &x->fields[field];
+    column *c = &x->columns[field];
+    if (c->hnsw || !hnsw_is_for(g, f->metric, f->dimension, f->links, f->tries))
+        return false;
+    c->hnsw = g;
+    c->drawn = 0;
+    x->bytes += hnsw_bytes(g);
+    return true;
+}
+
+void nd_index_settle_graph(nd_index *x, uint32_t field)
+{
+    hnsw *g = x->columns[field].hnsw;
+    if (!g)
+        return;
+    x->bytes -= hnsw_bytes(g);
+    const bool kept = hnsw_settle(g);
+    x->bytes += hnsw_bytes(g);
+    if (!kept)
+        drop(x, field);
 }

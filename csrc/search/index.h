@@ -6,6 +6,7 @@
  */
 #ifndef ND_INDEX_H
 #define ND_INDEX_H
+#include "search/hnsw.h"
 #include "search/text.h"
 
 /* cffi:begin */
@@ -58,6 +59,12 @@ int nd_indexes_full(nd_index *const *places, uint32_t n);       /* whether any o
 void nd_index_retry(nd_index *x);
 /* Some of the work on graphs, which no query waits for: a millisecond at most. 0: nothing is left to do now. */
 int nd_indexes_tend(nd_index *const *places, uint32_t n, uint64_t bytes_max);
+/* The graph of a vector field, which any change may free; NULL: it has none. */
+hnsw *nd_index_graph(const nd_index *x, uint32_t field);
+/* The field takes over a graph that was read (hnsw_file.h). False: it has one, or needs another kind. */
+bool nd_index_adopt_graph(nd_index *x, uint32_t field, hnsw *g);
+/* The index has all its documents: hnsw_settle. */
+void nd_index_settle_graph(nd_index *x, uint32_t field);
 /* Queries are about these vShards, as 1024 bits; at first about all. */
 void nd_index_serve(nd_index *x, const uint8_t vshards[128]);
 

@@ -174,6 +174,22 @@ class Index:
         return total, found
 
 
+class FieldGraph(NamedTuple):
+    """The hnsw.Slot of a vector field."""
+
+    owner: Index
+    field: int
+
+    def graph(self) -> Any:
+        return lib.nd_index_graph(self.owner.handle, self.field)
+
+    def adopt(self, graph: Any) -> bool:
+        return bool(lib.nd_index_adopt_graph(self.owner.handle, self.field, graph))
+
+    def settle(self) -> None:
+        lib.nd_index_settle_graph(self.owner.handle, self.field)
+
+
 def _nodes(tree: Sequence[Condition]) -> tuple[Any, list[Any]]:
     """The tree as C has it, and what must live as long."""
     nodes, keep = ffi.new("nd_node[]", len(tree)), list[Any]()

@@ -1,7 +1,7 @@
 """csrc/groups/vector_sets.h and csrc/commands/vset/copies.h: the two ends of the stream between a worker and its vector
 process. World file: it reads the engine's rows."""
 
-from typing import Any
+from typing import Any, NamedTuple
 
 from nodedb_node._native import ffi, lib
 from nodedb_node.native.engine import Engine
@@ -15,6 +15,10 @@ class VectorSetsEngine:
         self._engine = engine
         self._bytes, self._len = ffi.new("const uint8_t **"), ffi.new("uint64_t *")
         lib.nd_engine_vsets_min(engine.handle, members_min)
+
+    def follow(self, key: bytes) -> bool:
+        """Follows the set as a VSIM would. False: the key has no large vector set."""
+        return bool(lib.nd_engine_vsets_follow(self._engine.handle, key, len(key)))
 
     def due(self) -> bool:
         """Whether `take` has got something new since the last call."""
@@ -39,6 +43,22 @@ class VectorSetsEngine:
     def waiting(self) -> bool:
         """Whether a question is open."""
         return bool(lib.nd_engine_vsets_waiting(self._engine.handle))
+
+
+class SetGraph(NamedTuple):
+    """The hnsw.Slot of a copy."""
+
+    copies: Any
+    number: int
+
+    def graph(self) -> Any:
+        return lib.nd_vset_copies_graph(self.copies, self.number)
+
+    def adopt(self, graph: Any) -> bool:
+        return bool(lib.nd_vset_copies_adopt_graph(self.copies, self.number, graph))
+
+    def settle(self) -> None:
+        """A copy knows when it has all members, and settles its graph then."""
 
 
 class Copies:
@@ -68,3 +88,14 @@ class Copies:
     def linked(self) -> int:
         """How many members are in graphs."""
         return int(lib.nd_vset_copies_linked(self._handle))
+
+    def version(self) -> int:
+        """Rises when a copy is opened or closed."""
+        return int(lib.nd_vset_copies_version(self._handle))
+
+    def graphs(self) -> dict[bytes, SetGraph]:
+        """By the keys of the sets."""
+        found, length = dict[bytes, SetGraph](), ffi.new("uint32_t *")
+        while number := lib.nd_vset_copies_list(self._handle, len(found), self._bytes, length):
+            found[ffi.buffer(self._bytes[0], length[0])[:]] = SetGraph(self._handle, number)
+        return found

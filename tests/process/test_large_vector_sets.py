@@ -196,3 +196,35 @@ def test_a_set_without_room_for_its_copy_stays_exact(tmp_path: Path) -> None:
         assert link.call(*ask) == link.call(*ask, "TRUTH") and metric(node, "vector_sets") == 0
         fill(link, "small", random.Random(1), LARGE)
         copied(node, link, "small")
+
+
+def test_graphs_outlast_a_restart_and_go_with_their_owners(tmp_path: Path) -> None:
+    rng, shape = (
+        random.Random(run_seed()),
+        ("TYPE", "FLOAT32", "DIM", 2, "DISTANCE_METRIC", "L2", "EF_CONSTRUCTION", 20),
+    )
+
+    def saved() -> list[str]:
+        return sorted(path.parent.name for path in tmp_path.glob("data/*/*/hnsw/*/*") if not path.suffix)
+
+    with Node(tmp_path, SETTINGS) as node:
+        with Connection(node.start().port) as link:
+            assert link.call("FT.CREATE", "i", "SCHEMA", "v", "VECTOR", "HNSW", 8, *shape) == b"OK"
+            for first in range(0, 10_500, 500):
+                link.pipeline(("HSET", n, "v", vector(rng, 2)[1]) for n in range(first, first + 500))
+            for key, members in (("kept", 1000), ("deleted", LARGE)):
+                fill(link, key, rng, members)
+                copied(node, link, key)
+            wait_for(lambda: saved() == ["indexes", "sets", "sets"], "the graphs to be saved")
+            for pid in vector_processes(node):  # so that it deletes no file
+                os.kill(pid, signal.SIGSTOP)
+            link.pipeline([("DEL", "deleted"), *(("VREM", "kept", n) for n in range(100))])
+        node.kill()
+        with Connection(node.start().port) as link:
+            for kind in ("indexes", "sets"):
+                node.wait_log(f"a saved HNSW graph is used.*{kind}")
+            wait_for(lambda: metric(node, "vector_set_linked") == 900, "the members to have their nodes")
+            wait_for(lambda: node.client().ft("i").info()["vectors_in_graph"] == 10_500, "the documents to have theirs")
+            assert recall(link, "kept", rng) > 0.9 and saved() == ["indexes", "sets"]
+            assert link.pipeline([("FT.DROPINDEX", "i"), ("DEL", "kept")]) == [b"OK", 1]
+            wait_for(lambda: not saved(), "the files to be deleted")

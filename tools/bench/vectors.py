@@ -128,4 +128,6 @@ def measure(directory: Path, program: Path, count: int, dimension: int, asked: i
             name = " ".join(map(str, (variant.server.name, *variant.options)))
             times = f"p50 {one.p50_ms:6.2f} ms  p99 {one.p99_ms:6.2f} ms  {one.p50_ms / found[0].p50_ms:5.2f} × Redis"
             yield f"{name:13} {times}  recall {one.recall:.3f}"
-        yield f"the node built its graph in {built_s:.1f} s"
+        node.stop()
+        node.start()
+        yield f"the node's graph took {built_s:.1f} s to build, and {graph_seconds(node, count):.1f} s after a restart"

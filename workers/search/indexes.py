@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 from nodedb_node._native import lib
 from nodedb_node.native import index as native
-from nodedb_node.native.index import Condition, Index, OutOfTime
-from workers.search.schema import Fence, Schema
+from nodedb_node.native.index import Condition, FieldGraph, Index, OutOfTime
+from workers.search.schema import Fence, Schema, raw
 from workers.search.stems import Stems
 from workers.search.wire import (
     AS_IT_IS,
@@ -123,6 +123,19 @@ class Indexes:
             if self._now_ms() >= until_ms:
                 return True
         return False
+
+    def graphs(self) -> dict[bytes, FieldGraph]:
+        """The fields that may have a graph, by the labels of their files. An altered index keeps its labels."""
+        return {
+            raw(f"{held.schema.name}\0{field.name}"): FieldGraph(held.index, number)
+            for held in self._held.values()
+            for number, field in enumerate(held.schema.fields)
+            if field.graphed
+        }
+
+    def room_for_graphs(self) -> int:
+        """The bytes that one more graph may take. Half of what is free stays for documents."""
+        return max(0, self._room() - self._places.size()) // 2
 
     def find(self, number: int) -> Held | None:
         return self._by_number.get(number)

@@ -50,6 +50,7 @@ from workers.search.wire import (
     Scatter,
     ToIndex,
 )
+from workers.sidecar.hnsw_files import INDEXES, GraphFiles
 from workers.sidecar.link import Link, Refused, decode
 from workers.sidecar.wire import Begin
 
@@ -81,6 +82,7 @@ class Process:
         self._tasks: set[asyncio.Future[None]] = set()
         self._takes = 0
         self._tending = False
+        self._files = GraphFiles(begin, INDEXES, self.indexes.room_for_graphs, self._begin_tending)
         self._runs = {  # FT.SEARCH is not among them
             b"ft.aggregate": self._aggregate,
             b"ft.tagvals": self._tags,
@@ -97,6 +99,9 @@ class Process:
             self._spawn(self.link.call(Crossed(crossings), None))
         self._refill()
         self._takes += 1
+        self._begin_tending()
+
+    def _begin_tending(self) -> None:
         if self.indexes.graphed and not self._tending:
             self._tending = True
             self._spawn(self._tend())
@@ -114,7 +119,7 @@ class Process:
     async def _tend(self) -> None:
         """Brings vectors into their graphs, a little at a time."""
         takes = self._takes
-        while self.indexes.tend(now_ms() + TEND_MS):
+        while await self._files.idle() and self.indexes.tend(now_ms() + TEND_MS):
             rest, takes = TEND_REST_S * (takes != self._takes), self._takes
             await asyncio.sleep(rest)
         self._tending = False
@@ -127,6 +132,7 @@ class Process:
                 return _completed(Node(self, asked.index, asked, 0), page, asked)
             case Open(indexes, fences, lexicon):
                 self.indexes.open(indexes, fences)
+                self._files.follow(self.indexes.graphs())
                 self.lexicon = lexicon
                 return self._refill()
             case Rescan(number, done):

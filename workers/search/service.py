@@ -40,6 +40,7 @@ from workers.search.wire import (
     Scatter,
     ToWorker,
 )
+from workers.sidecar import hnsw_files
 from workers.sidecar.link import Link, Refused, decode
 from workers.sidecar.manager import MOVED, MOVED_S, PASSING, PATIENCE, Host, Program, Sidecar
 from workers.sidecar.metrics import SILENT_S, MetricsPoller, row_of, state_of
@@ -72,6 +73,8 @@ class Search:
         """The indexes of all nodes."""
         self.schemas = schemas
         self.sidecar.follow(msgspec.structs.replace(index, legacy=self._legacy) for index in schemas.indexes)
+        if not schemas.indexes:  # no process may start that would delete their graphs
+            self.sidecar.spawn(hnsw_files.prune(f"{self._host.boot.worker_dir}/{hnsw_files.INDEXES}"))
 
     def _follow_level(self) -> None:
         """All nodes must split texts by the same rules. When the cluster's level changes them, indexes are rebuilt."""

@@ -55,7 +55,8 @@ def spawn(
     cores = boot.background_cores(pins[0] if pins else None) or sorted(os.sched_getaffinity(0))
     place, deadline_ms = (boot.node_number, int(boot.worker)), boot.config.clients.deadline_ms
     logs = boot.config.log.level, boot.config.log.format
-    begin = Begin(f"{kind}-{boot.worker}", *place, deadline_ms, *logs, bytes_max, cores, door_fd)
+    disk = boot.worker_dir, boot.config.wal.floor_bytes
+    begin = Begin(f"{kind}-{boot.worker}", *place, deadline_ms, *logs, bytes_max, cores, door_fd, *disk)
     with own, other:
         other.set_inheritable(True)
         if door is not None:

@@ -21,6 +21,8 @@ class Begin(Struct, frozen=True):
     bytes_max: int  # the memory limit for everything that the process holds
     cores: list[int]
     door: int = -1  # the descriptor through which it hands sockets to its worker: workers/sidecar/client.py
+    directory: str = ""  # its worker's
+    floor_bytes: int = 0  # free disk space below which the node refuses writes
 
 
 class Share(Struct, frozen=True, array_like=True):

@@ -13,6 +13,7 @@ from collections import deque
 from contextlib import suppress
 
 from nodedb_node.native.vector_sets import Copies
+from workers.sidecar.hnsw_files import SETS, GraphFiles
 from workers.sidecar.link import Ended, Link
 from workers.sidecar.wire import Begin
 from workers.vectors.wire import Figures
@@ -34,6 +35,8 @@ class Process:
         self._at = 0  # in the first of these
         self._worked_s = 0.0  # on messages, since the last work on graphs
         self._changed, self._outdated = asyncio.Event(), asyncio.Event()  # the copies; the worker's figures
+        self._files = GraphFiles(begin, SETS, lambda: max(0, begin.bytes_max - self.copies.size()), self._changed.set)
+        self._version = 0  # of the copies, as the files know them
 
     def _take(self, messages: bytes) -> None:
         self._waiting.append(messages)
@@ -51,6 +54,9 @@ class Process:
             now = time.monotonic()
         if answers := self.copies.answers():
             self.link.send_records(answers)
+        if self._at == 0 and self._version != self.copies.version():  # a set that is copied again keeps its file
+            self._version = self.copies.version()
+            self._files.follow(self.copies.graphs())
         if self._waiting:
             self._loop.call_soon(self._work)
         self._worked_s += now - begun
@@ -59,7 +65,7 @@ class Process:
 
     async def tend(self) -> None:
         """Works on graphs. They get as much time as the messages took, or queries could keep them from being built."""
-        while await self._changed.wait():
+        while await self._changed.wait() and await self._files.idle():
             self._changed.clear()
             until, self._worked_s = time.monotonic() + min(max(WORK_S, self._worked_s), TEND_S_MAX), 0.0
             while self.copies.tend():

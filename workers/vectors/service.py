@@ -15,7 +15,7 @@ import msgspec
 
 from nodedb_node import log
 from nodedb_node.native.vector_sets import VectorSetsEngine
-from workers.sidecar import on_demand
+from workers.sidecar import hnsw_files, on_demand
 from workers.sidecar.link import Link, Refused
 from workers.vectors.wire import Figures
 
@@ -49,6 +49,13 @@ class VectorSets:
         self._silent = 0  # checks since the last answer
         self._copy_metrics(Figures(0, 0))
         host.metrics.vector_sets = 0
+
+    async def resume(self) -> None:
+        """Follows the sets that have a saved graph, and deletes the files of those that are gone."""
+        directory = f"{self._host.boot.worker_dir}/{hnsw_files.SETS}"
+        kept = {hnsw_files.file_name(key) for key in hnsw_files.labels(directory) if self._engine.follow(key)}
+        await hnsw_files.prune(directory, kept)
+        self.look()
 
     def look(self) -> None:
         """There may be messages for the process."""
@@ -106,7 +113,9 @@ class VectorSets:
                 log.warning("VSIM compares all members: the vector process cannot start", why=str(refused))
             link = self._process.link
         self._starting = None
-        if link is not None:
+        if link is None:
+            await self.resume()
+        else:
             self._host.metrics.vector_starts += 1
             link.drained = self._pump
             self._pump()

@@ -4,6 +4,7 @@
 #include "base/hash.h"
 #include "commands/vset/messages.h"
 #include "commands/vset/near.h"
+#include "search/hnsw_file.h"
 #include "search/query.h"
 
 #define NONE UINT32_MAX
@@ -30,16 +31,20 @@ typedef struct copy {
     uint32_t n, cap, living;
     uint32_t *table, mask; /* numbers of members, by name */
     hnsw *graph;
+    hnsw *saved;     /* it was read, and becomes the graph if it fits once the copy has all members */
     uint32_t drawn;  /* the living members below it are in the graph, */
     uint32_t linked; /* and these are so many */
     bool copied;     /* it has all members */
     bool built;      /* the graph has had all of them */
     bool given_up;
+    uint32_t key_len;
+    uint8_t key[];
 } copy;
 
 struct nd_vset_copies {
     copy *first; /* the one that was used last */
     uint64_t bytes, bytes_max;
+    uint64_t version; /* counts openings and closings */
     nd_reply out;
     float vector[VSET_DIMENSIONS_MAX];
 };
@@ -92,11 +97,16 @@ static void resize(nd_vset_copies *all, copy *c)
     }
 }
 
+static void free_graph(nd_vset_copies *all, hnsw **g)
+{
+    all->bytes -= *g ? hnsw_bytes(*g) : 0;
+    hnsw_free(*g);
+    *g = NULL;
+}
+
 static void drop_graph(nd_vset_copies *all, copy *c)
 {
-    all->bytes -= c->graph ? hnsw_bytes(c->graph) : 0;
-    hnsw_free(c->graph);
-    c->graph = NULL;
+    free_graph(all, &c->graph);
     c->drawn = c->linked = 0;
     c->built = false;
 }
@@ -186,6 +196,12 @@ static uint32_t links_of(const copy *c) { return c->form.links < LINKS_MAX ? c->
 static bool begin_graph(nd_vset_copies *all, copy *c)
 {
     const uint32_t dimension = c->form.dimension;
+    if (c->saved && hnsw_is_for(c->saved, ND_METRIC_COSINE, dimension, links_of(c), TRIES)) {
+        c->graph = c->saved;
+        c->saved = NULL;
+        return true;
+    }
+    free_graph(all, &c->saved);
     if (!c->living || hnsw_bytes_for(dimension, links_of(c), c->living) > room(all))
         return false;
     const uint32_t most = SAMPLE * dimension < SAMPLE_NUMBERS ? SAMPLE : SAMPLE_NUMBERS / dimension;
@@ -217,9 +233,13 @@ static bool tend(nd_vset_copies *all, copy *c)
         c->linked++;
         more = true;
     }
-    c->built |= c->drawn == c->n;
+    const bool ends = !c->built && c->drawn == c->n;
+    c->built |= ends;
+    const bool stale = ends && !hnsw_settle(c->graph);
     all->bytes += hnsw_bytes(c->graph) - before;
-    return more;
+    if (stale)
+        drop_graph(all, c);
+    return more || ends;
 }
 
 bool nd_vset_copies_tend(nd_vset_copies *all)
@@ -324,11 +344,13 @@ static void answer(nd_vset_copies *all, copy *c, const nd_arg *body, uint64_t me
 
 /* ---- copies ---- */
 
-static void open_copy(nd_vset_copies *all, const vset_message *said)
+static void open_copy(nd_vset_copies *all, const vset_message *said, const nd_arg *key)
 {
-    copy *c = calloc(1, sizeof *c);
+    copy *c = malloc(sizeof *c + key->len);
     ND_ASSERT(c);
-    *c = (copy){.next = all->first, .number = said->copy, .expected = said->number};
+    *c = (copy){.next = all->first, .number = said->copy, .expected = said->number, .key_len = key->len};
+    memcpy(c->key, key->ptr, key->len);
+    all->version++;
     all->first = c;
     resize(all, c);
 }
@@ -337,7 +359,9 @@ static void close_first(nd_vset_copies *all)
 {
     copy *c = all->first;
     all->first = c->next;
+    all->version++;
     drop_graph(all, c);
+    free_graph(all, &c->saved);
     for (uint32_t i = 0; i < c->n; i++)
         release(all, &c->members[i]);
     all->bytes -= table_bytes(c);
@@ -365,7 +389,7 @@ uint64_t nd_vset_copies_take(nd_vset_copies *all, const uint8_t *p, uint64_t n, 
     while (at < n && said.kind != VSET_ASK) {
         const nd_arg body = vset_message_next(p, n, &at, &said);
         if (said.kind == VSET_OPEN)
-            open_copy(all, &said);
+            open_copy(all, &said, &body);
         copy *c = use(all, said.copy);
         if (said.kind == VSET_PUT)
             put(all, c, &body, (uint32_t)said.number);
@@ -414,4 +438,44 @@ uint64_t nd_vset_copies_linked(const nd_vset_copies *all)
     for (const copy *c = all->first; c; c = c->next)
         n += c->linked;
     return n;
+}
+
+/* ---- saved graphs ---- */
+
+uint64_t nd_vset_copies_version(const nd_vset_copies *all) { return all->version; }
+
+uint64_t nd_vset_copies_list(const nd_vset_copies *all, uint32_t i, const uint8_t **key, uint32_t *key_len)
+{
+    const copy *c = all->first;
+    for (; c && i; i--)
+        c = c->next;
+    if (!c)
+        return 0;
+    *key = c->key;
+    *key_len = c->key_len;
+    return c->number;
+}
+
+static copy *find(const nd_vset_copies *all, uint64_t number)
+{
+    copy *c = all->first;
+    while (c && c->number != number)
+        c = c->next;
+    return c;
+}
+
+hnsw *nd_vset_copies_graph(const nd_vset_copies *all, uint64_t number)
+{
+    const copy *c = find(all, number);
+    return !c ? NULL : c->graph ? c->graph : c->saved;
+}
+
+bool nd_vset_copies_adopt_graph(nd_vset_copies *all, uint64_t number, hnsw *g)
+{
+    copy *c = find(all, number);
+    if (!c || c->graph || c->saved)
+        return false;
+    c->saved = g;
+    all->bytes += hnsw_bytes(g);
+    return true;
 }

@@ -19,5 +19,13 @@ uint64_t nd_vset_copies_answers(nd_vset_copies *all, const uint8_t **p);
 bool nd_vset_copies_tend(nd_vset_copies *all);
 uint64_t nd_vset_copies_bytes(const nd_vset_copies *all);
 uint64_t nd_vset_copies_linked(const nd_vset_copies *all); /* members that are in graphs */
+
+uint64_t nd_vset_copies_version(const nd_vset_copies *all); /* rises when a copy is opened or closed */
+/* The number and the key of the i-th copy; 0 behind the last. */
+uint64_t nd_vset_copies_list(const nd_vset_copies *all, uint32_t i, const uint8_t **key, uint32_t *key_len);
+/* The graph of a copy, which any message may free; NULL: there is none. */
+hnsw *nd_vset_copies_graph(const nd_vset_copies *all, uint64_t number);
+/* The copy takes over a graph that was read (search/hnsw_file.h). False: it has one, or is closed. */
+bool nd_vset_copies_adopt_graph(nd_vset_copies *all, uint64_t number, hnsw *g);
 /* cffi:end */
 #endif
