@@ -78,7 +78,7 @@ def recall(link: Connection, key: str, rng: random.Random, *options: str | int) 
 
 
 @pytest.mark.parametrize(
-    ("before", "after", "db"), [((), (), 0), ((), ("NOQUANT",), 3), ((), ("BIN",), 0), (("REDUCE", 6), (), 0)], ids=str
+    ("before", "after", "db"), [((), (), 0), (("REDUCE", 6), ("NOQUANT",), 3), ((), ("BIN",), 0)], ids=str
 )
 def test_a_query_sees_the_writes_before_it_and_none_behind_it(
     node: Node, before: Command, after: Command, db: int

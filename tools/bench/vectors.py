@@ -3,6 +3,7 @@ World file: processes and sockets."""
 
 from __future__ import annotations
 
+import itertools
 import statistics
 import time
 from collections.abc import Iterator
@@ -15,7 +16,8 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from tests.process.wire import Connection, ErrorReply, encode
+from tests.process.wire import Connection, ErrorReply, Reply, encode
+from tools.bench import proc
 from tools.bench.scrape import scrape
 from tools.bench.servers import NodeServer, Server
 from tools.cluster import wait_for
@@ -24,7 +26,7 @@ Vectors = NDArray[np.float32]
 Options = tuple[str | int, ...]
 KEY, NEIGHBOURS, AT_ONCE, LATE_S = "vectors", 10, 200, 600.0
 DIRECTIONS, TOPICS, NOISE = 48, 100, 0.3
-BLOCK = 25  # queries that a server gets in a row, before it is the next one's turn
+BLOCK = 100  # queries that a server gets in a row, before it is the next one's turn
 EXACT_QUERIES = 25
 
 
@@ -48,6 +50,7 @@ class Variant(NamedTuple):
 class Figure(NamedTuple):
     p50_ms: float
     p99_ms: float
+    cpu_ms: float  # of all processes of the server, for one query
     recall: float
 
 
@@ -84,26 +87,39 @@ def graph_seconds(node: NodeServer, members: int) -> float:
     return time.monotonic() - begun
 
 
+def cpu_seconds(server: Server) -> float:
+    return sum(map(proc.thread_seconds, proc.tree_of(server.pid)))
+
+
+def timed(link: Connection, query: Vectors, options: Options) -> tuple[float, list[Reply]]:
+    """Milliseconds, and the members."""
+    command = encode("VSIM", KEY, "FP32", query.tobytes(), "COUNT", NEIGHBOURS, *options)
+    begun = time.perf_counter()
+    link.socket.sendall(command)
+    reply = link.read()
+    took_ms = 1000 * (time.perf_counter() - begun)
+    if not isinstance(reply, list):
+        raise RuntimeError(f"VSIM was answered with {reply}")
+    return took_ms, reply
+
+
 def figures(variants: list[Variant], queries: Vectors, members: Vectors) -> list[Figure]:
-    """The variants take turns, so that all of them meet the same load of the machine."""
-    truth = [{b"%d" % n for n in np.argpartition(-row, NEIGHBOURS)[:NEIGHBOURS]} for row in queries @ members.T]
-    took, found = [list[float]() for _ in variants], [0] * len(variants)
-    with ExitStack() as stack:
-        links = [stack.enter_context(Connection(variant.server.port, LATE_S)) for variant in variants]
-        for first in range(0, len(queries), BLOCK):
-            for at, (variant, link) in enumerate(zip(variants, links, strict=True)):
-                for query, nearest in zip(queries[first : first + BLOCK], truth[first:], strict=False):
-                    command = encode("VSIM", KEY, "FP32", query.tobytes(), "COUNT", NEIGHBOURS, *variant.options)
-                    begun = time.perf_counter()
-                    link.socket.sendall(command)
-                    reply = link.read()
-                    took[at].append(1000 * (time.perf_counter() - begun))
-                    if not isinstance(reply, list):
-                        raise RuntimeError(f"{variant.server.name} answered VSIM with {reply}")
-                    found[at] += len(nearest.intersection(reply))
+    """The variants take turns, so that all of them meet the same load of the machine. Each starts at other queries, so
+    that none finds its neighbours in the processor's cache."""
+    n = len(queries)
+    truth = [{b"%d" % at for at in np.argpartition(-row, NEIGHBOURS)[:NEIGHBOURS]} for row in queries @ members.T]
+    took, found, cpu_s = [list[float]() for _ in variants], [0] * len(variants), [0.0] * len(variants)
+    for first, (at, (server, options)) in itertools.product(range(0, n, BLOCK), enumerate(variants)):
+        with Connection(server.port, LATE_S) as link:
+            cpu_s[at] -= cpu_seconds(server)
+            for number in ((one + at * BLOCK) % n for one in range(first, min(first + BLOCK, n))):
+                ms, reply = timed(link, queries[number], options)
+                took[at].append(ms)
+                found[at] += len(truth[number].intersection(reply))
+            cpu_s[at] += cpu_seconds(server)
     return [
-        Figure(statistics.median(times), statistics.quantiles(times, n=100)[-1], hits / NEIGHBOURS / len(queries))
-        for times, hits in zip(took, found, strict=True)
+        Figure(statistics.median(ms), statistics.quantiles(ms, n=100)[-1], 1000 * cpu / n, hits / NEIGHBOURS / n)
+        for ms, cpu, hits in zip(took, cpu_s, found, strict=True)
     ]
 
 
@@ -119,15 +135,16 @@ def measure(directory: Path, program: Path, count: int, dimension: int, asked: i
             fill(node, members)
             built_s = graph_seconds(node, count)
             filled.result()
-        variants = [Variant(redis), Variant(node), *(Variant(node, ("EF", reach)) for reach in (50, 100, 400))]
-        variants.append(Variant(redis, ("EF", 400)))
+        variants = [Variant(redis), Variant(node), *(Variant(node, ("EF", reach)) for reach in (100, 400))]
+        variants.append(Variant(redis, ("EF", 200)))
         found = figures(variants, queries, members)
         variants.append(Variant(node, ("TRUTH",)))
         found += figures(variants[-1:], queries[:EXACT_QUERIES], members)
         for variant, one in zip(variants, found, strict=True):
             name = " ".join(map(str, (variant.server.name, *variant.options)))
-            times = f"p50 {one.p50_ms:6.2f} ms  p99 {one.p99_ms:6.2f} ms  {one.p50_ms / found[0].p50_ms:5.2f} × Redis"
-            yield f"{name:13} {times}  recall {one.recall:.3f}"
+            p50 = f"p50 {one.p50_ms:6.2f} ms ({one.p50_ms / found[0].p50_ms:5.2f} × Redis)"
+            cpu = f"CPU {one.cpu_ms:6.2f} ms ({one.cpu_ms / found[0].cpu_ms:5.2f} ×)"
+            yield f"{name:13} {p50}  p99 {one.p99_ms:6.2f} ms  {cpu}  recall {one.recall:.3f}"
         node.stop()
         node.start()
         yield f"the node's graph took {built_s:.1f} s to build, and {graph_seconds(node, count):.1f} s after a restart"

@@ -19,7 +19,8 @@ from tools.torturing.witness import witnesses
 
 LINES_SHOWN = 60
 SHRINK_PATIENCE_S = 10.0
-COUNTS = ("commands", "checkpoints", "cold reads", "evictions", "audits", "disruptions", "inconclusive rounds")
+COUNTS = ("commands", "checkpoints", "cold reads", "evictions", "offloaded VSIMs")
+COUNTS += ("audits", "disruptions", "inconclusive rounds")
 
 
 class Run:

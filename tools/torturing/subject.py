@@ -36,6 +36,7 @@ PATIENT = {
     "NODEDB_PEERS_MULTICAST": "",
 }
 COUNTED = {"checkpoints": "store_checkpoints", "cold reads": "store_cold_reads", "evictions": "store_evictions"}
+COUNTED |= {"offloaded VSIMs": "vector_set_queries"}
 _ALARM = re.compile(r'^.*(level=fatal|Traceback|group halted|child killed|cannot start|msg="child died").*$', re.M)
 _KILLED = re.compile(r'msg="child died".* code=-9 ')
 
