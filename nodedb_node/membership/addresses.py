@@ -20,7 +20,7 @@ from nodedb_node.transport.interface import Address
 
 SOON_S, LATER_S = 1.0, 5.0  # between two dials of a search, at first and later
 SOON_TRIES = 120
-EVER_MAX = 128
+EVER_MAX = 256  # twice the nodes of the largest cluster
 
 
 def place_of(node: Node, starts: int) -> Place:

@@ -36,6 +36,7 @@ ARRAYS = 8  # array processes that reduce tiles for those of other nodes: worker
 SQL_PAUSES = 8  # sequencers that pause for the snapshot of a query: workers/sql/isolation.py
 SQL_LOOKUPS = 8  # SQL processes that send the rows of given keys: workers/sql/lookup.py
 MIRRORS = 8  # the archive and mirrors: nodedb_node/mirror/
+MANY_NODES = 8  # more than 16 nodes, most of them without a replica of vShard 0: workers/shard/document_copies.py
 TIMED = 6  # entries that name the time by which they judge expiry: csrc/groups/entry_time.h
 
 

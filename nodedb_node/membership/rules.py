@@ -17,7 +17,8 @@ from nodedb_node.membership.cluster import Cluster, Intent, Node
 from nodedb_node.membership.documents import Members, Token
 from nodedb_node.membership.placement import holders
 
-NODES_MAX = 16
+NODES_MAX = 128
+OLD_NODES_MAX = 16  # below levels.MANY_NODES
 PAIR = 2  # replicas of a group, of which one votes
 TOKENS_MAX = 64
 USES_MAX = NODES_MAX
@@ -82,7 +83,10 @@ def with_node(members: Members, token_id: str, node: Node, now_s: int) -> tuple[
     check_ports(cluster, node)
     known = cluster.number_of(node.node_id)
     if not known and len(cluster.nodes) >= NODES_MAX:
-        raise Refused(f"the cluster has {NODES_MAX} nodes already")
+        raise Refused(f"the cluster has {NODES_MAX} nodes, which is the limit: remove one, or use larger hosts")
+    if not known and len(cluster.nodes) >= OLD_NODES_MAX and cluster.level < levels.MANY_NODES:
+        line = f"the cluster is limited to {OLD_NODES_MAX} nodes until its upgrade is finished"
+        raise Refused(f"{line}: upgrade all nodes, then run nodedb-node upgrade finish")
     number = known or max([cluster.numbers, *(other.number for other in cluster.nodes)]) + 1
     node = replace(node, number=number)
     others = [other for other in cluster.nodes if other.number != number]
