@@ -6,6 +6,7 @@ that a death at any moment leaves one whole layout in use. World file: it is a p
 other of the node.
 """
 
+import errno
 import sys
 import time
 from contextlib import ExitStack, closing
@@ -17,15 +18,19 @@ from nodedb_node.errors import Exit, StartError
 from nodedb_node.host import child
 from nodedb_node.host.boot import Boot
 from nodedb_node.ids import NodeNumber
+from nodedb_node.membership import documents
 from nodedb_node.multiraft import books
 from nodedb_node.multiraft.splits import encode
 from nodedb_node.native.move import copy_vshard, put_group
-from nodedb_node.native.store import SPLITS_HEADER, GroupHeader, Store
+from nodedb_node.native.store import SPLITS_HEADER, GroupCut, GroupHeader, Store
 from nodedb_node.raft import configuration as configurations
 from nodedb_node.raft.configuration import founding
-from nodedb_node.routing.partition import worker_of_vshard
+from nodedb_node.routing.partition import VSHARDS, worker_of_vshard
+from workers.shard.document_copies import read_copies
 from workers.shard.offline import checkpoint_now, engine_for_replay, now_us
-from workers.shard.recovery import checkpointer, open_log, open_store, own_groups, splits_of
+from workers.shard.recovery import checkpointer, open_log, open_store, own_groups, splits_of, write_checkpoint
+
+CARRIED = (documents.USERS, documents.FUNCTIONS, documents.SCHEMAS, documents.MIRRORS)  # a recovery renews the others
 
 
 def main() -> int:
@@ -64,7 +69,28 @@ def redistribute(boot: Boot) -> int:
             if own := {int(group): splits[group] for group in groups.keys() & splits.keys() - new.bound_splits.keys()}:
                 put_group(target, SPLITS_HEADER, GroupHeader(0, 0, encode(own)))
             target.sync_late(False)
+        if boot.forsakes_others:
+            _complete_vshard_0(new, targets)
     return rows
+
+
+def _complete_vshard_0(boot: Boot, targets: list[Store]) -> None:
+    """Makes up for a replica of vShard 0 that is missing or old. Documents come from the node's copies, and the
+    sequencer's epoch must reach those of all claims, or no later transaction could claim a vShard."""
+    store, copies = targets[0], read_copies(boot.data_dir, boot.cluster)
+    newer = [
+        number for number in CARRIED if number in copies and copies[number].version > store.document_version(number)
+    ]
+    claimed = max(targets[worker_of_vshard(v, boot.groups, boot.workers)].claim_epoch(v) for v in range(VSHARDS))
+    if not newer and claimed <= store.orders_epoch():
+        return
+    for number in newer:
+        store.put_document(number, copies[number].version, copies[number].data)
+    store.raise_orders_epoch(claimed)
+    header = store.group(0)  # it counts one more entry, which no log holds: new members then begin with a snapshot
+    state = _alone(header, _member(boot, 0), least_term=1).state
+    if not write_checkpoint(store, [GroupCut(0, header.applied_index + 1, max(1, header.applied_term), state)]):
+        raise OSError(errno.ENOSPC, "no disk space for the shared documents")
 
 
 def _as_worker(boot: Boot, worker: int) -> Boot:
@@ -112,11 +138,11 @@ def _member(boot: Boot, vshard: int) -> int:
     return boot.member if boot.cluster is None else boot.cluster.member(boot.cluster.node(boot.node_number), vshard)
 
 
-def _alone(header: GroupHeader, member: int) -> GroupHeader:
+def _alone(header: GroupHeader, member: int, least_term: int = 0) -> GroupHeader:
     """The same rows, of a group whose only voter is this one."""
     founders = founding([NodeNumber(member)])
     before = books.carried_of(header.state, founders)
-    carried = books.Carried(term=before.term, configuration=configurations.encode(founders))
+    carried = books.Carried(term=max(least_term, before.term), configuration=configurations.encode(founders))
     return header._replace(state=books.carried_bytes(carried))
 
 

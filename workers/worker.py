@@ -30,6 +30,7 @@ from nodedb_node.ids import GroupId
 from nodedb_node.lograte import LineRate
 from nodedb_node.membership import documents, levels
 from nodedb_node.membership.cluster import Cluster
+from nodedb_node.membership.placement import SEQUENCER
 from nodedb_node.multiraft.snapshot.limits import share
 from nodedb_node.native import engine as native
 from nodedb_node.native import wake
@@ -52,8 +53,10 @@ from workers.frontend.sessions import Sessions
 from workers.shard import recovery
 from workers.shard.check import Checks
 from workers.shard.cluster_documents import Documents
+from workers.shard.document_copies import DocumentCopies
 from workers.shard.eviction import Eviction
 from workers.shard.reclaim import Reclaimer
+from workers.shard.sequencer_load import SequencerLoad
 from workers.shard.splitter import Splitter
 from workers.shard.turn import Turns
 from workers.sidecar.memory import SidecarMemory
@@ -150,6 +153,7 @@ class Worker:
         self.page = Page(self.shm)
         self.metrics = self.shm.metrics(boot.process)
         self.lateness = LatenessTimer(native.histogram(self.metrics, "loop_stall_us"))
+        self.sequencer_load = SequencerLoad(self.metrics)
         self.place = child.Place(boot)
         self.memory = recovery.memory_of(boot)
 
@@ -189,7 +193,7 @@ class Worker:
         self.sessions.local_admin.bound_memory(self.eviction.limit)
         self.engines = self.sessions.router
         self.sessions.local_admin.scripts.limit(boot.config.clients.script_ms_max, self._keep_alive)
-        self.documents = Documents(self.store, self.access.send, self._call_state) if boot.worker == 0 else None
+        self.documents = self._documents() if boot.worker == 0 else None
         self.checks = Checks(lambda: self.boot, self.store, self.engine, self.sessions, self.page.ranges)
         self.sessions.local_admin.check = self.checks.own_slice
         self.checkpointer = recovery.checkpointer(boot, self.store, self.log, self.engine)
@@ -232,13 +236,21 @@ class Worker:
         long: then they are told why."""
         if self._draining:
             return
-        if self.members is not None and (self.log.leaderless or self.log.behind) and now_us() < end_us:
+        if self.members is not None and self._is_behind() and now_us() < end_us:
             self.loop.call_later(LANE_LOOK_S, self._serve_when_led, end_us)
         else:
             self.listeners.listen()
             self.http_clients = HttpClients(self.boot, self.engine, self.access, self.sessions.sql.enter, self.loop)
             self.sessions.sql.serve()
             self._serve()
+
+    def _is_behind(self) -> bool:
+        if self.log.leaderless or self.log.behind:
+            return True
+        cluster = self.boot.cluster
+        if self.documents is None or cluster is None or not cluster.is_large:
+            return False
+        return not (self.documents.is_current or self.log.holds(GroupId(SEQUENCER)))
 
     def _give_up(self, error: StartError) -> None:
         log.error("worker cannot serve", reason=error)
@@ -265,6 +277,17 @@ class Worker:
             self._task(shared.begin())
 
     # ---- what the cluster shares ----
+
+    def _documents(self) -> Documents:
+        copies = DocumentCopies(self.store, self.boot.data_dir, self.boot.cluster)
+        return Documents(copies, lambda: self.boot.cluster, self.access.send, self._call_state, self._on_documents)
+
+    def _on_documents(self) -> None:
+        """A document has a higher version: other nodes and workers hear of it without waiting for a tick."""
+        if self.members is not None:
+            self.members.tell()
+        for shared in self.sessions.local_admin.shared.values():
+            shared.look()
 
     def _on_mail(self, mail: Mail) -> None:
         """Takes a message of control's, but for those about users."""
@@ -359,6 +382,7 @@ class Worker:
             Devices.of(self.boot.config, self.boot.announced).open,
             self.metrics,
         )
+        self.members.documents = self.documents
         way, send, search = self.members.carrier.way, self.access.send, self.sessions.search
         reporter = Reporter(
             self.log, self.store, self.engine, self.eviction, self.metrics, send, way, lambda: search.vectors
@@ -733,6 +757,7 @@ class Worker:
         m.store_memory_bytes, m.store_checkpoints = stats.memory_bytes, stats.checkpoints
         ahead_ms = self.log.clock.ahead_ms
         m.clock_ahead_ms, m.clock_behind_ms = max(0, ahead_ms), max(0, -ahead_ms)
+        self.sequencer_load.look()
         self.log.copy_metrics(m, self.checks.damaged_groups())
         self.engines.copy_metrics(m)
         m.store_cold_reads, m.store_evictions = stats.cold_reads, stats.evictions

@@ -21,6 +21,8 @@ typedef struct nd_claim {
 
 /* 1 = the vShard was claimed, 0 = never (*out is all 0), < 0 = fatal. */
 int nd_claim_get(nd_store *s, uint32_t vshard, nd_claim *out);
+int64_t nd_orders_epoch(nd_store *s);                   /* the newest; < 0 = fatal */
+int nd_orders_raise_epoch(nd_store *s, uint64_t least); /* < 0 = fatal */
 /* cffi:end */
 
 /* As arguments carry it; false: these are no such bytes. */

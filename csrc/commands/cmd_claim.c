@@ -137,6 +137,17 @@ static void answer(nd_cmd *c, int rc, int64_t value)
         nd_reply_int(c->reply, value);
 }
 
+int nd_orders_raise_epoch(nd_store *s, uint64_t least)
+{
+    kept *orders = NULL;
+    uint64_t epoch;
+    int n = read_orders(s, &epoch, &orders);
+    if (n >= 0 && epoch < least)
+        n = write_orders(s, least, orders, (uint32_t)n);
+    free(orders);
+    return n;
+}
+
 /* nd.epoch: a new leader of the orders gets a number that no earlier one had. */
 static void cmd_nd_epoch(nd_cmd *c)
 {
@@ -204,6 +215,15 @@ static void cmd_nd_settled(nd_cmd *c)
     }
     free(orders);
     answer(c, n, 1);
+}
+
+int64_t nd_orders_epoch(nd_store *s)
+{
+    kept *orders = NULL;
+    uint64_t epoch;
+    const int n = read_orders(s, &epoch, &orders);
+    free(orders);
+    return n < 0 ? n : (int64_t)epoch;
 }
 
 int nd_orders_kept(nd_store *s, uint64_t *epoch, nd_tx **out)

@@ -124,4 +124,27 @@ static void cmd_nd_state_set(nd_cmd *c)
         nd_reply_int(c->reply, version == expected);
 }
 
-const nd_cmd_reg nd_cmds_state[] = {{"nd_state_set", cmd_nd_state_set}, {NULL, NULL}};
+/* nd.state.get number known */
+void cmd_nd_state_get(nd_cmd *c)
+{
+    int64_t number, known;
+    const uint8_t *p = (const uint8_t *)"";
+    uint32_t len = 0;
+    if (!cmd_int(c, &c->argv[1], &number) || !cmd_int(c, &c->argv[2], &known))
+        return;
+    if (number < 0 || number >= ND_STATE_DOCUMENTS) {
+        nd_reply_error(c->reply, ERR_SYNTAX);
+        return;
+    }
+    const int64_t version = nd_state_get(c->store, (uint32_t)number, &p, &len);
+    if (version < 0) {
+        cmd_failed(c, (int)version);
+        return;
+    }
+    nd_reply_array(c->reply, 2);
+    nd_reply_int(c->reply, version);
+    nd_reply_bulk(c->reply, p, version > known ? len : 0);
+}
+
+const nd_cmd_reg nd_cmds_state[] = {
+    {"nd_state_set", cmd_nd_state_set}, {"nd_state_get", cmd_nd_state_get}, {NULL, NULL}};

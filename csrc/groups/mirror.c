@@ -6,6 +6,7 @@
 
 #include "commands/cmd_check.h"
 #include "commands/series/cold.h"
+#include "commands/state.h"
 #include "groups/apply.h"
 #include "groups/changes.h"
 #include "groups/txn/locks.h"
@@ -31,6 +32,8 @@ static bool is_mirrored_document(const nd_arg *number) { return is_word(number, 
 const char *fence_refusal(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv)
 {
     if (e->in_record || row->flags & ND_CMD_TXN || is_of_mirror(e, row) || row == e->locks->place_row)
+        return NULL;
+    if (row->fn == cmd_nd_state_get)
         return NULL;
     if (row == e->locks->state_row)
         return is_mirrored_document(&argv[1]) ? FENCE_READONLY : NULL;

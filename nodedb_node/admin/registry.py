@@ -139,6 +139,18 @@ WORKER_METRICS: tuple[Metric, ...] = (
     _count("protected_refusals", "protected_refusals", "connections", "Connections refused by protected mode."),
     _count("received_bytes", "bytes_in", "bytes", "Bytes read from clients."),
     _count("sent_bytes", "bytes_out", "bytes", "Bytes written to clients."),
+    _count(
+        "orders_steps", "orders_steps", "commands", "Commands that the sequencer sent for distributed transactions."
+    ),
+    Metric(
+        name="orders_busy_ratio",
+        kind=Kind.GAUGE,
+        unit="ratio",
+        help="Estimated share of a core that the sequencer uses. Near 1, distributed transactions cannot get faster.",
+        source="orders_busy_permille",
+        labels=CORE,
+        scale=1e-3,
+    ),
     _level("snapshots_sending", "snapshots_sending", "transfers", "Snapshots whose chunks are being sent."),
     _count("rdma_bytes", "rdma_bytes", "bytes", "Bytes of snapshots sent or received by RDMA."),
     _count("rdma_fallbacks", "rdma_fallbacks", "transfers", "Outgoing snapshots that lost RDMA and continued by QUIC."),

@@ -23,7 +23,7 @@ from nodedb_node.control.membership import Membership, wall_s
 from nodedb_node.control.reports import Reports
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster
-from nodedb_node.membership.placement import EVERYWHERE
+from nodedb_node.membership.placement import SEQUENCER
 from nodedb_node.membership.rules import Refused
 from nodedb_node.membership.swim.messages import State
 from nodedb_node.placement import overview, planner, splits, table, tracker, workers
@@ -101,7 +101,7 @@ class Balancer:
         if not cluster.places or self._membership.left:
             return CALM_S
         eager = now_s < self._changed_s + EAGER_FOR_S
-        plans = any(state.group == EVERYWHERE and state.leads for state in self._holdings().groups)
+        plans = any(state.group == SEQUENCER and state.leads for state in self._holdings().groups)
         if plans != self._plans:  # what this node saw of moves until now has gaps, which must not count as stalls
             self._plans, self._tracker, self._plan_at_s, self.blocked = plans, Tracker(self._limits), 0.0, {}
         if not plans:

@@ -49,7 +49,7 @@ from nodedb_node.ids import Process
 from nodedb_node.lograte import LineRate
 from nodedb_node.membership.cluster import Cluster, Intent, Node
 from nodedb_node.membership.documents import Lead
-from nodedb_node.membership.placement import EVERYWHERE
+from nodedb_node.membership.placement import SEQUENCER
 from nodedb_node.membership.rules import Refused
 from nodedb_node.metadata.catalog import Catalog
 from nodedb_node.metadata.securitycatalog import rows
@@ -321,7 +321,7 @@ class Control:
             os.kill(self._boot.supervisor_pid, signal.SIGTERM)
 
     def _holds_nothing(self) -> bool:
-        """No group depends on this node any more, as far as every worker has told: all members follow group 0."""
+        """No group depends on this node any more, as far as every worker has told. It may still follow group 0."""
         cluster, number = self._membership.cluster, self._membership.me.number
         assert cluster is not None
         if any(number in place.holders for place in (*cluster.places, *(move.before for move in cluster.moves))):
@@ -331,7 +331,7 @@ class Control:
             return False
         held = {group: row for worker in workers for group, row in self._memory.block(worker).groups.items()}
         held = {group: row for group, row in held.items() if row.reason != Reason.ELSEWHERE}
-        return held.keys() <= {EVERYWHERE} and all(row.role != Role.LEADER for row in held.values())
+        return held.keys() <= {SEQUENCER} and all(row.role != Role.LEADER for row in held.values())
 
     def _admin(self) -> AdminServer:
         http = self._boot.config.http

@@ -26,6 +26,7 @@ from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster
 
 FORMAT = 1
+COPIES = "documents"  # the directory of workers/shard/document_copies.py
 CLUSTER_BYTES_MAX = 1 << 20
 LOCK_BYTES = 512
 GROUPS_MIN = 8

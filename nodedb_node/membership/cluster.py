@@ -19,6 +19,7 @@ from nodedb_node.routing.partition import bounds, ranges, worker_of_vshard
 WORKERS_MAX = 64  # of one node
 REPLACE_AFTER_S = 600
 REPLICAS = 3  # of each group, where the cluster has as many nodes
+LARGE = 5  # from so many nodes on, group 0 has this many voters, and other nodes have no replica of it
 
 
 class Intent(StrEnum):
@@ -127,6 +128,11 @@ class Cluster(Struct, frozen=True):
     def count(self) -> int:
         """The number of groups."""
         return self.groups + len(self.splits)
+
+    @property
+    def is_large(self) -> bool:
+        """Whether nodes may be without a replica of vShard 0, and lanes without a shared group."""
+        return len(self.nodes) >= LARGE and self.level >= levels.MANY_NODES
 
     @property
     def children(self) -> dict[int, int]:

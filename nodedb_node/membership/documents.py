@@ -1,7 +1,7 @@
 """Documents that all nodes of a cluster share, and what control and worker 0 tell each other about them. Data only.
 
-Invariant: a document lives in the rows of vShard 0 (csrc/commands/state.h), which every node has a replica of; it is
-replaced whole, by whoever knows its newest version. Worker 0 tells control what its replica holds, and takes control's
+Invariant: a document lives in the rows of vShard 0 (csrc/commands/state.h), and every node has a replica or a copy of
+it; it is replaced whole, by whoever knows its newest version. Worker 0 tells control what it has, and takes control's
 replacements to the group's leader. Each document names its cluster: rows that came from another one say nothing.
 """
 

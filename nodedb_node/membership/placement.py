@@ -4,9 +4,8 @@ Every leader runs `step` for its own groups on the same description of the clust
 remembered between two calls, so a leader that dies in the middle is followed by one that goes on. Raft keeps each step
 safe: it refuses what would leave a group without a majority.
 
-Voters are an odd number, so two nodes have one voter and one learner that follows it. The group of vShard 0, in whose
-rows the cluster's own documents are, has a replica on every node until it has left. A node that
-is being backed up follows all groups.
+Voters are an odd number, so two nodes have one voter and one learner that follows it. All nodes of a small cluster
+follow the group of vShard 0, whose rows hold the shared documents. A node that is being backed up follows all groups.
 """
 
 from __future__ import annotations
@@ -14,10 +13,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from nodedb_node.membership.cluster import Cluster, Place
+from nodedb_node.membership.cluster import LARGE, REPLICAS, Cluster, Place
 from nodedb_node.placement import hashed
 
-EVERYWHERE = 0  # the group of vShard 0
+SEQUENCER = 0  # the group of vShard 0
 
 
 class View(NamedTuple):
@@ -66,7 +65,13 @@ def holders(cluster: Cluster, group: int, lost: frozenset[int] = frozenset()) ->
 
 def followers(cluster: Cluster, group: int) -> set[int]:
     """The nodes that should have a replica of the group even if they are not among its holders."""
-    return {node.number for node in cluster.nodes if group == EVERYWHERE or node.number in cluster.gathering}
+    everywhere = group == SEQUENCER and not has_five_voters(cluster, group)
+    return {node.number for node in cluster.nodes if everywhere or node.number in cluster.gathering}
+
+
+def has_five_voters(cluster: Cluster, group: int) -> bool:
+    """Whether this is group 0 of a large cluster (nodedb_node/placement/sequencer.py)."""
+    return bool(cluster.places) and len(cluster.places[group].holders) == LARGE
 
 
 def leaders(cluster: Cluster) -> list[int]:
@@ -110,8 +115,11 @@ def step(view: View, cluster: Cluster) -> Change | HandOver | None:
 
 
 def _voters(view: View, wanted: Sequence[int]) -> frozenset[int]:
-    """An odd number of those wanted: who votes already goes on where it can."""
-    count = len(wanted) - (len(wanted) + 1) % 2
+    """An odd number of those wanted: who votes already goes on where it can. Five voters of which two are lost could
+    lose no other, so they become three until all five are there again."""
+    count, lost = len(wanted) - (len(wanted) + 1) % 2, view.lost & set(wanted)
+    if count == LARGE and (len(lost) > 1 or lost - view.voters):
+        count = REPLICAS
     answering = view.reached | {view.leader}
     order = sorted(wanted, key=lambda node: (node not in answering, node not in view.voters, wanted.index(node)))
     return frozenset(order[:count])

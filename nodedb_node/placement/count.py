@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 
 from nodedb_node.membership.cluster import Cause
+from nodedb_node.membership.placement import has_five_voters
 from nodedb_node.placement.shares import Shares, Worker
 from nodedb_node.placement.survey import Group
 from nodedb_node.placement.table import Step
@@ -84,7 +85,7 @@ def _moves_from(shares: Shares, source: Worker) -> Iterator[tuple[Group, Worker]
     node, held = source[0], shares.held.workers
     for group in sorted(shares.groups_of[source], key=lambda group: shares.leaders[group.number] == node):
         most = held[source] - group.size
-        if not shares.is_free(group) or shares.is_asked_to_lead(group, node):
+        if not _is_counted(shares, group) or shares.is_asked_to_lead(group, node):
             continue
         barred = shares.barred_zones(group, node)
         for column in shares.columns(group):
@@ -98,6 +99,11 @@ def _moves_from(shares: Shares, source: Worker) -> Iterator[tuple[Group, Worker]
                 if calm and shares.takes(target[0], group):
                     yield group, target
                     break
+
+
+def _is_counted(shares: Shares, group: Group) -> bool:
+    """The sequencer's group is too small to even any count, and each of its hand-overs holds transactions up."""
+    return shares.is_free(group) and not has_five_voters(shares.survey.cluster, group.number)
 
 
 def _rank(shares: Shares, source: Worker, group: Group, target: Worker) -> tuple[float, ...]:
@@ -160,4 +166,4 @@ def _hand_overs(shares: Shares, giver: Worker, size: int) -> list[tuple[Group, W
 def _led(shares: Shares, worker: Worker) -> list[Group]:
     """The groups whose leadership the worker can give away. Of two holders only one votes."""
     own = (group for group in shares.groups_of[worker] if shares.leaders[group.number] == worker[0])
-    return [group for group in own if shares.is_free(group) and len(shares.holders[group.number]) != PAIR]
+    return [group for group in own if _is_counted(shares, group) and len(shares.holders[group.number]) != PAIR]

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from nodedb_node.config import PlacementSection
 from nodedb_node.membership.cluster import Cause, Cluster
+from nodedb_node.membership.placement import SEQUENCER
 from nodedb_node.placement.count import CHOICES, PAIR
 from nodedb_node.placement.shares import Cost, Shares, Worker
 from nodedb_node.placement.survey import Group, Survey
@@ -30,7 +31,7 @@ FOLLOW = 0.5  # what a write costs a follower, and a forwarded command its first
 
 def prices(survey: Survey) -> dict[int, Cost]:
     """By group, the CPU seconds that one command costs. Workers do not time single commands, so each worker's CPU time
-    is divided among the commands that it leads, follows and forwards."""
+    is divided among the commands that it leads, follows and forwards. The sequencer's time is left out."""
     workers = [(n, worker) for n, host in survey.hosts.items() if host.holdings for worker in host.holdings.workers]
     groups = dict(enumerate(survey.groups))
     led = [(worker, s.group) for n, worker in workers for s in worker.groups if _leader(groups, s.group) == n]
@@ -40,13 +41,19 @@ def prices(survey: Survey) -> dict[int, Cost]:
         own = [groups[state.group] for state in worker.groups if state.group in writes]
         work = sum(g.commands_per_second * (1 if g.leader == node else FOLLOW * writes[g.number]) for g in own)
         work += FOLLOW * worker.forwarded_per_second
-        price = worker.cores / work if work else 0.0
+        price = max(0.0, worker.cores - worker.sequencer_cores) / work if work else 0.0
         found |= {g.number: Cost(price, price * FOLLOW * worker.write_share) for g in own if g.leader == node}
     return found
 
 
 def _leader(groups: dict[int, Group], number: int) -> int:
     return groups[number].leader if number in groups else 0
+
+
+def _sequencer_cores(survey: Survey, group: Group) -> float:
+    """What the order of distributed transactions costs. It goes wherever the leadership of group 0 goes."""
+    holdings = survey.hosts[group.leader].holdings if group.number == SEQUENCER else None
+    return sum(worker.sequencer_cores for worker in holdings.workers) if holdings else 0.0
 
 
 class Meter:
@@ -99,7 +106,8 @@ class Meter:
             for vshard, rate in enumerate(group.rates, group.first):
                 self._rates[vshard] += SMOOTH * (rate - self._rates[vshard])
             rate = group.commands_per_second
-            self.costs[number] = Cost(*(was + SMOOTH * (rate * now - was) for was, now in zip(old, price, strict=True)))
+            cost = Cost(rate * price.lead + _sequencer_cores(survey, group), rate * price.follow)
+            self.costs[number] = Cost(*(was + SMOOTH * (now - was) for was, now in zip(old, cost, strict=True)))
         self.count_busy(survey, limits, now_s)
 
     def count_busy(self, survey: Survey, limits: PlacementSection, now_s: int) -> None:

@@ -13,10 +13,11 @@ from typing import NamedTuple
 from nodedb_node.config import PlacementSection
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cause
+from nodedb_node.membership.placement import has_five_voters
 from nodedb_node.placement import count, load
 from nodedb_node.placement.shares import Cost, Shares, Worker
 from nodedb_node.placement.survey import Group, Survey
-from nodedb_node.placement.table import Step
+from nodedb_node.placement.table import Step, copies
 
 NAMED_MAX = 8  # groups or nodes in one line
 
@@ -89,7 +90,7 @@ def _repair(shares: Shares) -> Iterator[str]:
     """Plans repairs, lost copies first. Yields the ones that no node can take."""
     zones = {host.zone for host in shares.usable.values()}
     groups = [group for group in shares.survey.groups if group.leader and group.number not in shares.moving]
-    faults = [(group, *fault) for group in groups if (fault := _fault(shares, group, zones))]
+    faults = [(group, *fault) for group in groups if (fault := _fault(shares, group))]
     stuck: dict[str, list[int]] = {}
     for group, source, cause, detail in sorted(faults, key=lambda row: row[2] is not Cause.REPAIR):
         if shares.worker(source, group) in shares.sending:
@@ -97,13 +98,21 @@ def _repair(shares: Shares) -> Iterator[str]:
         able = _repair_targets(shares, group, source, cause, zones)
         if idle := [worker for worker in able if worker not in shares.receiving]:
             shares.move(group, source, min(idle, key=shares.fullness)[0], cause, detail)
-        elif not able:
+        elif not able and not _has_enough_copies(shares, group):
             stuck.setdefault(detail, []).append(group.number)
     for detail, numbers in stuck.items():
         yield f"{detail}, and no other node can take {named('group', numbers)}: join a node, or free disk space"
 
 
-def _fault(shares: Shares, group: Group, zones: set[str]) -> tuple[int, Cause, str] | None:
+def _has_enough_copies(shares: Shares, group: Group) -> bool:
+    """Group 0 has five holders. It waits for no repair while as many of them serve as other groups have."""
+    cluster, holders = shares.survey.cluster, shares.holders[group.number]
+    all_stay = all(node in shares.hosts and shares.hosts[node].staying for node in holders)
+    serving = sum(node in shares.usable for node in holders)
+    return has_five_voters(cluster, group.number) and all_stay and serving >= cluster.replicas
+
+
+def _fault(shares: Shares, group: Group) -> tuple[int, Cause, str] | None:
     """The copy that has to move, and why."""
     holders, hosts = shares.holders[group.number], shares.hosts
     for node in holders:
@@ -115,18 +124,23 @@ def _fault(shares: Shares, group: Group, zones: set[str]) -> tuple[int, Cause, s
         if not hosts[node].staying:
             return node, Cause.DRAIN, f"node {node} is draining"
     own = [hosts[node].zone for node in holders]
-    doubled = [node for node in holders if own.count(hosts[node].zone) > 1]
-    if doubled and not zones <= set(own):
-        source = max(doubled, key=lambda node: (not hosts[node].serves, shares.fullness(shares.worker(node, group))))
-        return source, Cause.ZONE, f"zone {hosts[source].zone} has two copies"
-    return None
+    most = max(map(own.count, own))
+    if most == 1:
+        return None
+    fewest = min((own.count(host.zone) for node, host in shares.usable.items() if node not in holders), default=most)
+    if fewest + 1 >= most:
+        return None
+    crowded = [node for node in holders if own.count(hosts[node].zone) == most]
+    source = max(crowded, key=lambda node: (not hosts[node].serves, shares.fullness(shares.worker(node, group))))
+    return source, Cause.ZONE, f"zone {hosts[source].zone} has {copies(most)}"
 
 
 def _repair_targets(shares: Shares, group: Group, source: int, cause: Cause, zones: set[str]) -> list[Worker]:
     """The best candidates. A repair gives up the reserve on the disk before it gives up a separate zone."""
     others = shares.other_zones(group, source)
-    choices = [] if zones <= others else [others]
-    for barred in choices if cause is Cause.ZONE else [*choices, set()]:
+    limit = others[shares.hosts[source].zone] if cause is Cause.ZONE else others.total() + 1
+    for most in sorted({others[zone] for zone in zones if others[zone] < limit}):
+        barred = {zone for zone in others if others[zone] > most}
         for reserve in (True, False):
             if found := count.candidates(shares, group, barred, reserve):
                 return found

@@ -135,14 +135,15 @@ class Shares:
     def fullness(self, worker: Worker) -> tuple[int, float]:
         return self.held.workers[worker], self.held.per_worker(worker[0])
 
-    def other_zones(self, group: Group, source: int) -> set[str]:
-        """The zones of the copies that stay when the source gives up its own."""
-        return {self.hosts[node].zone for node in self.holders[group.number] if node != source and node in self.hosts}
+    def other_zones(self, group: Group, source: int) -> Counter[str]:
+        """By zone, the copies that stay when the source gives up its own."""
+        staying = (node for node in self.holders[group.number] if node != source and node in self.hosts)
+        return Counter(self.hosts[node].zone for node in staying)
 
     def barred_zones(self, group: Group, source: int) -> set[str]:
-        """The zones to which the source's copy cannot go without leaving the group in fewer zones."""
+        """The zones to which the source's copy cannot go without spreading the group less evenly."""
         others = self.other_zones(group, source)
-        return set() if self.hosts[source].zone in others else others
+        return {zone for zone, copies in others.items() if copies > others[self.hosts[source].zone]}
 
     def takes(self, node: int, group: Group, reserve: bool = True) -> bool:
         """Whether the node lacks the group, has room for it, and has not just failed to copy it. With `reserve` it

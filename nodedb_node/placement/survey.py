@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from nodedb_node.membership.cluster import Cluster, Intent, Node
+from nodedb_node.membership.cluster import LARGE, REPLICAS, Cluster, Intent, Node
 from nodedb_node.membership.placement import followers, holders, leaders
 from nodedb_node.rpc.reports import GroupState, Holdings
 
@@ -95,7 +95,7 @@ def survey(
     for number, (first, last) in enumerate(cluster.ranges()):
         node, found = newest.get(number, (0, None))
         leader = node if found is not None and found.leads else 0
-        in_place = leader != 0 and found is not None and _has_wanted_members(cluster, found)
+        in_place = leader != 0 and found is not None and _has_wanted_members(cluster, found, lost)
         groups.append(Group(number, first, last, leader, found, in_place))
     return Survey(cluster, hosts, tuple(groups), frozenset(lost))
 
@@ -104,10 +104,12 @@ def _host(cluster: Cluster, node: Node, holdings: Holdings | None) -> Host:
     return Host(node.number, node.failure_zone, cluster.bounds(node), node.intent is Intent.MEMBER, holdings)
 
 
-def _has_wanted_members(cluster: Cluster, state: GroupState) -> bool:
+def _has_wanted_members(cluster: Cluster, state: GroupState, lost: Collection[int]) -> bool:
     """Learners that only follow, for a backup or for the shared documents, need not have arrived."""
     wanted, members = set(holders(cluster, state.group)), {*state.voters, *state.learners}
     votes = len(wanted) - (len(wanted) + 1) % 2
+    if votes == LARGE and len(state.voters) == REPLICAS and not wanted.isdisjoint(lost):
+        votes = REPLICAS
     if state.changing or len(state.voters) != votes or not set(state.voters) <= wanted <= members:
         return False
     return members <= wanted | followers(cluster, state.group)

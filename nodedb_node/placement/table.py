@@ -8,15 +8,16 @@ next list, or raises Refused with one line that says what to do. Times are secon
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from nodedb_node.membership import levels
-from nodedb_node.membership.cluster import Cause, Cluster, Intent, Move, Place, Undone
+from nodedb_node.membership.cluster import LARGE, Cause, Cluster, Intent, Move, Place, Undone
 from nodedb_node.membership.rules import Refused, check_group, node_numbered
-from nodedb_node.placement import hashed
+from nodedb_node.placement import hashed, sequencer
 
 REST_S = 600  # after a step for load, the planner leaves the group alone for this long
 UNDONE_MAX = 32
@@ -52,14 +53,24 @@ def fitted(cluster: Cluster, now_s: int) -> Cluster:
     if len(cluster.nodes) <= cluster.replicas:
         return _on_all_nodes(cluster)
     if not cluster.places:
-        return replace(cluster, places=_first_places(cluster))
+        cluster = replace(cluster, places=_first_places(cluster))
     staying = {node.number for node in cluster.nodes if node.intent is Intent.MEMBER}
     for move in cluster.moves:
         if move.target not in staying:
             cluster = undo(cluster, move, f"node {move.target} leaves the cluster", now_s)
         elif move.cause is Cause.DRAIN and move.source in staying:
             cluster = undo(cluster, move, f"node {move.source} stays in the cluster", now_s)
-    return cluster
+    return _with_sequencer(cluster)
+
+
+def _with_sequencer(cluster: Cluster) -> Cluster:
+    """Gives group 0 the size and the number of holders that suit the cluster. A move of that group ends first."""
+    count = sequencer.wanted_holders(cluster)
+    if len(cluster.places[0].holders) == count or cluster.move_of(0):
+        return cluster
+    if count == LARGE and 1 not in (first for first, _ in cluster.ranges()):
+        cluster = with_child(cluster, 0, 1)
+    return replace(cluster, places=(sequencer.resized(cluster, count), *cluster.places[1:]))
 
 
 def _on_all_nodes(cluster: Cluster) -> Cluster:
@@ -164,9 +175,10 @@ def move_by_hand(cluster: Cluster, group: int, source: int, target: int, now_s: 
         advice = f"give --to as one of {_list(free)}" if free else "join another node first (nodedb-node token create)"
         raise Refused(f"node {target} has a copy of group {group} already: {advice}")
     zones = {node.number: node.failure_zone for node in cluster.nodes}
-    others = {zones[node] for node in place.holders if node != source and node in zones}
-    if zones[target] in others and zones.get(source) not in others and source in zones:
-        raise Refused(f"group {group} would have two copies in zone {zones[target]}: choose a node in another zone")
+    others = Counter(zones[node] for node in place.holders if node != source and node in zones)
+    if source in zones and others[zones[target]] > others[zones[source]]:
+        line = f"group {group} would have {copies(others[zones[target]] + 1)} in zone {zones[target]}"
+        raise Refused(f"{line}: choose a node in another zone")
     leader = target if place.leader == source else place.leader
     step = Step(group, source, target, leader, True, Cause.OPERATOR, "moved by hand")
     return _pinned(begin(cluster, [step], now_s), group, True)
@@ -206,6 +218,11 @@ def pause(cluster: Cluster, paused: bool) -> Cluster:
 def _pinned(cluster: Cluster, group: int, pinned: bool) -> Cluster:
     others = set(cluster.pinned) - {group}
     return replace(cluster, pinned=tuple(sorted(others | {group} if pinned else others)))
+
+
+def copies(count: int) -> str:
+    """For people: two to five of them."""
+    return f"{('two', 'three', 'four', 'five')[count - 2]} copies"
 
 
 def _list(nodes: Iterable[int]) -> str:

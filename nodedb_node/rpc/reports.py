@@ -63,6 +63,7 @@ class WorkerState(Struct, frozen=True, omit_defaults=True):
     write_share: float = 0.0  # of the commands that it ran
     forwarded_per_second: float = 0.0
     maxmemory: int = 0  # of the node; 0 = no limit
+    sequencer_cores: float = 0.0  # the part of `cores` that orders distributed transactions
 
 
 class Holdings(Struct, frozen=True, kw_only=True):

@@ -7,13 +7,14 @@ this node has count as committed. The certificate authority is left behind, so n
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
 from msgspec.structs import replace
 
 from nodedb_node.config import Config
-from nodedb_node.host.datadir import open_data_dir, write_cluster
+from nodedb_node.host.datadir import COPIES, open_data_dir, write_cluster
 from nodedb_node.membership.cluster import Cluster, Intent
 from nodedb_node.metadata.catalog import Catalog
 from nodedb_node.metadata.security import EMPTY
@@ -36,6 +37,7 @@ def go_alone(config: Config, path: str, cluster: Cluster, places: Sequence[int] 
         redistribute(config, data, data.layout.workers, forsakes_others=True, places=places)
         write_cluster(path, alone)
         data.remove_others()
+        shutil.rmtree(Path(path) / COPIES, ignore_errors=True)  # the rows have what counts of them
     finally:
         data.close()
     with Catalog.open(Path(path) / "catalog") as catalog:

@@ -31,8 +31,9 @@ def test_finishing_the_upgrade_moves_nothing(nodes):
     old = Cluster("c" * 32, 16, 2, tuple(map(node, range(1, nodes + 1))), level=levels.PLACES - 1, leaders={3: 1})
     assert table.fitted(old, 0) == old
     new = table.fitted(replace(old, level=levels.PLACES), 0)
-    assert [list(place.holders) for place in new.places] == [sorted(placement.holders(old, g)) for g in range(16)]
-    assert placement.leaders(new) == placement.leaders(old)
+    groups = [16 if nodes >= 5 else 0, *range(1, 16)]  # a large cluster splits vShard 0 off
+    assert [list(new.places[g].holders) for g in groups] == [sorted(placement.holders(old, g)) for g in range(16)]
+    assert placement.leaders(new)[:16] == placement.leaders(old)
     for verb in (lambda: table.pause(old, True), lambda: table.move_by_hand(old, 0, 1, 2, 0)):
         with pytest.raises(Refused, match="upgrade finish"):
             verb()
@@ -41,13 +42,13 @@ def test_finishing_the_upgrade_moves_nothing(nodes):
 @pytest.mark.parametrize(
     ("move", "line"),
     [
-        ((8, 1, 4), "no group 8"),
-        ((0, 9, 4), "no node 9"),
-        ((0, 1, 9), "no node 9"),
-        ((0, 4, 5), "node 4 has no copy of group 0: give --from as one of 1, 2, 3"),
-        ((0, 1, 2), "has a copy of group 0 already: give --to as one of 4, 5, 6"),
-        ((0, 1, 5), "two copies in zone b"),
-        ((0, 1, 6), "node 6 is draining"),
+        ((9, 1, 4), "no group 9"),
+        ((1, 9, 4), "no node 9"),
+        ((1, 1, 9), "no node 9"),
+        ((1, 4, 5), "node 4 has no copy of group 1: give --from as one of 1, 2, 3"),
+        ((1, 1, 2), "has a copy of group 1 already: give --to as one of 4, 5, 6"),
+        ((1, 1, 5), "two copies in zone b"),
+        ((1, 1, 6), "node 6 is draining"),
         ((5, 2, 5), "is moving from node 1 to node 4"),
     ],
 )
@@ -75,7 +76,7 @@ def test_a_move_is_undone_when_it_is_cancelled_or_its_target_leaves(how):
     else:
         world.rule(rules.draining if how == "drain" else rules.without_node, 4)
     after = world.cluster
-    assert (after.places, after.moves, after.pinned) == (before.places, (), ())
+    assert (after.places[1:], after.moves, after.pinned) == (before.places[1:], (), ())
     assert after.undone[0].epoch == before.epoch + 1
     view = View(5, 3, frozenset({1, 2, 3}), frozenset({4}), frozenset({1, 2}))
     assert placement.step(view, after) == Change(remove=(4,))

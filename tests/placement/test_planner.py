@@ -39,7 +39,7 @@ def test_nodes_that_join_get_their_share(nodes, groups, workers):
 def test_groups_split_until_every_worker_can_lead_its_share(sizes, groups):
     world = World(" " * len(sizes), sizes=dict(enumerate(sizes, 1)))
     world.settle()
-    assert world.cluster.count == groups
+    assert len(world.places) == groups
     for number, size in enumerate(sizes, 1):
         assert abs(world.led()[number] * sum(sizes) - groups * size) <= groups * size / 4
 
@@ -101,7 +101,7 @@ def test_pausing_and_pinning_stop_everything_but_repairs():
     world = World(" " * 5)
     world.change(table.pause(world.cluster, True))
     assert world.plan().steps == () and world.plan().paused
-    world.change(replace(world.cluster, paused=False, pinned=tuple(range(8))))
+    world.change(replace(world.cluster, paused=False, pinned=tuple(range(9))))
     assert world.settle() == []
     world.change(table.pause(world.cluster, True))
     world.remove(2)
@@ -125,7 +125,7 @@ def test_a_node_that_operators_named_as_leader_keeps_its_copy():
 
 def test_copies_leave_a_full_disk_and_none_comes_to_a_nearly_full_one():
     world = World(" " * 5, groups=16)
-    world.group_bytes = Counter(dict.fromkeys(range(16), 2 * GIB))
+    world.group_bytes = Counter(dict.fromkeys(range(1, 17), 2 * GIB))
     world.foreign_bytes = Counter({1: 65 * GIB, 5: 77 * GIB})
     steps = world.settle()
     assert steps[0].reason == "disk: the disk of node 1 is 97 % full"
@@ -221,12 +221,12 @@ def measured_windows(world, count):
     return done
 
 
-@pytest.mark.parametrize("busy", [0, 300, 703])
+@pytest.mark.parametrize("busy", [1, 300, 703])
 def test_a_busy_vshard_is_split_from_its_neighbours_and_then_the_planner_rests(busy):
     world = World(" " * 5, groups=16)
     world.settle()
     first = busy // 64 * 64
-    world.rates = Counter(dict.fromkeys(range(first, first + 64), 700)) + Counter({busy: 50_000})
+    world.rates = Counter(dict.fromkeys(range(max(1, first), first + 64), 700)) + Counter({busy: 50_000})
     steps = measured_windows(world, 120)
     assert steps[0].at and steps[0].reason.startswith("load: node ") and sum(step.at > 0 for step in steps) <= 3
     assert max(host.holdings.workers[0].cores for host in world.survey().hosts.values()) < 0.65

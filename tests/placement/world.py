@@ -9,7 +9,7 @@ from nodedb_node.config import PlacementSection
 from nodedb_node.membership import levels, rules
 from nodedb_node.membership.cluster import Cluster, Node, Place
 from nodedb_node.membership.documents import Members
-from nodedb_node.placement import planner, table
+from nodedb_node.placement import planner, sequencer, table
 from nodedb_node.placement.load import Meter
 from nodedb_node.placement.survey import survey
 from nodedb_node.rpc.reports import GroupState, Holdings, WorkerState
@@ -53,7 +53,7 @@ class World:
 
     def scatter(self, rng: random.Random):
         numbers = [one.number for one in self.cluster.nodes]
-        drawn = [rng.sample(numbers, 3) for _ in self.cluster.places]
+        drawn = [rng.sample(numbers, len(place.holders)) for place in self.cluster.places]
         self.change(replace(self.cluster, places=tuple(Place(tuple(sorted(row)), row[0]) for row in drawn)))
 
     def survey(self, states=None):
@@ -90,7 +90,9 @@ class World:
         assert len(set(ends)) == len(ends), "a worker receives one copy at a time"
         self.change(table.begin(self.cluster, steps, self.now_s))
         self.change(replace(self.cluster, moves=()))
-        assert all(len(set(p.holders)) == 3 and p.leader in p.holders for p in self.cluster.places)
+        sizes = [sequencer.wanted_holders(self.cluster), *[3] * (self.cluster.count - 1)]
+        assert [len(set(place.holders)) for place in self.cluster.places] == sizes
+        assert all(place.leader in place.holders for place in self.cluster.places)
         return steps
 
     def settle(self, rounds=400):
@@ -101,16 +103,21 @@ class World:
             done += steps
         raise AssertionError(f"the planner does not come to rest: {steps}")
 
+    @property
+    def places(self):
+        """Those of the groups with three copies. The sequencer's single vShard does not count."""
+        return [place for place in self.cluster.places if len(place.holders) == 3]
+
     def held(self):
-        return Counter(number for place in self.cluster.places for number in place.holders)
+        return Counter(number for place in self.places for number in place.holders)
 
     def led(self):
-        return Counter(place.leader for place in self.cluster.places)
+        return Counter(place.leader for place in self.places)
 
     def zones(self):
         """The number of zones that each group is in."""
         zone = {one.number: one.failure_zone for one in self.cluster.nodes}
-        return [len({zone[number] for number in place.holders}) for place in self.cluster.places]
+        return [len({zone[number] for number in place.holders}) for place in self.places]
 
 
 def holdings(groups, used):

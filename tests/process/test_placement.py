@@ -4,6 +4,7 @@
 
 import json
 import os
+import re
 import signal
 import threading
 import time
@@ -58,7 +59,7 @@ def settled(cluster):
 
 
 def a_group(groups, node):
-    """One that the node holds, and leads if possible; not group 0, which every node follows."""
+    """One that the node holds, and leads if possible; not group 0, which has five voters."""
     return max((row for row in groups[1:] if node in row.voters), key=lambda row: row.leader == node).group
 
 
@@ -96,8 +97,9 @@ def test_a_new_cluster_spreads_over_its_zones(cluster):
     groups = settled(cluster)
     assert [(node.number, node.zone) for node in cluster.document(5).nodes] == list(enumerate("abcab", 1))
     assert all(cluster.places(cluster.document(1))[node] == node for node in cluster.numbers)
-    assert Counter(node for row in groups for node in row.voters) == {1: 8, 2: 8, 3: 16, 4: 8, 5: 8}
-    assert sorted(Counter(row.leader for row in groups).values()) == [3, 3, 3, 3, 4]
+    assert (groups[0].vshards, groups[0].voters, groups[0].learners) == ((0, 0), (1, 2, 3, 4, 5), ())
+    assert Counter(node for row in groups[1:] for node in row.voters) == {1: 8, 2: 8, 3: 16, 4: 8, 5: 8}
+    assert sorted(Counter(row.leader for row in groups[1:]).values()) == [3, 3, 3, 3, 4]
     assert json.loads(verb(cluster, "placement status --json", 5)) == {"paused": False, "settled": True, "moves": []}
 
 
@@ -113,11 +115,11 @@ def test_a_group_moved_by_hand_is_pinned_and_the_planner_evens_the_rest(cluster)
         assert 4 in row["voters"] and 1 not in row["voters"]
         with pytest.raises(Failed, match="two copies in zone b"):
             verb(cluster, f"group move {group} --from 4 --to {2 if 5 in row['voters'] else 5}")
-        assert "count: node 4 holds 576 vShards, node 1 holds 448" in verb(cluster, "placement plan")
+        assert re.search(r"count: node 4 holds 57\d vShards, node 1 holds 44\d", verb(cluster, "placement plan"))
         assert max(cluster.overview(3).vshards, key=lambda one: one.commands_per_second).commands_per_second
         verb(cluster, "placement resume")
         groups = settled(cluster)
-    assert 4 in groups[group].voters and sum(4 in one.voters for one in groups) == 8
+    assert 4 in groups[group].voters and sum(4 in one.voters for one in groups[1:]) == 8
     verb(cluster, f"group move {group} --auto")
     assert not cluster.overview(3).groups[group].pinned
 
@@ -129,8 +131,8 @@ def tag_of(row):
 def test_a_copy_that_arrives_disturbs_no_watch_no_eviction_and_no_search(cluster):
     groups = settled(cluster)
     verb(cluster, "placement pause")
-    target = next(node for node in (4, 1) if any(row.leader == node for row in groups))
-    own = tag_of(next(row for row in groups if row.leader == target))
+    target = next(node for node in (4, 1) if any(row.leader == node for row in groups[1:]))
+    own = tag_of(next(row for row in groups[1:] if row.leader == target))
     group = a_group(groups, 5 - target)
     with redis.Redis(port=cluster.port(3), retry=None) as one, redis.Redis(port=cluster.port(target)) as there:
         one.execute_command("FT.CREATE", "moving", "PREFIX", 1, "doc", "SCHEMA", "word", "TAG")
@@ -190,6 +192,37 @@ def test_a_move_outlives_crashes_and_is_undone_if_its_target_stays_away(cluster)
     assert {2, 5} & set(settled(cluster)[group].voters) == {5}
 
 
+def can_log_in(cluster, node):
+    try:
+        with redis.Redis(port=cluster.port(node), username="anna", password="pw", retry=None) as one:
+            return one.ping()
+    except redis.AuthenticationError:
+        return False
+
+
+# Proves: M26
+def test_a_sixth_node_has_no_replica_of_group_0_and_fetches_the_shared_documents(cluster):
+    library = "#!lua name=lib\nredis.register_function('seven', function() return 7 end)"
+    verb(cluster, "placement pause")
+    with redis.Redis(port=cluster.port(3)) as one:
+        one.execute_command("ACL", "SETUSER", "anna", "on", ">pw", "~*", "+@all")
+        one.function_load(library)
+        cluster.spawn(6, "--zone", "b", *verb(cluster, "token create").split()[2:])
+        cluster.nodes = 6
+        cluster.wait_serves(6, time.monotonic() + WAIT_S)
+        wait_for(lambda: can_log_in(cluster, 6) and not cluster.unready(6), "the users to arrive", WAIT_S)
+        one.execute_command("ACL", "DELUSER", "anna")
+        wait_for(lambda: not any(can_log_in(cluster, node) for node in cluster.numbers), "the user to be refused")
+    with redis.Redis(port=cluster.port(6)) as sixth:
+        assert sixth.fcall("seven", 0) == 7 and sixth.mset({f"key{n}": n for n in range(KEYS)})
+        sixth.execute_command("ACL", "SETUSER", "anna", "on", ">pw", "~*", "+@all")
+        assert can_log_in(cluster, 6)
+    wait_for(lambda: can_log_in(cluster, 2), "a user of the sixth node to arrive")
+    first = settled(cluster)[0]
+    assert (first.voters, first.learners) == ((1, 2, 3, 4, 5), ())
+    assert b"seven" in (cluster.data_dir(6) / "documents" / "3").read_bytes()
+
+
 def test_a_drained_node_gives_its_groups_to_its_own_zone(cluster):
     settled(cluster)
     with writing(cluster):
@@ -200,9 +233,6 @@ def test_a_drained_node_gives_its_groups_to_its_own_zone(cluster):
 
 def test_the_copies_of_a_removed_node_are_made_again_also_while_paused(cluster):
     verb(cluster, "placement pause")
-    cluster.spawn(6, "--zone", "b", *verb(cluster, "token create").split()[2:])
-    cluster.nodes = 6
-    cluster.wait_serves(6, time.monotonic() + WAIT_S)
     cluster.signal(5, signal.SIGKILL)
     wait_for(lambda: not any(node.reached for node in cluster.document(3).nodes if node.number == 5), "silence", WAIT_S)
     wait_for(lambda: all(row.leader not in (0, 5) for row in cluster.overview(3).groups), "other leaders", WAIT_S)

@@ -21,9 +21,10 @@ class Joiner:
         self.applied, self.stored, self.holder = 0, (0, b""), Mock()
         self.behind = asyncio.Event()
         config = SimpleNamespace(clients=SimpleNamespace(deadline_ms=deadline_ms))
-        boot = SimpleNamespace(worker=0, others=[1], cluster=SimpleNamespace(level=levels.OWN), config=config)
+        cluster = SimpleNamespace(level=levels.MANY_NODES - 1, nodes=(1, 2))
+        boot = SimpleNamespace(worker=0, others=[1], cluster=cluster, config=config)
         host = Mock(boot=boot, engine=Mock(applied=lambda _: (self.applied, 1)))
-        host.store.document = lambda _: self.stored
+        host.documents.copies.document = lambda _: self.stored
         self.shared = SharedDocument(4, EngineCatalog, self.holder, host, self)
 
     async def call(self, worker: int, vshard: int, argv: list[bytes]) -> bytes:

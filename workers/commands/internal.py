@@ -46,6 +46,8 @@ ROWS = (
         more_flags=Flag.INTERNAL | Flag.TXN, level=6),
     row("nd.state.set", 57, 4, "write", "1.0.0", "Replaces a document that all nodes of the cluster share.",
         function="nd_state_set", more_flags=Flag.INTERNAL | Flag.LEADER, level=2),
+    row("nd.state.get", 981, 3, "readonly", "1.0.0", "Returns a shared document as the leader has it.",
+        function="nd_state_get", more_flags=Flag.INTERNAL | Flag.LEADER),
     row("nd.flushdb", 59, 2, "write", "1.0.0",
         "Deletes a database's keys in the vShards of a group that hold no others.", function="nd_flushdb",
         more_flags=Flag.INTERNAL | Flag.GROUP_ALL | Flag.LEADER, level=3),

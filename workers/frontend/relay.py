@@ -14,11 +14,13 @@ import msgspec
 
 from nodedb_node.errors import Kind
 from nodedb_node.host.boot import Boot
+from nodedb_node.membership import documents
 from workers import resp
 from workers.engines import EngineCatalog
 from workers.frontend.local_admin import LocalAdmin
-from workers.frontend.requests import DECODER, AdoptShared, Request, TellShared
+from workers.frontend.requests import DECODER, AdoptShared, Request, TellShared, Versioned
 from workers.frontend.shared_documents import all_told
+from workers.frontend.versioned_requests import answered
 from workers.sidecar.router import Router
 from workers.sidecar.wire import Routed
 
@@ -97,6 +99,8 @@ class Relay:
         request = cast(Routed, question)
         if request.share.node != self._host.boot.node_number:
             return await self._relayed(request.share.node, request.share.worker, request)
+        if isinstance(request, Versioned):
+            return await answered(request, self._sessions.local_admin.shared[documents.SCHEMAS], self._router.answer)
         return await self._router.answer(request)
 
     async def _relayed(self, node: int, worker: int, question: Request | Routed) -> msgspec.Raw:

@@ -5,12 +5,12 @@ A request is a tagged msgpack map. The reply is msgpack too; each request's docs
 
 from typing import Union
 
-from msgspec import Struct
+from msgspec import Raw, Struct
 from msgspec.msgpack import Decoder
 
 from nodedb_node.admin.orders import Check
 from workers import engines
-from workers.sidecar.wire import Routed
+from workers.sidecar.wire import Routed, Share
 
 
 class Filter(Struct, frozen=True, omit_defaults=True):
@@ -144,6 +144,14 @@ class TellShared(Struct, frozen=True, tag="tell"):
     data: bytes
 
 
+class Versioned(Struct, frozen=True, tag="versioned"):
+    """A request of search or SQL, with the version of its sender's catalog: versioned_requests.py has the answer."""
+
+    version: int
+    share: Share
+    request: Raw
+
+
 Request = (
     ListClients
     | EndClients
@@ -167,4 +175,4 @@ Request = (
 )
 
 # Decodes any request between workers, including those that an engine declares.
-DECODER: Decoder[Request | Routed] = Decoder(Union[(Request, *engines.REQUESTS)])
+DECODER: Decoder[Request | Routed] = Decoder(Union[(Request, Versioned, *engines.REQUESTS)])

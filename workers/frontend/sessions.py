@@ -71,8 +71,10 @@ from workers.frontend.relay import Reach, Relay
 from workers.frontend.requests import Change, Changed, Request
 from workers.frontend.server_info import Calls
 from workers.frontend.shared_documents import SharedDocument
+from workers.frontend.versioned_requests import VersionedCalls
 from workers.graph.service import Graphs
 from workers.search.service import Search
+from workers.shard.cluster_documents import Documents
 from workers.shard.series_outbox import Rules
 from workers.shard.turn import Turns
 from workers.sidecar.memory import SidecarMemory
@@ -130,6 +132,7 @@ class Host(Protocol):
     access: Access
     loop: asyncio.AbstractEventLoop
     store: Store
+    documents: Documents | None
     sidecar_memory: SidecarMemory
     metrics: Any
 
@@ -340,6 +343,8 @@ class CommandContext:
 class Sessions:
     """The sessions of one worker's clients."""
 
+    indexes: SharedDocument[EngineCatalog]
+
     def __init__(self, host: Host) -> None:
         self.host = host
         clients = host.boot.config.clients
@@ -360,7 +365,7 @@ class Sessions:
                 live_settings.POLICY: native.POLICIES[host.boot.config.store.maxmemory_policy],
             },
         )
-        self.router = Router(host, self, ENGINES, EngineCatalog)
+        self.router = Router(host, VersionedCalls(host, self), ENGINES, EngineCatalog)
         self.relay = Relay(host, self, self.router)
         self.search, self.sql = self.router.service(Search), self.router.service(Sql)
         self.graphs = Graphs(host, self.router)

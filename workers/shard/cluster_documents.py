@@ -1,5 +1,5 @@
-"""Worker 0's role in the documents that the cluster shares. It reports the local replica's documents to control, and
-forwards control's updates to the leader of vShard 0.
+"""Worker 0's role in the documents that the cluster shares. It reports them to control, forwards control's updates to
+the leader of vShard 0, and fetches those of which other nodes announce a higher version.
 
 Invariant: control learns the outcome of each update exactly once, and only after it has received the resulting
 document. An update that is undecided at the clients' deadline fails with the reason. World file: tasks of the event
@@ -9,26 +9,49 @@ loop.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 
 from nodedb_node.acl.messages import encode
 from nodedb_node.membership import documents
+from nodedb_node.membership.cluster import Cluster
 from nodedb_node.membership.documents import Document, Replace, Replaced
-from nodedb_node.native.store import Store
+from workers import resp
+from workers.shard import document_copies
 from workers.shard.backup_barrier import find_places
+from workers.shard.document_copies import DocumentCopies
 
-NUMBERS = (documents.MEMBERS, documents.USERS, documents.SECURITY, documents.MIRRORS)
+NUMBERS = (documents.MEMBERS, documents.USERS, documents.SECURITY, documents.MIRRORS)  # those that control reads
 APPLIED_S = 2.0  # from the leader's answer until the replica here has the document too
+AGAIN_S = 0.1
+
+Call = Callable[[list[bytes]], Awaitable[bytes]]  # runs an internal command on vShard 0, and returns its raw reply
+
+
+async def newest(call: Call, number: int, known: int) -> tuple[int, bytes]:
+    """The leader's version of a document, with its contents if that version is above `known`. Raises ReplyError."""
+    reply = await call([b"nd.state.get", b"%d" % number, b"%d" % known])
+    if reply.startswith(b"-"):
+        raise resp.ReplyError(reply[1:].decode(errors="replace").strip())
+    _, version, _, data = reply.split(b"\r\n", 3)
+    return int(version[1:]), data[:-2]
 
 
 class Documents:
-    """The shared documents, as worker 0 keeps them; `call` runs an internal command on vShard 0 and gives its raw
-    reply."""
+    """The shared documents, as worker 0 keeps them. `changed` is called when `versions` has risen."""
 
     def __init__(
-        self, store: Store, send: Callable[[int, int, bytes], bool], call: Callable[[list[bytes]], Awaitable[bytes]]
+        self,
+        copies: DocumentCopies,
+        cluster: Callable[[], Cluster | None],
+        send: Callable[[int, int, bytes], bool],
+        call: Call,
+        changed: Callable[[], None],
     ) -> None:
-        self._store, self._send, self._call = store, send, call
+        self.copies, self._cluster, self._send, self._call, self._on_changed = copies, cluster, send, call, changed
+        self.versions: tuple[int, ...] = ()  # by number, in a large cluster
+        self._announced: dict[int, int] = {}  # the highest versions that other nodes have told of
+        self._fetching: asyncio.Task[None] | None = None
         self._told: dict[int, int] = {}
         self._changed = asyncio.Event()
         self.awaited = False  # somebody waits for the replica here: look after every turn
@@ -40,17 +63,68 @@ class Documents:
 
     def look(self) -> None:
         """Tell control what changed."""
+        if (cluster := self._cluster()) is not None and cluster.is_large:
+            self.copies.copy_rows(cluster)
+            before, self.versions = self.versions, tuple(map(self.copies.version, document_copies.NUMBERS))
+            if self.versions != before:
+                self._on_changed()
         for number in NUMBERS:
-            if self._store.document_version(number) != self._told.get(number):
-                version, data = self._store.document(number)
+            if self.copies.version(number) != self._told.get(number):
+                version, data = self.copies.document(number)
                 if self._send(documents.DOCUMENT, 0, encode(Document(number, version, data))):
                     self._told[number] = version
                     self._changed.set()
+
+    # ---- without a replica ----
+
+    @property
+    def is_current(self) -> bool:
+        """Whether another node has announced its versions, and this one has them."""
+        return bool(self._announced) and not self._lacking()
+
+    def hear(self, versions: Sequence[int]) -> None:
+        """A node with a replica has these versions."""
+        for number, version in zip(document_copies.NUMBERS, versions, strict=False):
+            self._announced[number] = max(version, self._announced.get(number, 0))
+        if self._lacking() and (self._fetching is None or self._fetching.done()):
+            self._fetching = asyncio.ensure_future(self._fetch_lacking())
+
+    def _lacking(self) -> list[int]:
+        return [number for number, version in self._announced.items() if version > self.copies.version(number)]
+
+    async def _fetch_lacking(self) -> None:
+        while lacking := self._lacking():
+            with suppress(resp.ReplyError):  # group 0 has no leader now
+                for number in lacking:
+                    await self.fetch(number)
+            if self._lacking():
+                await asyncio.sleep(AGAIN_S)
+
+    async def fetch(self, number: int) -> None:
+        """Makes the copy here as new as the leader's document. Raises ReplyError."""
+        known = self.copies.version(number)
+        version, data = await newest(self._call, number, known)
+        if version > known:
+            self._keep(number, version, data)
+
+    def _keep(self, number: int, version: int, data: bytes) -> None:
+        cluster = self._cluster()
+        assert cluster is not None, "a node that is alone has the only replica"
+        self.copies.keep(cluster, number, version, data)
+        self.look()
+
+    # ---- for control ----
 
     async def replace(self, request: int, wanted: Replace) -> None:
         reply = await self._call([b"nd.state.set", b"%d" % wanted.number, b"%d" % wanted.expected, wanted.data])
         done = reply.startswith(b":1")
         why = reply[1:].decode(errors="replace").strip() if reply.startswith(b"-") else ""
+        if (cluster := self._cluster()) is not None and cluster.is_large:
+            if done:
+                self._keep(wanted.number, wanted.expected + 1, wanted.data)
+            elif not why:
+                with suppress(resp.ReplyError):
+                    await self.fetch(wanted.number)
         self.look()  # a change that came too late hears of the first one, before it is refused
         if done and not await self._applied(wanted):
             why = "it was applied, but this node has not received it yet"

@@ -45,6 +45,7 @@ from nodedb_node.transport.interface import (
 )
 from nodedb_node.transport.rdma.channel import CALL_MS, Counters, OpenPair
 from workers import resp
+from workers.shard.cluster_documents import Documents
 from workers.shard.turn import Turns
 
 TICK_US_MAX = 100_000  # Raft's deadlines are looked at no later than this after they moved
@@ -54,7 +55,8 @@ REMOTE_TYPES = {
     lib.ND_REMOTE_REPLIES: Type.REPLIES,
     lib.ND_REMOTE_MESSAGES: Type.MESSAGES,
 }
-MEMBER_TYPES = {Type.BUNDLE, Type.RAFT, Type.SNAPSHOT, Type.LEADERS, Type.SPLITS, Type.NOTIFY, Type.MAXMEMORY}
+NEWS_TYPES = {Type.LEADERS, Type.SPLITS, Type.NOTIFY, Type.MAXMEMORY, Type.DOCUMENTS}
+MEMBER_TYPES = {Type.BUNDLE, Type.RAFT, Type.SNAPSHOT, *NEWS_TYPES}
 EAGER_US = 500_000  # after a split, members hear of its leader at once and not with the next tick
 FAREWELL_S = 1.0  # a node that was removed has to hear of it
 UNSENT_MAX = 64  # messages of channels are kept no longer: their subscribers miss some, as if they had been away
@@ -64,6 +66,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode_led = msgspec.msgpack.Decoder(list[tuple[GroupId, int]]).decode
 _decode_wanted = msgspec.msgpack.Decoder(tuple[int, int]).decode
 _decode_memory = msgspec.msgpack.Decoder(tuple[int, int, int, int]).decode
+_decode_versions = msgspec.msgpack.Decoder(list[int]).decode
 _decode = msgspec.msgpack.Decoder(list[snapshot.Message]).decode
 
 
@@ -123,6 +126,8 @@ class MemberLanes:
         self._changed = False  # a lane's beginning or end is in it: everything that comes now stands behind
         self._notifications = notifications
         self._told: dict[NodeNumber, dict[Type, object]] = {}  # what each member has heard of what we lead, and want
+        self._told_all: dict[Type, object] = {}  # the news that every member has heard
+        self.documents: Documents | None = None  # worker 0 has them
         self._working = False  # snapshots have work for the next turns of the loop
         self._splits = raft_log.children.known if raft_log.children else {}
         self._splits_seen = self._eager_until_us = 0
@@ -323,6 +328,7 @@ class MemberLanes:
             if isinstance(what, PeerUp):
                 self._up.add(member)
                 self._told.pop(member, None)
+                self._told_all = {}
                 self._splits_seen = 0
                 self._silent_us.pop(member, None)
                 self._log.lane_up(member, what.generation)
@@ -388,6 +394,9 @@ class MemberLanes:
                 self._notifications.hear(*_decode_wanted(arrival.body))
             elif arrival.type == Type.MAXMEMORY:
                 self._notifications.hear_memory(_decode_memory(arrival.body))
+            elif arrival.type == Type.DOCUMENTS:
+                if self.documents is not None:
+                    self.documents.hear(_decode_versions(arrival.body))
             elif kind := REMOTE_KINDS.get(arrival.type):
                 self._take_remote(kind, arrival)
             else:
@@ -404,7 +413,7 @@ class MemberLanes:
         if self._splits_seen != len(self._splits):
             self._splits_seen, self._eager_until_us = len(self._splits), self._now_us() + EAGER_US
         if self._splits and self._now_us() < self._eager_until_us:
-            self._tell()
+            self.tell()
         if not self._working:
             self._work()
         self._turns.lend()
@@ -417,19 +426,28 @@ class MemberLanes:
             self._turns.on_members()
             self._loop.call_later(again_s, self._work)
 
-    def _tell(self) -> None:
+    def tell(self) -> None:
         """Tells the other members which groups are led here, and which changes of keys clients here want to hear of. A
         member without a replica of a group can only send its commands to where it is led; and a key's changes are told
-        by its leader to the subscribers of all nodes."""
+        by its leader to the subscribers of all nodes. Replicas of group 0 also tell the versions of the documents."""
         news: dict[Type, object] = {Type.SPLITS: known} if (known := self._committed_splits()) else {}
         news |= {Type.LEADERS: self._log.led(), Type.NOTIFY: self._notifications.wanted}
         if any(self._notifications.memory[::2]):  # older versions do not know it
             news[Type.MAXMEMORY] = self._notifications.memory
+        if self.documents is not None and self._cluster.is_large and self._log.holds(GroupId(placement.SEQUENCER)):
+            news[Type.DOCUMENTS] = self.documents.versions
+        if news == self._told_all:
+            return
+        self._told_all = news
         for member in self._up:
             told = self._told.setdefault(member, {})
             for kind, what in news.items():
-                if told.get(kind) != what and self._send(member, Kind.CONTROL, kind, _encode(what)):
+                if told.get(kind) == what or (kind is Type.DOCUMENTS and worker_of(member)):
+                    continue
+                if self._send(member, Kind.CONTROL, kind, _encode(what)):
                     told[kind] = what
+                else:
+                    self._told_all = {}
 
     def _committed_splits(self) -> list[tuple[int, int]]:
         """This worker may begin with a child before its split is committed. A term of that group proves that it is."""
@@ -443,7 +461,7 @@ class MemberLanes:
         self._log.tick()
         self.carrier.tick()
         self._go_on()
-        self._tell()
+        self.tell()
         self._send_rest()
         self._arm()
 

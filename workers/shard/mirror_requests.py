@@ -18,6 +18,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from nodedb_node.ids import GroupId
+from nodedb_node.membership.placement import SEQUENCER
 from nodedb_node.membership.rules import Refused
 from nodedb_node.mirror import wire
 from nodedb_node.mirror.copying import Piece
@@ -25,6 +27,8 @@ from nodedb_node.mirror.records import LENGTH
 from nodedb_node.multiraft.snapshot.files import SPOOL
 from nodedb_node.native.move import Cut
 from nodedb_node.native.splits import SplitEngine
+from workers import resp
+from workers.frontend.shared_documents import asks_leader
 from workers.shard.backup_barrier import find_places
 
 if TYPE_CHECKING:
@@ -59,8 +63,7 @@ class MirrorRequests:
             case wire.Spool():
                 return await self._spool(request)
             case wire.ReadDocument(number):
-                await self._catch_up()
-                return worker.store.document(number)
+                return await self._document(number)
             case wire.ReadFence():
                 await self._catch_up()
                 return worker.store.fence(0)
@@ -83,6 +86,19 @@ class MirrorRequests:
             closed_ms = time_ms if engine.is_closed(group) else 0
             found.append(wire.Position(group, rows.start, rows.stop, index, term, closed_ms))
         return found
+
+    async def _document(self, number: int) -> tuple[int, bytes]:
+        """At least as new as the leader's is now."""
+        documents = self._worker.documents
+        assert documents is not None, "only worker 0 is asked"
+        if self._worker.log.holds(GroupId(SEQUENCER)) or not asks_leader(self._worker.boot):
+            await self._catch_up()
+        else:
+            try:
+                await documents.fetch(number)
+            except resp.ReplyError as error:
+                raise Refused(str(error)) from error
+        return documents.copies.document(number)
 
     async def _catch_up(self) -> None:
         """Until the replica of vShard 0 has what its leader has now."""

@@ -95,13 +95,19 @@ def write_rows(groups: list[Group], store: Store, engine: Engine, table: SplitTa
     """A checkpoint in the middle of a replay, so that no log can hold more than memory does; False: the disk is full.
     Its facts about the groups, beside their rows, are as old as the last one: the log knows better, and keeps them."""
     cuts = [GroupCut(group, *engine.applied(group), store.group(group).state) for group in groups]
-    store.checkpoint_begin(cuts + table.cuts())
+    done = write_checkpoint(store, cuts + table.cuts())
+    if done:
+        table.checkpointed()
+    return done
+
+
+def write_checkpoint(store: Store, cuts: list[GroupCut]) -> bool:
+    """Writes the changed rows and waits for that. Returns False if the disk is full."""
+    store.checkpoint_begin(cuts)
     while (done := store.checkpoint_end()) is False:
         select.select([store.checkpoint_fd()], [], [])
     while store.housekeep(HOUSEKEEP_ROWS):
         pass
-    if done is not None:
-        table.checkpointed()
     return done is not None
 
 

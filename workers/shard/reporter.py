@@ -79,7 +79,8 @@ class Reporter:
         states = tuple(self._state(group, refusals.get(group, "")) for group in held)
         voting = {state.group for state in states if state.votes}
         self._eviction.count_only(run for group, run in vshards.items() if group in voting)
-        state = WorkerState(states, self._cores, self._write_share, self._forwarded, self._eviction.maxmemory)
+        load = self._cores, self._write_share, self._forwarded
+        state = WorkerState(states, *load, self._eviction.maxmemory, self._metrics.orders_busy_permille / 1000)
         if state != self._told and self._send(documents.WORKER_STATE, 0, encode(state)):
             self._told = state
 

@@ -186,6 +186,11 @@ class Session:
             return found
         return Visible([structs.replace(table, zoned=not table.kept) for table in found.tables], found.hidden)
 
+    async def _was_missed(self, names: frozenset[str], before: Visible) -> bool:
+        """Whether the cluster has a table with one of these names that this node had not heard of."""
+        known = {table.name for table in before.tables}
+        return any(one.name.lower() in names and one.name not in known for one in (await self._visible()).tables)
+
     # ---- settings ----
 
     def _set(self, pieces: Pieces) -> Answer:
@@ -235,6 +240,8 @@ class Session:
         if self.mode in REFUSALS:
             raise SqlError(*REFUSALS[self.mode])
         visible = await self._node.visible(self._user, frozenset([name]))
+        if not visible.tables and not visible.hidden and await self._was_missed(frozenset([name]), visible):
+            visible = await self._node.visible(self._user, frozenset([name]))
         if not visible.tables and not visible.hidden:
             raise SqlError("42P01", f'relation "{name}" does not exist')
         table = next(iter(visible.tables), None)
@@ -337,6 +344,8 @@ class Session:
             except TimeoutError:
                 raise SqlError(*TIMED_OUT) from None
             except SqlError as error:
+                if error.code == "42P01" and await self._was_missed(names_in(text), visible):
+                    continue
                 if error.code not in PASSING or loop.time() > begun + self._timeout_s * PATIENCE:
                     raise
                 await asyncio.sleep(MOVED_S)

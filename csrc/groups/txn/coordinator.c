@@ -400,6 +400,7 @@ static void do_step(void *ctx, const nd_due_step *step)
         s->conflict = CONFLICT_NONE;
     }
     s->tx = step->tx;
+    e->m->orders_steps += step->what != ND_DUE_JUDGE;
     switch (step->what) {
     case ND_DUE_CLAIM:
         participants_ask(e, s, step->what, step->part, claim, p->vshard,

@@ -11,7 +11,7 @@ async def known(ctx: Context, argv: list[bytes]) -> None:
     """FCALL of an unknown function: the worker makes sure that it knows all functions, and runs the command again. Or
     the function waits for a list of keys."""
     if not await supplied(ctx):
-        await ctx.libraries.current()
+        await ctx.libraries.refresh()
 
 
 async def load(ctx: Context, argv: list[bytes]) -> bytes:

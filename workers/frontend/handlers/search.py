@@ -57,6 +57,8 @@ def _guard(ctx: Context, schema: Schema | None, command: str) -> None:
 async def index_for(ctx: Context, name: bytes, command: str, unknown: str = UNKNOWN) -> Schema:
     """The index with this name or alias. Raises ReplyError if there is none, or if the user may not use it."""
     await ctx.indexes.current()
+    if ctx.search.schemas.find(text(name)) is None:
+        await ctx.indexes.refresh()
     schema = ctx.search.schemas.find(text(name))
     if schema is None:
         raise resp.ReplyError(unknown)
@@ -160,8 +162,15 @@ async def info(ctx: Context, argv: list[bytes]) -> bytes:
 
 
 async def ask(ctx: Context, argv: list[bytes]) -> bytes:
-    schema = await index_for(ctx, argv[1], text(argv[0]), f"{text(argv[1])}: no such index")
-    return await ctx.search.command(schema.number, argv, ctx.resp)
+    """Asks again if the name has come to mean another index, which the query itself may have found out."""
+    while True:
+        schema = await index_for(ctx, argv[1], text(argv[0]), f"{text(argv[1])}: no such index")
+        try:
+            reply = await ctx.search.command(schema.number, argv, ctx.resp)
+        except resp.ReplyError as error:
+            reply = resp.error(str(error))
+        if (now := ctx.search.schemas.find(text(argv[1]))) is not None and now.number == schema.number:
+            return reply
 
 
 async def cursor(ctx: Context, argv: list[bytes]) -> bytes:

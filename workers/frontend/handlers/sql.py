@@ -41,8 +41,9 @@ class Tables:
         return self._asks(user) and known is not None and known.user.reaches_all(prefix.encode(), access, "sql")
 
     async def visible(self, user: bytes, wanted: frozenset[str] | None) -> Visible:
-        """Raises Refused for a user who may not ask at all: the PostgreSQL protocol knows no commands."""
-        await self._shared.current()
+        """Raises Refused for a user who may not ask at all: the PostgreSQL protocol knows no commands. The list of
+        all tables is as new as that of group 0's leader."""
+        await (self._shared.refresh() if wanted is None else self._shared.current())
         known, tables = self._access.find(user), self._service.declared
         if known is None or not self._asks(user):
             raise Refused("NOPERM this user has no permissions to run the 'sql' command")

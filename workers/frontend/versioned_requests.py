@@ -1,0 +1,75 @@
+"""The version check of indexes and tables: a request to another worker names the catalog's version, and so does the
+reply. Whoever is behind fetches the catalog first.
+
+Every query asks the leader of vShard 0, which has the newest version, so no lease on a declaration is needed. World
+file: it waits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, Protocol, cast
+
+import msgspec
+
+from nodedb_node.host.boot import Boot
+from workers import resp
+from workers.engines import ENGINES, EngineCatalog
+from workers.frontend.requests import DECODER, Versioned
+from workers.frontend.shared_documents import SharedDocument, asks_leader
+from workers.sidecar.router import Calls
+from workers.sidecar.wire import Routed
+
+CHANGED = "TRYAGAIN the cluster's indexes or tables have changed: try again"
+CHECKED = frozenset(request for engine in ENGINES for request in engine.REQUESTS)
+
+Reply = tuple[int, str, msgspec.Raw]  # the version, an error or "", and the answer
+
+
+class Host(Protocol):
+    """The part of the worker that the check needs."""
+
+    boot: Boot
+
+
+class Sessions(Calls, Protocol):
+    """The part of Sessions that the check needs."""
+
+    indexes: SharedDocument[EngineCatalog]
+
+
+class VersionedCalls:
+    """The router's Calls, with the check on the requests of search and SQL."""
+
+    def __init__(self, host: Host, sessions: Sessions) -> None:
+        self._host, self._sessions = host, sessions
+
+    async def call(self, worker: int, vshard: int, argv: list[bytes]) -> bytes:
+        return await self._sessions.call(worker, vshard, argv)
+
+    def publish(self, channel: bytes, message: bytes) -> None:
+        self._sessions.publish(channel, message)
+
+    async def ask(self, workers: Iterable[int], question: Routed, answer: Any) -> list[Any]:
+        if type(question) not in CHECKED or not asks_leader(self._host.boot):
+            return await self._sessions.ask(workers, question, answer)
+        catalog = self._sessions.indexes
+        asked = Versioned(catalog.holder.version, question.share, msgspec.Raw(msgspec.msgpack.encode(question)))
+        replies: list[Reply] = await self._sessions.ask(workers, asked, Reply)
+        for version, error, _ in replies:
+            await catalog.at_least(version)
+            if error:  # it may be about a declaration that is gone
+                raise resp.ReplyError(CHANGED if version > asked.version else error)
+        return [msgspec.msgpack.decode(found, type=answer) for _, _, found in replies]
+
+
+async def answered(
+    asked: Versioned, catalog: SharedDocument[Any], answer: Callable[[Routed], Awaitable[Any]]
+) -> tuple[int, str, Any]:
+    """The Reply of the worker that the request is for."""
+    try:
+        await catalog.at_least(asked.version)
+        error, found = "", await answer(cast(Routed, DECODER.decode(asked.request)))
+    except resp.ReplyError as refused:
+        error, found = str(refused), None
+    return catalog.holder.version, error, found
