@@ -193,7 +193,7 @@ static void unreachable(struct conn *c, uint64_t now)
     if (c->ended || c->suspect)
         return;
     c->suspect = now;
-    ngtcp2_conn_set_keep_alive_timeout(c->quic, SUSPECT); /* there is no call for a ping */
+    conn_keep_alive(c, now); /* there is no call for a ping */
     touch(c);
 }
 
@@ -315,7 +315,7 @@ static void timers(nd_quic *q, uint64_t now, bool drops)
         }
         c->now = now;
         touch(c);
-        int code = ngtcp2_conn_handle_expiry(c->quic, now);
+        int code = now >= c->dead_at ? NGTCP2_ERR_IDLE_CLOSE : ngtcp2_conn_handle_expiry(c->quic, now);
         if (code != 0)
             conn_failed(c, code, now);
     }
@@ -408,7 +408,11 @@ static void serve(struct conn *c, uint64_t now)
     }
     conn_transmit(c, now);
     if (!c->ended) {
+        conn_keep_alive(c, now);
+        conn_await_answer(c, now);
         *due = conn_sent(c, now);
+        if (c->dead_at < *due)
+            *due = c->dead_at;
         if (c->admitted && c->probe_at < *due)
             *due = c->probe_at;
     }
@@ -545,6 +549,15 @@ void nd_quic_bulk(nd_quic *q, uint32_t conn)
     struct conn *c = conn_of(q, conn);
     if (c)
         c->bulk = true;
+}
+
+void nd_quic_quiet(nd_quic *q, uint32_t conn, int quiet)
+{
+    struct conn *c = conn_of(q, conn);
+    if (c && c->admitted && !c->ended) {
+        c->quiet = quiet != 0;
+        touch(c);
+    }
 }
 
 int64_t nd_quic_write(nd_quic *q, uint32_t conn, uint32_t stream, const uint8_t *data, uint32_t len, int borrowed)

@@ -7,8 +7,10 @@
 
 #define HANDSHAKE_FOR (3000 * MS)
 #define DIAL_FOR (1500 * MS)
-#define IDLE_FOR (1300 * MS) /* without an authentic datagram: the peer is dead */
+#define UNANSWERED_FOR (1300 * MS) /* without an authentic datagram after one of ours: the peer is dead */
 #define KEEPALIVE (300 * MS)
+#define QUIET_KEEPALIVE (5000 * MS)
+#define IDLE_FOR (15000 * MS) /* QUIC's own limit. The lower of both sides counts, and is 1.3 s for some peers */
 #define SUSPECT (50 * MS)
 #define FIRST_RTT (50 * MS)
 #define HANDSHAKE_MESSAGE_MAX (16 * KIB)
@@ -166,13 +168,25 @@ static int on_probe_lost(ngtcp2_conn *quic, uint64_t size, void *user)
     return 0;
 }
 
+/* ngtcp2 drops a forged packet without an error, and gives this callback no connection. */
+static _Thread_local bool was_authentic;
+
+static int on_decrypt(uint8_t *to, const ngtcp2_crypto_aead *aead, const ngtcp2_crypto_aead_ctx *ctx,
+                      const uint8_t *sealed, size_t len, const uint8_t *nonce, size_t nonce_len, const uint8_t *head,
+                      size_t head_len)
+{
+    const int code = ngtcp2_crypto_decrypt_cb(to, aead, ctx, sealed, len, nonce, nonce_len, head, head_len);
+    was_authentic |= code == 0;
+    return code;
+}
+
 static const ngtcp2_callbacks CALLBACKS = {
     .client_initial = ngtcp2_crypto_client_initial_cb,
     .recv_client_initial = ngtcp2_crypto_recv_client_initial_cb,
     .recv_crypto_data = ngtcp2_crypto_recv_crypto_data_cb,
     .recv_retry = ngtcp2_crypto_recv_retry_cb,
     .encrypt = ngtcp2_crypto_encrypt_cb,
-    .decrypt = ngtcp2_crypto_decrypt_cb,
+    .decrypt = on_decrypt,
     .hp_mask = ngtcp2_crypto_hp_mask_cb,
     .update_key = ngtcp2_crypto_update_key_cb,
     .delete_crypto_aead_ctx = ngtcp2_crypto_delete_crypto_aead_ctx_cb,
@@ -276,7 +290,7 @@ struct conn *conn_make(nd_quic *q, const nd_udp_addr *remote, const ngtcp2_pkt_h
     c->remote = *remote;
     c->datagram = ND_QUIC_DATAGRAM_MIN;
     c->now = now;
-    c->probe_at = UINT64_MAX;
+    c->probe_at = c->dead_at = UINT64_MAX;
     c->why = -1;
     c->shown = q->identity;
     c->shown->used++;
@@ -290,9 +304,28 @@ struct conn *conn_make(nd_quic *q, const nd_udp_addr *remote, const ngtcp2_pkt_h
         return NULL;
     }
     ngtcp2_conn_set_tls_native_handle(c->quic, c->tls);
-    ngtcp2_conn_set_keep_alive_timeout(c->quic, KEEPALIVE);
     touch(c);
     return c;
+}
+
+/* ---- whether the peer lives ---- */
+
+void conn_keep_alive(struct conn *c, uint64_t now)
+{
+    const bool quiet = c->quiet && now >= c->called + QUIET_KEEPALIVE &&
+                       ngtcp2_conn_get_remote_transport_params(c->quic)->max_idle_timeout >= IDLE_FOR;
+    ngtcp2_conn_set_keep_alive_timeout(c->quic, c->suspect ? SUSPECT : quiet ? QUIET_KEEPALIVE : KEEPALIVE);
+}
+
+void conn_await_answer(struct conn *c, uint64_t now)
+{
+    conn_info info;
+    if (c->dead_at != UINT64_MAX)
+        return;
+    conn_info_get(c->quic, &info);
+    const uint64_t far = 3 * ngtcp2_conn_get_pto(c->quic);
+    if (info.bytes_in_flight)
+        c->dead_at = now + (far > UNANSWERED_FOR ? far : UNANSWERED_FOR);
 }
 
 /* ---- its end ---- */
@@ -399,11 +432,14 @@ void conn_feed(struct conn *c, const nd_udp_datagram *d, const nd_udp_addr *from
     if (c->unheard++ == 0)
         c->heard = now;
     list(c);
+    was_authentic = false;
     int code = ngtcp2_conn_read_pkt(c->quic, &path, NULL, d->data, d->len, now);
+    if (was_authentic)
+        c->dead_at = UINT64_MAX;
     if (code != 0) {
         conn_failed(c, code, now);
     } else if (c->suspect) {
         c->suspect = 0;
-        ngtcp2_conn_set_keep_alive_timeout(c->quic, KEEPALIVE);
+        conn_keep_alive(c, now);
     }
 }

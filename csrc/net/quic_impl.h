@@ -77,6 +77,9 @@ struct conn {
     uint64_t heard;   /* when the first datagram came that was not answered by any of ours */
     uint32_t unheard; /* how many came since */
     uint64_t suspect; /* since when the network says that nobody listens there */
+    uint64_t dead_at; /* unless an authentic datagram comes before; UINT64_MAX = nothing of ours is unanswered */
+    uint64_t called;  /* when it last sent something that is not of the control class */
+    bool quiet;       /* see nd_quic_quiet */
     uint32_t datagram, datagram_max;
     uint32_t probing, tries, probe; /* which size is tried, how often; the one on its way, 0 = none */
     uint64_t probe_at, holes;
@@ -149,6 +152,8 @@ struct conn *conn_make(nd_quic *q, const nd_udp_addr *remote, const ngtcp2_pkt_h
 void conn_drop(struct conn *c);
 void conn_free_bytes(struct conn *c); /* of its streams, and the peer's certificates */
 void conn_feed(struct conn *c, const nd_udp_datagram *d, const nd_udp_addr *from, uint64_t now);
+void conn_keep_alive(struct conn *c, uint64_t now);   /* sets the time without traffic after which it sends a ping */
+void conn_await_answer(struct conn *c, uint64_t now); /* after sending: sets dead_at if a packet is unanswered */
 /* Over, for this reason; the slot is kept for a while to answer what still comes. */
 void conn_end(struct conn *c, int64_t why, const char *text, uint64_t now);
 /* Ends the connection for the error that ngtcp2 gave. */

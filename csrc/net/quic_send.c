@@ -212,6 +212,8 @@ static ngtcp2_ssize packet(struct conn *c, ngtcp2_path *path, uint8_t *to, bool 
         uint32_t flags = i < last ? NGTCP2_WRITE_STREAM_FLAG_MORE : NGTCP2_WRITE_STREAM_FLAG_NONE;
         ngtcp2_ssize n =
             ngtcp2_conn_writev_stream(c->quic, path, NULL, to, c->datagram, &taken, flags, s->id, data, count, now);
+        if (taken > 0 && i > 0)
+            c->called = now;
         if (taken > 0)
             took(s, (uint64_t)taken, now);
         if (n == NGTCP2_ERR_STREAM_DATA_BLOCKED)

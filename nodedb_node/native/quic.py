@@ -62,6 +62,9 @@ class NativeQuic:
     def carries_bulk(self, conn: int) -> None:
         lib.nd_quic_bulk(self._handle, conn)
 
+    def quiet(self, conn: int, quiet: bool) -> None:
+        lib.nd_quic_quiet(self._handle, conn, quiet)
+
     def write(self, conn: int, kind: Kind, pieces: Sequence[bytes]) -> None:
         handle = self._handle
         if max(map(len, pieces)) < LENT_MIN:

@@ -44,6 +44,7 @@ class Type(IntEnum):
     MAXMEMORY = 40  # what rows may take on each node, and the policy, since when: [ms, bytes, ms, policy] in msgpack
     RDMA = 41  # opens, counts or closes a window for RDMA writes: rpc/rdma.py
     DOCUMENTS = 42  # the versions of the shared documents that the sender has, by number, in msgpack
+    CLOCK = 43  # asks a worker for its wall clock; the answer is milliseconds since 1970 in msgpack
     SPLITS = 47  # committed splits that the sender knows of: [[child, first vShard], ...] in msgpack
     SNAPSHOT = 33  # multiraft/snapshot/messages.py, a list of them in msgpack
     # 48..63: membership and metadata; 64..: transactions, queries

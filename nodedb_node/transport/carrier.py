@@ -75,6 +75,9 @@ class Carrier(Protocol):
     def carries_bulk(self, conn: int) -> None:
         """From now on it is served after all others."""
 
+    def quiet(self, conn: int, quiet: bool) -> None:
+        """Whether keep-alives may be rare while only the control class is in use."""
+
     def write(self, conn: int, kind: Kind, pieces: Sequence[bytes]) -> None:
         """Sent by the next send(), in order."""
 

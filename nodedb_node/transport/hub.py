@@ -70,6 +70,9 @@ class Links(Protocol):
     def end(self, link: int, why: Why, text: str) -> None:
         """No on_closed follows."""
 
+    def quiet(self, link: int, quiet: bool) -> None:
+        """As Transport.quiet."""
+
     def number(self, link: int) -> int:
         """The carrier's for the connection; 0: it has none."""
 
@@ -116,6 +119,13 @@ class Hub:
             found.address = address
         found.reach.wake(self._now_us())
         self._touch(found)
+
+    def quiet(self, peer: NodeId, lane: Process, quiet: bool) -> None:
+        found = self._lanes.get((peer, lane))
+        if found is not None and found.quiet != quiet:
+            found.quiet = quiet
+            if found.link is not None:
+                self._links.quiet(found.link, quiet)
 
     def part(self, peer: NodeId, lane: Process) -> None:
         """Undoes `meet`: the lane is dialled no more, and its session ends in order. The peer may dial again."""
@@ -426,6 +436,8 @@ class Hub:
         else:
             was = (lane.link is not None, lane.generation)
             lane.use(session.link, self._links.number(session.link))
+            if lane.quiet:
+                self._links.quiet(session.link, True)
             lane.generation, lane.version = session.generation, session.version
             lane.reach.up(now)
             lane.breaker.connected()

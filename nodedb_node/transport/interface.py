@@ -155,6 +155,9 @@ class Transport(Protocol):
     def meet(self, peer: NodeId, lane: Process, address: Address) -> None:
         """Know where a lane is, and stay connected to it from now on. Again with another address: moves there."""
 
+    def quiet(self, peer: NodeId, lane: Process, quiet: bool) -> None:
+        """After `meet`: whether the peer's death may go unnoticed for some seconds while nothing is asked of it."""
+
     def part(self, peer: NodeId, lane: Process) -> None:
         """Undoes `meet`. The peer may dial again."""
 

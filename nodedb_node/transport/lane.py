@@ -50,6 +50,7 @@ class Lane:
         self.link: int | None = None  # the session to send on
         self.generation = 0
         self.version = 0
+        self.quiet = False
         self.reach = Reach(random)
         self.breaker = Breaker()
         self.line: Any = ffi.new("nd_lane *")  # what C has to know of it, and what that took and sent

@@ -193,6 +193,9 @@ class PyQuic:
     def carries_bulk(self, conn: int) -> None:
         """There is no order among connections here."""
 
+    def quiet(self, conn: int, quiet: bool) -> None:
+        """IDLE_S leaves no room for that."""
+
     def write(self, conn: int, kind: Kind, pieces: Sequence[bytes]) -> None:
         found = self._conns.get(conn)
         if found is not None and not found.quic.ended:

@@ -249,6 +249,12 @@ class Endpoint:
         conn = self._by_link.get(link)
         return 0 if conn is None else conn.number
 
+    def quiet(self, link: int, quiet: bool) -> None:
+        conn = self._by_link.get(link)
+        if conn is not None:
+            self.carrier.quiet(conn.number, quiet)
+            self.soon()
+
     def end(self, link: int, why: Why, text: str) -> None:
         conn = self._by_link.get(link)
         if conn is not None:

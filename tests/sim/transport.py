@@ -194,6 +194,9 @@ class SimLinks:
         if found is not None:
             found[0].close(found[1], why, text)
 
+    def quiet(self, link: int, quiet: bool) -> None:
+        """Simulated wires have no keep-alives."""
+
     def number(self, link: int) -> int:
         return 0
 

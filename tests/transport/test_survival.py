@@ -149,6 +149,24 @@ def test_a_dead_network_is_noticed_and_comes_back(stage: QuicStage) -> None:
     assert len(bodies(way.bob)) == 1
 
 
+@pytest.mark.parametrize("stage", ["ngtcp2", "ngtcp2 and aioquic"], indirect=True)
+def test_a_quiet_lane_sends_no_pings_but_notices_an_unanswered_call(stage: QuicStage) -> None:
+    """The aioquic carrier has the short idle limit of older versions, so its peer goes on pinging."""
+    way = Way(stage)
+    way.alice.transport.quiet(BOB, CONTROL, True)
+    way.bob.transport.quiet(ALICE, CONTROL, True)
+    began = stage.loop.time()
+    stage.run(lambda: stage.loop.time() > began + 0.3)  # the greeting is acknowledged, and the path is measured
+    before, began = way.relay.passed, stage.loop.time()
+    stage.run(lambda: stage.loop.time() > began + 1.5)
+    assert up(way.alice, BOB) and way.alice.transport.figures.lost == 0
+    if not plain(stage):
+        assert way.relay.passed <= before + 2
+        way.relay.blocked = True
+        way.alice.transport.call(BOB, CONTROL, Kind.QUERY, Message(40, b"x"), 20_000, lambda _: None)
+        stage.run(lambda: not up(way.alice, BOB), 3)
+
+
 @native
 def test_a_path_that_was_near_is_not_held_back_by_all_that_it_carried(stage: QuicStage) -> None:
     """On a new path the round trip is measured anew. Where it is long, packets are paced: by what was sent lately."""

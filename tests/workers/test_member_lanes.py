@@ -2,8 +2,11 @@
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from nodedb_node._native import lib
 from nodedb_node.ids import NodeId, Process
+from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster, Node, Place
 from nodedb_node.rpc.frame import Kind
 from nodedb_node.rpc.messages import Type
@@ -25,7 +28,7 @@ class Stage:
     def defer(self, call: Any) -> None:
         self.later.append(call)
 
-    def call_later(self, _: float, call: Any) -> None:
+    def call_later(self, _: float, call: Any, *arguments: Any) -> None:
         pass
 
     def lanes(self) -> list[Any]:
@@ -77,3 +80,16 @@ def test_clusterdown_counts_the_voters_of_a_group() -> None:
         while stage.later:
             stage.later.pop(0)()
         assert said[-1] == text
+
+
+def test_only_lanes_without_a_shared_group_in_a_large_cluster_are_quiet() -> None:
+    nodes = tuple(Node(n, f"{n:040x}", "127.0.0.1", 1, 2, 3, 4) for n in range(1, 7))
+    places = (Place((2, 3, 4, 5, 6), 2),) + (Place((1, 2, 3), 1),) * 7
+    cluster = Cluster("c" * 32, 8, 1, nodes, level=levels.OWN, places=places)
+    stage: Any = Stage()
+    lanes = MemberLanes(cluster, 1, range(1024), stage, stage, stage, lambda: 1, lambda why: None, *[stage] * 4)
+    lanes.opened(stage, stage.defer)
+    for change, quiet in (({}, [4, 5, 6]), ({"gathering": (5,)}, [4, 6]), ({"nodes": nodes[:4]}, [])):
+        stage.done.clear()
+        lanes.follow(replace(cluster, **change))
+        assert [int(row[1], 16) for row in stage.done if row[0] == "quiet" and row[3]] == quiet

@@ -17,6 +17,7 @@ import msgspec
 
 from nodedb_node import log
 from nodedb_node._native import lib
+from nodedb_node.clocks.cluster import LATE_MS
 from nodedb_node.ids import GroupId, NodeId, NodeNumber, Process
 from nodedb_node.membership import levels, placement
 from nodedb_node.membership.cluster import Cluster, Node, lane_number, node_of, worker_of
@@ -45,6 +46,7 @@ from nodedb_node.transport.interface import (
 )
 from nodedb_node.transport.rdma.channel import CALL_MS, Counters, OpenPair
 from workers import resp
+from workers.shard.clock_witnesses import ClockWitnesses
 from workers.shard.cluster_documents import Documents
 from workers.shard.turn import Turns
 
@@ -133,6 +135,7 @@ class MemberLanes:
         self._splits_seen = self._eager_until_us = 0
         self._first_child = next((child for child, first in cluster.children.items() if first == vshards.start), 0)
         self.carrier = SnapshotCarrier(SnapshotLimits(), self, open_pair, loop, counters, now_us)
+        self.witnesses = ClockWitnesses(own, raft_log.clock, self._ask_clock, now_us)
         raft_log.connect(self)
         self.follow(cluster)
         self._arm()
@@ -194,8 +197,30 @@ class MemberLanes:
     def _meet(self) -> None:
         if self._transport is None:
             return
+        shared = self._shared_groups() if self._cluster.is_large else None
         for member, (node, process) in self._lanes.items():
             self._transport.meet(node, process, self._places[member])
+            firsts = () if shared is None else shared.get(node_of(member), ())
+            is_quiet = shared is not None and not any(first in self._ranges[member] for first in firsts)
+            self._transport.quiet(node, process, is_quiet)
+
+    def _shared_groups(self) -> dict[int, list[int]]:
+        """By node, the first vShards of the groups that both that node and this worker should have a replica of."""
+        cluster, found = self._cluster, dict[int, list[int]]()
+        sources = {move.group: (move.source,) for move in cluster.moves}
+        for group, (first, _) in enumerate(cluster.ranges()):
+            nodes = (*placement.holders(cluster, group), *sources.get(group, ()), *cluster.gathering)
+            for node in nodes if first in self._vshards and self._own in nodes else ():
+                found.setdefault(node, []).append(first)
+        return found
+
+    def _ask_clock(self, member: NodeNumber, done: Callable[[bytes], None]) -> None:
+        def ended(end: Answer | AnyStatus) -> None:
+            if isinstance(end, Answer):
+                done(end.body)
+
+        if self._transport is not None:
+            self._transport.call(*self._lanes[member], Kind.CONTROL, Message(Type.CLOCK, b""), LATE_MS, ended)
 
     # ---- exchange.Members ----
 
@@ -463,6 +488,8 @@ class MemberLanes:
         self._go_on()
         self.tell()
         self._send_rest()
+        if self._cluster.is_large:
+            self.witnesses.tick(self._up)
         self._arm()
 
     def _arm(self) -> None:
