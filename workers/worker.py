@@ -30,7 +30,7 @@ from nodedb_node.ids import GroupId
 from nodedb_node.lograte import LineRate
 from nodedb_node.membership import documents, levels
 from nodedb_node.membership.cluster import Cluster
-from nodedb_node.membership.placement import SEQUENCER
+from nodedb_node.membership.placement import SEQUENCER, holders
 from nodedb_node.multiraft.snapshot.limits import share
 from nodedb_node.native import engine as native
 from nodedb_node.native import wake
@@ -84,6 +84,7 @@ LANE_DRAIN_US = 2_000_000  # more than a dead peer takes to be noticed
 PASSING_US = 100_000  # after leading: commands that others have sent here meanwhile are still answered
 LANE_LOOK_S = 0.01
 LEADERS_US = 3_000_000  # to hear of them at a start: longer than an election takes
+FETCH_MS = 30_000  # for a shared document, which may have 16 MiB
 NO_SPACE_RETRY_TICKS = 10
 
 
@@ -250,7 +251,7 @@ class Worker:
         cluster = self.boot.cluster
         if self.documents is None or cluster is None or not cluster.is_large:
             return False
-        return not (self.documents.is_current or self.log.holds(GroupId(SEQUENCER)))
+        return not (self.documents.is_current(holders(cluster, SEQUENCER)) or self.log.holds(GroupId(SEQUENCER)))
 
     def _give_up(self, error: StartError) -> None:
         log.error("worker cannot serve", reason=error)
@@ -382,7 +383,8 @@ class Worker:
             Devices.of(self.boot.config, self.boot.announced).open,
             self.metrics,
         )
-        self.members.documents = self.documents
+        if self.documents is not None:
+            self._exchange_documents(self.documents, self.members, self.lane)
         way, send, search = self.members.carrier.way, self.access.send, self.sessions.search
         reporter = Reporter(
             self.log, self.store, self.engine, self.eviction, self.metrics, send, way, lambda: search.vectors
@@ -394,6 +396,13 @@ class Worker:
         self.lane.later[Type.INDEX] = self.sessions.relay.on_lane
         self.lane.join(self.members)
         self.lane.tick()
+
+    def _exchange_documents(self, shared: Documents, members: MemberLanes, lane: NodeLane) -> None:
+        from nodedb_node.rpc.messages import Type
+
+        members.documents = shared
+        shared.ask = lambda node, body: members.ask(node, 0, Type.DOCUMENTS, body, FETCH_MS)
+        lane.answers[Type.DOCUMENTS] = lambda arrival: shared.answer(arrival.body)
 
     def _share_lanes(self, endpoint: Endpoint) -> None:
         """There are members to talk to: one descriptor wakes this worker for them, its disk and its clients."""

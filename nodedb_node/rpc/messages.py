@@ -43,7 +43,7 @@ class Type(IntEnum):
     NOTIFY = 39  # which changes of keys are told, and since when: [ms, classes] in msgpack
     MAXMEMORY = 40  # what rows may take on each node, and the policy, since when: [ms, bytes, ms, policy] in msgpack
     RDMA = 41  # opens, counts or closes a window for RDMA writes: rpc/rdma.py
-    DOCUMENTS = 42  # the versions of the shared documents that the sender has, by number, in msgpack
+    DOCUMENTS = 42  # the sender's versions of the shared documents, or a request for one, in msgpack
     CLOCK = 43  # asks a worker for its wall clock; the answer is milliseconds since 1970 in msgpack
     SPLITS = 47  # committed splits that the sender knows of: [[child, first vShard], ...] in msgpack
     SNAPSHOT = 33  # multiraft/snapshot/messages.py, a list of them in msgpack

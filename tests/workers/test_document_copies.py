@@ -32,21 +32,25 @@ def at_leader(version: int, data: bytes) -> bytes:
     return b"*2\r\n:%d\r\n" % version + resp.bulk(data)
 
 
-def test_an_announced_document_is_fetched_once_there_is_a_leader_and_outlives_a_restart(tmp_path):
+def test_an_announced_document_is_fetched_from_a_node_that_answers_and_outlives_a_restart(tmp_path):
     async def run():
-        replies, told = [NO_LEADER, at_leader(4, b"users\r\n")], asyncio.Queue()
+        told = asyncio.Queue()
 
-        async def call(argv):
-            assert argv == [b"nd.state.get", b"1", b"0"]
-            return replies.pop(0)
+        async def ask(node, body):
+            if node == 2:
+                raise resp.ReplyError("TRYAGAIN node 2 did not answer")
+            rows = Mock(document=lambda number: (4, b"users\r\n") if number == documents.USERS else None)
+            return Documents(rows, Mock(), Mock(), Mock(), Mock()).answer(body)
 
         copies = DocumentCopies(NO_ROWS, str(tmp_path), CLUSTER)
-        shared = Documents(copies, lambda: CLUSTER, lambda *row: told.put_nowait(row[2]) is None, call, lambda: None)
-        shared.hear([0, 4, 0, 0, 0, 0])
-        assert not shared.is_current
+        shared = Documents(copies, lambda: CLUSTER, lambda *row: told.put_nowait(row[2]) is None, Mock(), Mock())
+        shared.ask = ask
+        for node in (2, 3):
+            shared.hear(node, [0, 4, 0, 0, 0, 0])
+        assert not shared.is_current([2])
         while msgspec.msgpack.decode(await told.get()) != [documents.USERS, 4, b"users\r\n"]:
             pass
-        assert shared.is_current
+        assert shared.is_current([2]) and not shared.is_current([1])
         copies.keep(CLUSTER, documents.USERS, 3, b"older")
         await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
 

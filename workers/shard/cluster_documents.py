@@ -9,8 +9,11 @@ loop.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
+from typing import Annotated
+
+import msgspec
 
 from nodedb_node.acl.messages import encode
 from nodedb_node.membership import documents
@@ -50,7 +53,8 @@ class Documents:
     ) -> None:
         self.copies, self._cluster, self._send, self._call, self._on_changed = copies, cluster, send, call, changed
         self.versions: tuple[int, ...] = ()  # by number, in a large cluster
-        self._announced: dict[int, int] = {}  # the highest versions that other nodes have told of
+        self._announced: dict[int, dict[int, int]] = {}  # by node, the version of each document
+        self.ask: Callable[[int, bytes], Awaitable[bytes]]  # worker 0 of a node, for a document; set with the lanes
         self._fetching: asyncio.Task[None] | None = None
         self._told: dict[int, int] = {}
         self._changed = asyncio.Event()
@@ -77,28 +81,39 @@ class Documents:
 
     # ---- without a replica ----
 
-    @property
-    def is_current(self) -> bool:
-        """Whether another node has announced its versions, and this one has them."""
-        return bool(self._announced) and not self._lacking()
+    def is_current(self, nodes: Iterable[int]) -> bool:
+        """Whether one of these nodes has announced its versions, and nothing that was announced is missing here."""
+        return not self._announced.keys().isdisjoint(nodes) and not self._lacking()
 
-    def hear(self, versions: Sequence[int]) -> None:
-        """A node with a replica has these versions."""
-        for number, version in zip(document_copies.NUMBERS, versions, strict=False):
-            self._announced[number] = max(version, self._announced.get(number, 0))
-        if self._lacking() and (self._fetching is None or self._fetching.done()):
+    def hear(self, node: int, versions: Sequence[int]) -> None:
+        """The node has these versions; none if its lane is down."""
+        self._announced[node] = dict(zip(document_copies.NUMBERS, versions, strict=False))
+        if not versions:
+            del self._announced[node]
+        elif self._lacking() and (self._fetching is None or self._fetching.done()):
             self._fetching = asyncio.ensure_future(self._fetch_lacking())
 
-    def _lacking(self) -> list[int]:
-        return [number for number, version in self._announced.items() if version > self.copies.version(number)]
+    def _lacking(self) -> list[tuple[int, int, int]]:
+        """The announcements of higher versions than those here, as (number, version, node)."""
+        own = [self.copies.version(number) for number in document_copies.NUMBERS]
+        told = ((n, version, node) for node, versions in self._announced.items() for n, version in versions.items())
+        return [row for row in told if row[1] > own[row[0]]]
 
     async def _fetch_lacking(self) -> None:
+        """From the announcers, because a node that was away may not know the leader yet, nor trust it."""
         while lacking := self._lacking():
-            with suppress(resp.ReplyError):  # group 0 has no leader now
-                for number in lacking:
-                    await self.fetch(number)
+            for number, version, node in lacking:
+                if version > self.copies.version(number):
+                    with suppress(resp.ReplyError, msgspec.DecodeError):
+                        reply = await self.ask(node, msgspec.msgpack.encode(number))
+                        self._keep(number, *msgspec.msgpack.decode(reply, type=tuple[int, bytes]))
             if self._lacking():
                 await asyncio.sleep(AGAIN_S)
+
+    def answer(self, body: bytes) -> bytes:
+        """The reply to another node's `ask`."""
+        number = msgspec.msgpack.decode(body, type=Annotated[int, msgspec.Meta(ge=0, lt=documents.BOOKMARK)])
+        return msgspec.msgpack.encode(self.copies.document(number))
 
     async def fetch(self, number: int) -> None:
         """Makes the copy here as new as the leader's document. Raises ReplyError."""

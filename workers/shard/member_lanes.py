@@ -361,6 +361,7 @@ class MemberLanes:
                     self._turns.lane(member, self._transport.line(what.peer, what.lane))
                 self._engine.remote_range(member, self._ranges[member])
                 self._engine.remote_up(member, True)
+                self._announce(member)
             elif isinstance(what, PeerDown):
                 self._down(member)
             else:
@@ -368,6 +369,11 @@ class MemberLanes:
                 continue
             self._explain(self._lacking())
         self._go_on()
+
+    def _announce(self, member: NodeNumber) -> None:
+        """A node that was away may have no lane to any replica of group 0, so every node tells it what it has."""
+        if self.documents is not None and self._cluster.is_large and not worker_of(member):
+            self._send(member, Kind.CONTROL, Type.DOCUMENTS, _encode(self.documents.versions))
 
     def silent(self, longer_than_us: int) -> frozenset[int]:
         """Numbers of nodes with a worker that nobody here has reached for so long."""
@@ -382,6 +388,8 @@ class MemberLanes:
         self._turns.lane(member, None)
         self._log.lane_down(member)
         self.carrier.peer_down(member)
+        if self.documents is not None and not worker_of(member):
+            self.documents.hear(node_of(member), ())
         self._engine.remote_up(member, False)
         self._serve_soon()  # clients whose commands were lost are answered
 
@@ -421,7 +429,7 @@ class MemberLanes:
                 self._notifications.hear_memory(_decode_memory(arrival.body))
             elif arrival.type == Type.DOCUMENTS:
                 if self.documents is not None:
-                    self.documents.hear(_decode_versions(arrival.body))
+                    self.documents.hear(node_of(member), _decode_versions(arrival.body))
             elif kind := REMOTE_KINDS.get(arrival.type):
                 self._take_remote(kind, arrival)
             else:
