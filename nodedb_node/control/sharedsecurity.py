@@ -29,20 +29,26 @@ class SharedSecurity:
     def __init__(self, store: CatalogSecurity, shared: SharedDocuments) -> None:
         self._store, self._documents = store, shared
         self._agreed: Rows | None = None  # both sides, when they were the same last; None: not since this start
+        self._equal_at = (-1, -1)  # the document's version and the catalog's generation, when nothing was to be done
         self._asking = False
 
     def look(self) -> None:
         """Every second, and whenever something changed: cheap while nothing did."""
         if self._asking or not self._documents.known(documents.SECURITY):
             return
-        found = self._documents.read(documents.SECURITY, Security)
         own = self._store.read()
+        versions = self._documents.version(documents.SECURITY), own.generation
+        if versions == self._equal_at:
+            return
+        found = self._documents.read(documents.SECURITY, Security)
         ours, theirs = rows(own), found.rows if found else {}
         shared = state(dict(theirs))
         if _content(ours) == _content(theirs):
             self._agreed = theirs
             if own.generation < shared.generation:
                 self._adopt(own.generation, shared)
+            else:
+                self._equal_at = versions
             return
         if self._agreed is None:  # the newer side goes on; what the older one has made alone is made again
             older = found is not None and state(found.rows).generation >= own.generation

@@ -9,6 +9,7 @@ multiraft/names.py translates between the two.
 from __future__ import annotations
 
 from enum import StrEnum
+from functools import lru_cache
 
 from msgspec import Struct
 
@@ -141,7 +142,7 @@ class Cluster(Struct, frozen=True):
 
     def ranges(self) -> list[tuple[int, int]]:
         """The first and the last vShard of each group, by group number."""
-        return [(run[0], run[-1]) for run in ranges(self.groups, self.children).values()]
+        return list(_ranges(self.groups, self.splits))
 
     def workers_of(self, node: Node) -> int:
         return node.worker_count or self.workers
@@ -171,6 +172,11 @@ class Cluster(Struct, frozen=True):
     def number_of(self, node_id: str) -> int:
         """The number of the node with this id; 0 = it is not one of the cluster's."""
         return next((node.number for node in self.nodes if node.node_id == node_id), 0)
+
+
+@lru_cache(maxsize=8)
+def _ranges(groups: int, splits: tuple[int, ...]) -> tuple[tuple[int, int], ...]:
+    return tuple((run[0], run[-1]) for run in ranges(groups, dict(enumerate(splits, groups))).values())
 
 
 def lane_number(node: int, worker: int) -> NodeNumber:

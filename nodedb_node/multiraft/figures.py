@@ -19,6 +19,7 @@ class Figures:
     def __init__(self, multi: MultiRaft, groups: Sequence[GroupId], service: Service) -> None:
         self._multi, self._groups, self._service = multi, groups, service
         self._newest = 0  # the group that was copied last
+        self._calls = 0
         self._lags: dict[GroupId, dict[NodeNumber, int]] = {}  # by then; of groups that were led here
 
     def copy(self, metrics: Any, stats: IoStats, closed_bytes: int, halted: Mapping[GroupId, str]) -> None:
@@ -38,9 +39,8 @@ class Figures:
             metrics.halts[number].held = 0
 
     def _copy_groups(self, rows: Any, halted: Mapping[GroupId, str]) -> None:
-        for _ in range(min(GROUPS, len(self._groups))):
-            self._newest = (self._newest + 1) % len(self._groups)
-            found = self._multi.status(self._groups[self._newest])
+        for group in self._next_groups():
+            found = self._multi.status(group)
             row = rows[found.group]
             row.role, row.reason = found.role, Reason.HALTED if found.group in halted else found.reason
             row.term, row.leader = self._service.leader_of(found.group)
@@ -48,6 +48,21 @@ class Figures:
             row.spare = 0 if found.spare is None else found.spare + 1
             row.held = 1
             self._lags[found.group] = found.lag
+
+    def _next_groups(self) -> list[GroupId]:
+        """Groups take turns. One without a replica here is copied when it may have changed, and otherwise rarely."""
+        service, count = self._service, len(self._groups)
+        self._calls += 1
+        absent = service.absent - {self._groups[self._calls % count]} if count else set()
+        found = []
+        for _ in range(count):
+            self._newest = (self._newest + 1) % count
+            if self._groups[self._newest] not in absent:
+                found.append(self._groups[self._newest])
+                if len(found) == GROUPS:
+                    break
+        changed, service.absent_changed = service.absent_changed & absent, set()
+        return [*found, *changed]
 
     def _copy_members(self, rows: Any) -> None:
         """Members of groups led here; an empty row ends them."""

@@ -431,7 +431,7 @@ class RaftLog:
 
     def led(self) -> tuple[tuple[GroupId, int], ...]:
         """(group, term) of those with other members that are led here."""
-        rafts = ((group, self._multi.glance(group)) for group in sorted(self._exchange.shared))
+        rafts = [(g, self._multi.glance(g)) for g in sorted(self._exchange.shared - self._exchange.service.absent)]
         return tuple((group, raft.term) for group, raft in rafts if raft.role is LEADER)
 
     def hear_led(self, member: NodeNumber, led: Sequence[tuple[GroupId, int]]) -> None:

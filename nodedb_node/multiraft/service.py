@@ -21,6 +21,8 @@ class Service:
 
     def __init__(self, multi: MultiRaft, serve: Serve) -> None:
         self.groups: set[GroupId] = set()
+        self.absent: set[GroupId] = set()  # of these, the ones without a replica here: most, in a large cluster
+        self.absent_changed: set[GroupId] = set()  # absent ones that were looked at since the owner emptied this
         self._multi, self._serve = multi, serve
         self._stale: set[GroupId] = set()  # what the engine knows of them may be out of date
         self._leaseless: set[GroupId] = set()  # led here, and clients wait for the lease
@@ -34,6 +36,7 @@ class Service:
     def drop(self, group: GroupId) -> None:
         """The replica here is gone; a next one begins anew."""
         self.groups.discard(group)
+        self.absent.discard(group)
         self._served.pop(group, None)
 
     # ---- what may change it ----
@@ -41,8 +44,10 @@ class Service:
     def take(self, turn: Turn) -> None:
         """Takes note of what the groups hand out, before it leaves."""
         for group, event in turn.events:
-            if type(event) is RoleChanged or type(event) is TransferEnded:
+            if type(event) is RoleChanged or type(event) is TransferEnded or group in self.absent:
                 self._stale.add(group)
+        if self.absent:
+            self._stale |= self.absent.intersection(row.group for row in turn.records)
         for messages in turn.free.values():
             self._stale |= {message.group for message in messages if type(message) is TimeoutNow}
 
@@ -53,7 +58,7 @@ class Service:
 
     def look(self) -> None:
         """All leases anew."""
-        self._stale |= self.groups
+        self._stale |= self.groups - self.absent
 
     def led_by(self, group: GroupId, term: int, member: NodeNumber) -> None:
         """A member says so of itself, perhaps of a group whose split is not known here yet."""
@@ -86,6 +91,11 @@ class Service:
         self._leaseless.clear()
         for group in stale & self.groups:
             raft = self._multi.glance(group)
+            if raft.members:
+                self.absent.discard(group)
+            else:
+                self.absent.add(group)
+                self.absent_changed.add(group)
             leads = raft.role is LEADER and raft.transfer_to == NOBODY  # later commands wait for the next leader
             row = (leads, raft.lease_until_us(now_us) if leads else 0, *self.leader_of(group))
             if leads and not row[1]:
