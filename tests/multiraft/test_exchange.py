@@ -117,7 +117,13 @@ def test_a_new_leader_s_lease_is_told_as_soon_as_there_is_one() -> None:
     """Clients wait for it: nothing else may happen in the group meanwhile."""
     lease = [0]
     raft = SimpleNamespace(
-        term=4, leader=NodeNumber(2), removed=False, role=LEADER, transfer_to=0, lease_until_us=lambda now_us: lease[0]
+        members={2: None},
+        term=4,
+        leader=NodeNumber(2),
+        removed=False,
+        role=LEADER,
+        transfer_to=0,
+        lease_until_us=lambda now_us: lease[0],
     )
     served: list[tuple[int, ...]] = []
     multi = SimpleNamespace(node=NodeNumber(2), names=Names(NodeNumber(1)), groups=tuple, glance=lambda _: raft)
