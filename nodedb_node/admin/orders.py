@@ -259,6 +259,7 @@ class Promoted(Struct, frozen=True):
     """It has every write of its source from before this time; 0 if it had not begun to follow."""
 
     moment_ms: int
+    undid_switch: bool = False
 
 
 class Switch(Struct, frozen=True, tag="switch to mirror"):

@@ -23,6 +23,7 @@ REQUEST_S = 1.0
 SILENT_S = 30.0  # for which the asked node may fail to answer during a wait
 CATCH_UP_S = 30.0
 HANDOVER_S = 60.0
+ANEW = "nodedb-node mirror follow with --discard makes it a mirror again"
 
 
 @click.group("mirror")
@@ -93,9 +94,11 @@ def promote(**where: str | None) -> int:
     """At the mirror, after a disaster: stop following, and take writes.
 
     This does not stop the old source. If it still runs, the two clusters diverge."""
-    moment_ms = Asked(**where).order(orders.Promote(), orders.Promoted).moment_ms
+    moment_ms, undid_switch = msgspec.structs.astuple(Asked(**where).order(orders.Promote(), orders.Promoted))
     reach = f", and has every write that the source acknowledged before {time_text(moment_ms)}" if moment_ms else ""
     click.echo(f"promoted: this cluster takes writes{reach}")
+    if undid_switch:
+        click.echo(f"the switch is undone, but the mirror may have taken over too: keep clients away from it; {ANEW}")
     return Exit.OK.value
 
 
@@ -123,16 +126,19 @@ def switch(name: str, **where: str | None) -> int:
 
 
 def _await_handover(asked: Asked) -> None:
-    end_s, now = time.monotonic() + HANDOVER_S, MirrorStatus()
+    end_s, now, is_noted = time.monotonic() + HANDOVER_S, MirrorStatus(), False
     while time.monotonic() < end_s:
         with suppress(StartError):  # the cluster goes on without this node
             now = _status(asked)
-            if now.role == "mirror" and not now.switching:
-                return
+        if now.role == "mirror" and not now.switching:
+            return
+        if now.role == "source" and is_noted:
+            raise StartError(Exit.UNAVAILABLE, "the switch was undone by a promotion: this cluster takes writes")
+        is_noted |= now.switching
         time.sleep(LOOK_S)
     line = f"this cluster is fenced, but the mirror has not confirmed that it took over ({printable(now.problem)})"
     advice = "the switch goes on when it is back; if it is lost, nodedb-node mirror promote reopens this cluster"
-    raise StartError(Exit.TEMPORARY, f"{line}: {advice}")
+    raise StartError(Exit.TEMPORARY, f"{line}: {advice}; if it was promoted, this cluster needs mirror follow")
 
 
 @command.command("remove")

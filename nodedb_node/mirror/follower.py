@@ -68,13 +68,9 @@ class Follower:
             problem=problem,
         )
 
-    async def run(self) -> bool:
-        """Returns True when the source has handed over to this mirror, and False if the cluster is not fenced. Raises
-        Refused."""
-        self._fence = Fence(self._node)
-        found = await self._fence.take()
-        if found is None:
-            return False
+    async def run(self, fence: Fence, found: Saved) -> None:
+        """Returns when the source has handed over to this mirror. found: what taking the fence gave. Raises Refused."""
+        self._fence = fence
         self._saved = found if found.epoch == self.upstream.epoch else Saved(self.upstream.epoch)
         await asyncio.to_thread(remove_copies, self._node.boot, self._saved.loads)
         peers = SourcePeers(self.upstream, lambda: self._addresses)
@@ -84,7 +80,6 @@ class Follower:
             except Diverged as error:
                 self._doing = "diverged"
                 raise Diverged(f"{error}: {ADVICE}") from error
-        return True
 
     # ---- requests and replies ----
 

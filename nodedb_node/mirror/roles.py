@@ -2,7 +2,8 @@
 
 Invariant: each change first notes its phase in the shared document, and every later step can be repeated. So the next
 leader completes what this one began. In a switch the source is fenced before the mirror opens, and the mirror opens
-only after it has applied the source's last write. World file: tasks and the clock.
+only after it has applied the source's last write. tests/mirror/test_switch.py checks this. World file: tasks and the
+clock.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from nodedb_node.mirror.merge import Bookmark, Cursor
 from nodedb_node.mirror.peers import OwnPeers, greet
 from nodedb_node.mirror.records import DATA_DOCUMENTS
 from nodedb_node.mirror.source import Source
-from nodedb_node.mirror.state import Access, Handover, MirrorStatus, Phase, State, Upstream
+from nodedb_node.mirror.state import Access, Handover, MirrorStatus, Phase, Upstream
 from nodedb_node.mirror.stream import Diverged, Stream
 from nodedb_node.native.store import FENCE_LOADING, FENCE_OPEN
 from nodedb_node.routing.partition import VSHARDS
@@ -49,7 +50,7 @@ class Roles:
         self._key: object = None  # of the upstream that the task works for
         self._failure: Refused | None = None  # of a step other than following
         self._pause_s = RETRY_S
-        self._promoting = asyncio.Lock()
+        self._fencing = asyncio.Lock()  # a promotion must not overtake the closing of the fence
         self._run = secrets.token_hex(8)
 
     def status(self) -> MirrorStatus:
@@ -68,7 +69,7 @@ class Roles:
         if self._task is not None and key != self._key:
             self._stop()
             remove_copies(self._node.boot)
-        if upstream and leads and not self._promoting.locked() and (self._task is None or self._task.done()):
+        if upstream and leads and not self._fencing.locked() and (self._task is None or self._task.done()):
             self._task, self._key = asyncio.create_task(self._work()), key
 
     def _stop(self) -> None:
@@ -102,18 +103,34 @@ class Roles:
     async def _step(self, upstream: Upstream) -> None:
         match upstream.phase:
             case Phase.CLOSING:
-                await Fence(self._node).close(NOBODY)
+                await self._close(upstream, NOBODY)
                 await self._node.change(lambda state: transitions.following(state, upstream, upstream.history))
             case Phase.SWITCHING:
                 await self._hand_over(upstream)
             case Phase.PROMOTING:
-                await self._open(upstream)
+                await self._open(upstream, (await self._take(upstream))[0])
             case Phase.FOLLOWING:
                 if self._follower is None:
                     self._follower = Follower(self._node, upstream, self._report)
-                if not await self._follower.run():
+                follower, (fence, saved) = self._follower, await self._take(upstream)
+                if saved is None:
                     raise Refused("this cluster takes writes: run nodedb-node mirror promote, or mirror follow again")
+                await follower.run(fence, saved)
                 await self._take_over(upstream)
+
+    async def _close(self, upstream: Upstream, successor: int) -> None:
+        async with self._fencing:
+            if await (fence := Fence(self._node)).state() == FENCE_OPEN:
+                transitions.check_unchanged(await self._node.change(), upstream)
+                await fence.close(successor)
+
+    async def _take(self, upstream: Upstream) -> tuple[Fence, Saved | None]:
+        """A node that was paused may work for a phase that is over. Either it learns that here, or the next phase takes
+        the fence after it."""
+        fence = Fence(self._node)
+        saved = await fence.take()
+        transitions.check_unchanged(await self._node.change(), upstream)
+        return fence, saved
 
     def _report(self, status: MirrorStatus) -> wire.Report:
         node, upstream, identity = self._node, self._node.state.upstream, self._node.state.identity
@@ -125,7 +142,7 @@ class Roles:
     # ---- promotion ----
 
     async def promote(self) -> orders.Promoted:
-        async with self._promoting:
+        async with self._fencing:
             upstream = (await self._node.change()).upstream
             fence, known_ms = Fence(self._node), self.status().moment_ms
             if upstream is None and await fence.state() == FENCE_OPEN:
@@ -135,14 +152,17 @@ class Roles:
             is_ready = saved.mark is not None and saved.mark.ready and upstream and saved.epoch == upstream.epoch
             if await fence.state() == FENCE_LOADING and not is_ready:
                 raise Refused("the mirror has no complete copy yet, so its rows are of no use: see mirror status")
-            await self._node.change(lambda state: transitions.promoting(state, secrets.token_hex(8), None))
+            if upstream and is_ready and saved.mark and saved.mark.ended_for == upstream.access.id:
+                await self._take_over(upstream)  # it has the last write of a switch, so the old source can follow
+            else:
+                await self._node.change(lambda state: transitions.promoting(state, upstream, secrets.token_hex(8)))
             await self._open(upstream, fence)
-        return orders.Promoted(max(known_ms, saved.moment_ms) if is_ready else 0)
+        undid_switch = upstream is not None and upstream.phase is Phase.SWITCHING
+        return orders.Promoted(max(known_ms, saved.moment_ms) if is_ready else 0, undid_switch)
 
-    async def _open(self, upstream: Upstream | None, taken: Fence | None = None) -> None:
-        fence = taken or Fence(self._node)
-        if (taken is not None or await fence.take() is not None) and await fence.state() != FENCE_OPEN:
-            await fence.set(b"open")
+    async def _open(self, upstream: Upstream | None, taken: Fence) -> None:
+        if await taken.state() != FENCE_OPEN:
+            await taken.set(b"open")
         await self._node.change(lambda state: transitions.promoted(state, upstream))
         log.info("this cluster is a source now, and takes writes")
 
@@ -176,9 +196,7 @@ class Roles:
 
     async def _hand_over(self, upstream: Upstream) -> None:
         """The old source fences itself, and follows as soon as the mirror says from where."""
-        fence = Fence(self._node)
-        if await fence.state() == FENCE_OPEN:
-            await fence.close(upstream.access.id)
+        await self._close(upstream, upstream.access.id)
         while (welcome := await greet(upstream, self._node.owner)).is_mirror:
             self._failure = None
             await asyncio.sleep(GREET_S)
@@ -187,7 +205,7 @@ class Roles:
             raise Diverged(f"the mirror was promoted without the last writes: {ADVICE}")
         groups = {group: Cursor(*at) for group, at in handover.groups.items()}
         mark = Bookmark(groups, versions=handover.versions, ready=True, fenced=set(range(VSHARDS)))
-        await fence.take()
+        fence, _ = await self._take(upstream)
         await fence.apply([], Saved(upstream.epoch, mark, wall_ms(), wall_ms()))
         await self._node.change(lambda state: transitions.following(state, upstream, welcome.history))
         log.info("this cluster has handed over, and is a mirror now")
@@ -198,13 +216,8 @@ class Roles:
             closed = await stream.closed()
         groups = {group: (at.first, at.stop, at.index) for group, at in closed.items()}
         versions = {number: (await self._node.document(number))[0] for number in DATA_DOCUMENTS}
-        handover = Handover(upstream.history, groups, versions)
-
-        def decide(state: State) -> State:
-            transitions.check_unchanged(state, upstream)
-            return transitions.promoting(state, secrets.token_hex(8), handover, self._node.owner)
-
-        await self._node.change(decide)
+        handover, history = Handover(upstream.history, groups, versions), secrets.token_hex(8)
+        await self._node.change(lambda now: transitions.promoting(now, upstream, history, handover, self._node.owner))
 
     # ---- other orders ----
 

@@ -147,7 +147,7 @@ class MirrorStatus(Struct, frozen=True, kw_only=True):
     lag_ms: int | None = None
     moment_ms: int = 0
     copied_vshards: int = 0
-    switching: bool = False  # it was the source, and waits for its mirror to take over
+    switching: bool = False  # its role is being changed
     problem: str = ""
     mirrors: tuple[MirrorRow, ...] = ()
 
@@ -185,7 +185,7 @@ def _aged_mirror(state: State, owner: str, told: MirrorStatus, age_s: float) -> 
         return replace(source_status(rows), problem=problem if rows else "")
     if told.role != "mirror" or problem:
         told = replace(told, role="mirror", state="disconnected", mirrors=(), problem=problem or "it is starting")
-    return replace(told, lag_ms=lag(told.lag_ms), switching=state.upstream.phase is Phase.SWITCHING)
+    return replace(told, lag_ms=lag(told.lag_ms), switching=state.upstream.phase is not Phase.FOLLOWING)
 
 
 def _aged_archive(archive: Archive | None, told: ArchiveStatus, age_s: float, now_ms: int) -> ArchiveStatus:

@@ -70,9 +70,10 @@ def chosen(state: State, owner: str, name: str) -> Mirror:
 # ---- roles ----
 
 
-def check_unchanged(state: State, upstream: Upstream) -> None:
-    if state.upstream is None or (state.upstream.epoch, state.upstream.phase) != (upstream.epoch, upstream.phase):
-        raise Refused("the cluster's role was changed meanwhile")
+def check_unchanged(state: State, upstream: Upstream | None) -> None:
+    now, before = (one and (one.epoch, one.phase) for one in (state.upstream, upstream))
+    if now != before:
+        raise Refused("the cluster's role was changed meanwhile: see nodedb-node mirror status")
 
 
 def welcomed(upstream: Upstream, welcome: Welcome, owner: str, level: int) -> Upstream:
@@ -110,11 +111,14 @@ def following(state: State, upstream: Upstream, history: str) -> State:
     return replace(state, upstream=replace(upstream, phase=Phase.FOLLOWING, history=history), mirrors=(), handover=None)
 
 
-def promoting(state: State, history: str, handover: Handover | None, owner: str = "") -> State:
+def promoting(
+    state: State, seen: Upstream | None, history: str, handover: Handover | None = None, owner: str = ""
+) -> State:
     """With a handover, the old source becomes a mirror. A promotion that has begun stays as it is."""
     upstream = state.upstream
     if upstream is not None and upstream.phase is Phase.PROMOTING:
         return state
+    check_unchanged(state, seen)
     if upstream is None:
         return replace(state, history=history)
     mirrors = state.mirrors
