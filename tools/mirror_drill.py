@@ -1,7 +1,8 @@
 """`tools/drill mirror`: breaks a source and its mirror in turn while clients move money, and swaps their roles.
 
 Checked are: the accounts have the same sum whenever either cluster is read, no acknowledged transfer is lost, both
-clusters have the same hash of all keys before each switch and at the end, and the replicas within each cluster agree.
+clusters have the same hash of all keys after each switch, and the replicas within each cluster agree at the end. The
+load is light, because both clusters share one machine.
 """
 
 from __future__ import annotations
@@ -15,50 +16,55 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from tools.cluster import Failed, Local, run_verb
+from tools.cluster import Failed, Local, run_verb, wait_for
 
 ACCOUNTS = [f"account:{number}" for number in range(40)]
 RECEIPTS = 8  # sets with the names of all transfers
 SCRIPT = "redis.call('decrby', KEYS[1], 7); redis.call('incrby', KEYS[2], 7); redis.call('sadd', KEYS[3], ARGV[1])"
 FAULTS_PER_SWITCH = 5
-WRITERS = 4
+WRITERS = 3
 WAIT_S = 180
-PAUSE_S = 0.01
+PAUSE_S = 0.08  # of a client, on average
+PER_CONNECTION = 30
 Fault = Callable[[Local], str]
+Work = Callable[[redis.Redis, random.Random], None]
 
 
 def client_of(cluster: Local, rng: random.Random) -> redis.Redis:
     return redis.Redis(port=cluster.port(rng.choice(cluster.numbers)), retry=Retry(NoBackoff(), 0), socket_timeout=30)
 
 
-def hash_of_keys(client: redis.Redis) -> str:
+def contents(client: redis.Redis) -> dict[bytes, tuple[bytes, int]]:
     """The state hashes of two clusters differ, because they also cover locks and shared documents."""
-    digest = hashlib.sha256()
-    for key in sorted(set(client.scan_iter(count=1000))):
-        digest.update(repr((key, client.dump(key), client.pexpiretime(key))).encode())
-    return digest.hexdigest()
+    keys, pipe = sorted(set(client.scan_iter(count=1000))), client.pipeline(transaction=False)
+    for key in keys:
+        pipe.dump(key).pexpiretime(key)
+    found = pipe.execute()
+    return dict(zip(keys, zip(found[::2], found[1::2], strict=True), strict=True))
 
 
 class Bank:
-    """Writers try both clusters, as clients do during a switch. Readers check both."""
+    """A writer turns to the other cluster when it fails, as clients do after a switch. Each cluster has a reader."""
 
-    def __init__(self, clusters: Sequence[Local], seed: int) -> None:
-        self._clusters, self._seed = clusters, seed
+    def __init__(self, source: Local, mirror: Local, seed: int) -> None:
+        self.source, self.mirror, self._seed = source, mirror, seed
         self.acknowledged: list[str] = []
         self.wrong: list[str] = []
-        self.reads = 0
+        self.reads = self.mirror_reads = 0
         self._names = itertools.count()
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
-        stop, works = threading.Event(), [self._write] * WRITERS + [self._read] * 2
-        threads = [threading.Thread(target=self._work, args=(work, stop)) for work in works]
+        stop, both = threading.Event(), [self.source, self.mirror]
+        works = [(self._write, both)] * WRITERS + [(partial(self._read, cluster), [cluster]) for cluster in both]
+        threads = [threading.Thread(target=self._work, args=(*work, stop)) for work in works]
         for thread in threads:
             thread.start()
         try:
@@ -68,14 +74,18 @@ class Bank:
             for thread in threads:
                 thread.join()
 
-    def _work(self, work: Callable[[redis.Redis, random.Random], None], stop: threading.Event) -> None:
-        rng = random.Random(f"{self._seed} {next(self._names)}")
+    def _work(self, work: Work, clusters: Sequence[Local], stop: threading.Event) -> None:
+        rng, turns = random.Random(f"{self._seed} {next(self._names)}"), itertools.cycle(clusters)
+        cluster = next(turns)
         while not stop.wait(PAUSE_S):
-            with contextlib.suppress(redis.RedisError), client_of(rng.choice(self._clusters), rng) as client:
-                for _ in range(20):
-                    work(client, rng)
-                    if stop.wait(PAUSE_S):
-                        break
+            try:
+                with client_of(cluster, rng) as client:
+                    for _ in range(PER_CONNECTION):
+                        work(client, rng)
+                        if stop.wait(rng.uniform(0, 2 * PAUSE_S)):
+                            break
+            except redis.RedisError:
+                cluster = next(turns)
 
     def _write(self, client: redis.Redis, rng: random.Random) -> None:
         (one, other), name = rng.sample(ACCOUNTS, 2), str(next(self._names))
@@ -88,10 +98,11 @@ class Bank:
         client.xadd(f"events:{one}", {"name": name}, maxlen=50)
         client.set(f"padding:{one}", rng.randbytes(rng.choice((10, 20_000))), px=rng.choice((100, 10**9)))
 
-    def _read(self, client: redis.Redis, _: random.Random) -> None:
+    def _read(self, cluster: Local, client: redis.Redis, _: random.Random) -> None:
         if total := sum(int(value or 0) for value in client.mget(ACCOUNTS)):
             self.wrong.append(f"the accounts sum to {total} at {client}")
         self.reads += 1
+        self.mirror_reads += cluster is self.mirror
 
 
 def kill_mirror_process(cluster: Local) -> str:
@@ -122,39 +133,52 @@ def switch(source: Local) -> None:
                 raise
 
 
-def compare(source: Local, mirror: Local, bank: Bank, rng: random.Random) -> None:
-    """While no client writes. Keys may still expire, so a difference has to last."""
+def await_transfers(bank: Bank) -> None:
+    enough = len(bank.acknowledged) + 2 * WRITERS
+    wait_for(lambda: len(bank.acknowledged) > enough, lambda: "no cluster takes writes", time.monotonic() + WAIT_S)
+
+
+def compare(bank: Bank, rng: random.Random) -> str:
+    """Returns the hash of both clusters' keys, while no client writes. Keys may expire, so a difference has to last."""
     for _ in range(5):
-        run_verb("mirror", "wait", "--timeout", str(WAIT_S), *at(mirror))
-        with contextlib.suppress(redis.RedisError), client_of(source, rng) as one, client_of(mirror, rng) as other:
-            found = {name.decode() for number in range(RECEIPTS) for name in other.smembers(f"receipts:{number}")}
-            if lost := set(bank.acknowledged) - found:
-                raise Failed(f"the mirror lacks {len(lost)} acknowledged transfers, such as {min(lost)}")
-            if hash_of_keys(one) == hash_of_keys(other):
-                return
-    raise Failed("the source and the mirror have different keys")
+        run_verb("mirror", "wait", "--timeout", str(WAIT_S), *at(bank.mirror))
+        try:
+            with client_of(bank.source, rng) as one, client_of(bank.mirror, rng) as other:
+                found = {name.decode() for number in range(RECEIPTS) for name in other.smembers(f"receipts:{number}")}
+                ours, theirs = contents(one), contents(other)
+        except redis.RedisError as error:
+            why = f"the keys cannot be read: {error}"
+            continue
+        if lost := set(bank.acknowledged) - found:
+            raise Failed(f"the mirror lacks {len(lost)} acknowledged transfers, such as {min(lost)}")
+        if ours == theirs:
+            return hashlib.sha256(repr(ours).encode()).hexdigest()
+        why = f"the source and the mirror differ in {sorted({key for key, _ in ours.items() ^ theirs.items()})[:10]}"
+    raise Failed(why)
 
 
 def drill(source: Local, mirror: Local, faults: Sequence[Fault], over: Callable[[int], bool], seed: int) -> list[str]:
     """The source serves already. Each fault returns when its cluster is whole again. over: gets the faults so far."""
-    rng, bank = random.Random(seed), Bank([source, mirror], seed)
+    rng, bank, began_s = random.Random(seed), Bank(source, mirror, seed), time.monotonic()
     done = switches = 0
     Path(mirror.directory).mkdir()
     while not (over(done) or bank.wrong):
         with bank.running():
-            if not mirror.pid(1):
+            if not switches:
                 mirror.up(*run_verb("mirror", "token", *at(source)).split()[2:])
             for _ in range(FAULTS_PER_SWITCH):
-                side, cluster = rng.choice([("source", source), ("mirror", mirror)])
-                print(f"{done + 1}: {side}: {rng.choice(faults)(cluster)}", flush=True)
+                side = rng.choice(("source", "mirror"))
+                what = rng.choice(faults)(getattr(bank, side))
+                print(f"{done + 1:4}  {time.monotonic() - began_s:5.0f} s  {side}: {what}", flush=True)
                 if over(done := done + 1):
                     break
-            run_verb("mirror", "wait", "--timeout", str(WAIT_S), *at(mirror))
-            switch(source)
-            source, mirror, switches = mirror, source, switches + 1
-            time.sleep(1.0)
-        compare(source, mirror, bank, rng)
+            run_verb("mirror", "wait", "--timeout", str(WAIT_S), *at(bank.mirror))
+            switch(bank.source)
+            bank.source, bank.mirror, switches = bank.mirror, bank.source, switches + 1
+            await_transfers(bank)
+        print(f"both have the hash {compare(bank, rng)[:16]} after {len(bank.acknowledged)} transfers", flush=True)
     for cluster in (source, mirror) if source.nodes > 1 else ():
         run_verb("hash", "compare", *at(cluster))
-    print(f"{done} faults, {switches} switches, {len(bank.acknowledged)} transfers, {bank.reads} sums read")
+    sums = f"{bank.reads} sums read, {bank.mirror_reads} of them at the mirror"
+    print(f"{done} faults, {switches} switches, {len(bank.acknowledged)} transfers, {sums}")
     return bank.wrong[:5]

@@ -23,6 +23,7 @@ from tools.bench import graph as graph_run
 from tools.bench import groups as groups_run
 from tools.bench import lanes as lane_run
 from tools.bench import memory as memory_run
+from tools.bench import mirror as mirror_run
 from tools.bench import profile as profile_run
 from tools.bench import ratios as ratio_run
 from tools.bench import report, resp
@@ -291,6 +292,19 @@ def catchup(directory: Path, json_path: Path | None, mib: int) -> None:
     with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
         found = catchup_run.measure(Path(base) / "nodes", mib)
     finish(report.machine_facts() | {"MB/s": round(found.rate)}, found, json_path)
+
+
+@main.command()
+@directory_option
+@json_option
+@click.option("--rate", default=10_000, show_default=True, type=click.IntRange(1), help="SETs per second.")
+@click.option("--rounds", default=7, show_default=True, type=click.IntRange(1))
+@click.option("--seconds", default=4.0, show_default=True, type=click.FloatRange(0.1), help="Of each source's load.")
+@click.option("--switches", default=6, show_default=True, type=click.IntRange(0))
+def mirror(directory: Path, json_path: Path | None, rate: int, rounds: int, seconds: float, switches: int) -> None:
+    """The CPU that a mirror costs its source's worker, its lag, and the pause of writes in a switch."""
+    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
+        finish(report.machine_facts(), mirror_run.measure(Path(base), rate, rounds, seconds, switches), json_path)
 
 
 @main.command()
