@@ -486,7 +486,12 @@ def drill_mirror(source: Local, options: argparse.Namespace, seed: int) -> list[
     def fault(how: Callable[[Drill], str]) -> mirror_drill.Fault:
         def run(cluster: Local) -> str:
             one = Drill(cluster, rng.getrandbits(32))
-            what = how(one)
+            try:
+                what = how(one)
+            except StartError as error:  # on a busy machine, control may answer late
+                print(f"the fault is repeated: {error}", flush=True)
+                one.whole()
+                what = how(one)
             one.whole()
             return what
 
