@@ -152,19 +152,19 @@ def remove(name: str, **where: str | None) -> int:
 
 
 @command.command("follow")
-@click.argument("address", metavar="HOST:PORT")
+@click.argument("source", metavar="HOST:PORT")
 @click.option("--token", "written", required=True, metavar="TOKEN", help="From nodedb-node mirror token at the source.")
 @click.option("--discard", is_flag=True, help="Replace all data of this cluster by the source's.")
 @asks_a_node
-def follow(address: str, written: str, discard: bool, **where: str | None) -> int:
+def follow(source: str, written: str, discard: bool, **where: str | None) -> int:
     """Make this cluster a mirror of another one.
 
     It refuses writes at once, and serves its old data until it has fetched a complete copy. A mirror that only needs
     another address or token of the same source keeps its data, and needs no --discard."""
     try:
-        host, port = host_and_port(address)
+        host, port = host_and_port(source)
     except ValueError as error:
-        raise StartError(Exit.USAGE, f"{address}: expected HOST:PORT, as nodedb-node mirror token prints it") from error
+        raise StartError(Exit.USAGE, f"{source}: expected HOST:PORT, as nodedb-node mirror token prints it") from error
     Asked(**where).order(orders.FollowSource(host, port, written, discard), orders.Done)
-    click.echo(f"this cluster is a mirror of {address}; next: nodedb-node mirror wait")
+    click.echo(f"this cluster is a mirror of {source}; next: nodedb-node mirror wait")
     return Exit.OK.value

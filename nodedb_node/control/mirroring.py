@@ -37,6 +37,7 @@ from nodedb_node.supervisor.run import spawn
 T = TypeVar("T")
 LOOK_S = 1.0
 STATUS_S = 3.0
+ROLE_S = 20.0  # for which a status waits for worker 0 to start
 IDLE_S = 5.0  # after the last order, until a process that has no other use ends
 
 
@@ -53,7 +54,7 @@ class Mirroring:
         self._keeps: bool | None = None
         self._state = State()
         self._status, self._status_s = Status(), time.monotonic()
-        self._changed = asyncio.Event()
+        self._changed, self._told = asyncio.Event(), asyncio.Event()
         self._kept_bytes = 0
         users.documents.watch(documents.MIRRORS, self._on_document)
         self._on_document()
@@ -66,6 +67,8 @@ class Mirroring:
                 retention.begin(self._logs)
         self._users.are_mirrored = self._state.upstream is not None
         self._changed.set()
+        if self._users.documents.known(documents.MIRRORS):
+            self._told.set()
 
     @property
     def _is_needed(self) -> bool:
@@ -178,9 +181,17 @@ class Mirroring:
                     self._status = await self._link.call(orders.AskStatus(), Status)
                     self._status_s = time.monotonic()
 
+    async def _know_role(self) -> None:
+        try:
+            async with asyncio.timeout(ROLE_S):
+                await self._told.wait()
+        except TimeoutError:
+            raise Refused("this node has not read the cluster's role yet: try again when it has started") from None
+
     async def carry_out(self, order: orders.MirrorOrder) -> Struct:
         """Raises Refused."""
         if isinstance(order, orders.AskStatus):
+            await self._know_role()
             await self._ask_status()
             return self.status
         self._orders += 1

@@ -42,7 +42,7 @@ class Follower:
         self._node, self.upstream, self._report = node, upstream, report
         self._stream: Stream | None = None
         self._answered_s = time.monotonic()
-        self._doing = "following"
+        self._doing, self._has_diverged = "following", False
         self._saved, self._saved_s = Saved(), 0.0
         self._copying: Bookmark | None = None
         self._users: dict[bytes, bytes] | None = None  # of the source, while they are not the mirror's yet
@@ -52,7 +52,7 @@ class Follower:
         self.failure = ""  # of the last run, until a round succeeds
 
     def status(self) -> MirrorStatus:
-        stream, state, now_s = self._stream, self._doing, time.monotonic()
+        stream, state, now_s = self._stream, "diverged" if self._has_diverged else self._doing, time.monotonic()
         problem = self.failure or (stream.problem if stream else "")
         lag_ms = max(0, wall_ms() - self._saved.synced_ms) if self._saved.synced_ms else None
         lag_ms = int((now_s - self.synced_s) * 1000) if self.synced_s else lag_ms
@@ -78,7 +78,7 @@ class Follower:
             try:
                 await self._follow(self._stream)
             except Diverged as error:
-                self._doing = "diverged"
+                self._has_diverged = True
                 raise Diverged(f"{error}: {ADVICE}") from error
 
     # ---- requests and replies ----
@@ -91,8 +91,7 @@ class Follower:
             raise Refused(
                 "the source uses a newer version: upgrade the mirror, and run nodedb-node upgrade finish there"
             )
-        self._answered_s = time.monotonic()
-        self._doing = "following" if self._doing == "diverged" else self._doing
+        self._answered_s, self._has_diverged = time.monotonic(), False
         if reply.users is not None:
             self._users, self._users_digest = reply.users, reply.users_digest
         if reply.addresses:  # only the leader of group 0 is sure to know which nodes have left

@@ -42,9 +42,11 @@ def without_gone(state: State, nodes: Collection[str], secret: bytes) -> State:
 
 
 def bound(state: State, number: int, owner: str) -> State:
-    """A token belongs to the first mirror that fetches with it."""
-    mirrors = (replace(one, owner=one.owner or owner) if one.id == number else one for one in state.mirrors)
-    return replace(state, mirrors=tuple(mirrors))
+    """A token belongs to the first mirror that fetches with it, and replaces that mirror's earlier one."""
+    if not any(one.id == number and not one.owner for one in state.mirrors):
+        return state
+    kept = (one for one in state.mirrors if one.owner != owner)
+    return replace(state, mirrors=tuple(replace(one, owner=owner) if one.id == number else one for one in kept))
 
 
 def without_mirror(state: State, name: str) -> State:

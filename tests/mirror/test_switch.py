@@ -7,8 +7,8 @@ from contextlib import suppress
 import pytest
 
 from nodedb_node.membership.rules import Refused
-from nodedb_node.mirror import roles
-from nodedb_node.mirror.state import Phase
+from nodedb_node.mirror import roles, transitions
+from nodedb_node.mirror.state import Mirror, Phase, State
 from nodedb_node.native.store import FENCE_OPEN
 from tests.mirror.switching import Process, install, source_and_mirror
 from tests.seeds import run_seed
@@ -139,3 +139,9 @@ def test_a_switch_ends_with_one_source_and_every_write(fault, side, monkeypatch)
         if asyncio.run(history(ticks)):
             break
     assert seen == (SOURCE_STEPS if side == "source" else MIRROR_STEPS) and not errors
+
+
+def test_a_mirror_that_follows_with_a_new_token_is_the_only_one_to_switch_to():
+    state = State(mirrors=(Mirror(1, b"", "a", owner="b"), Mirror(2, b"", "a"), Mirror(3, b"", "a")))
+    state = transitions.bound(transitions.bound(state, 2, "b"), 2, "c")
+    assert [one.id for one in state.mirrors] == [2, 3] and transitions.chosen(state, "a", "").owner == "b"

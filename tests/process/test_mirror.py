@@ -8,6 +8,10 @@ from contextlib import suppress
 import pytest
 import redis
 
+from nodedb_node.admin.orders import AskStatus
+from nodedb_node.cli.ask import Asked
+from nodedb_node.errors import StartError
+from nodedb_node.mirror.state import Status
 from tests.process.node import Node, wait_for
 from tests.process.test_archive import LIBRARY, balance, contents, some_more, transfers, verb, write_some
 from tests.process.test_three_nodes import three_nodes
@@ -23,6 +27,11 @@ def at(node):
 
 def status(node):
     return json.loads(verb("mirror", "status", "--json", *at(node)))
+
+
+def role(node):
+    with suppress(StartError):
+        return Asked(data_dir=str(node.data_dir)).order(AskStatus(), Status).mirror.role
 
 
 def new_node(directory, settings=None, workers=1):
@@ -101,7 +110,9 @@ def test_a_mirror_follows_switches_twice_and_is_promoted(tmp_path):
 
         source.kill_all()
         mirror.kill_all()
-        mirror.start("--mirror", address, "--token", token)
+        mirror.start("--mirror", address, "--token", token, wait=False)
+        assert wait_for(lambda: role(mirror), "the first status") == "mirror"
+        mirror.wait_ready()
         wait_for(lambda: status(mirror)["state"] == "disconnected", "the mirror to miss its source")
         assert "acknowledged before" in verb("mirror", "promote", *at(mirror))
         assert other.set("after", 1) and status(mirror)["role"] == "source"
@@ -109,7 +120,8 @@ def test_a_mirror_follows_switches_twice_and_is_promoted(tmp_path):
         assert source.start().client().set("diverged", 1)
         line = verb("mirror", "token", *at(mirror)).split()[3:]
         assert "--discard" in verb("mirror", "follow", *line, *at(source), fails=True)
-        verb("mirror", "follow", *line, "--discard", *at(source))
+        by_http = "--http", f"127.0.0.1:{source.http_port}", "--token-file", source.data_dir / "admin.token"
+        assert "Warning" not in verb("mirror", "follow", *line, "--discard", *by_http)
         assert is_equal(mirror, source)
         verb("mirror", "remove", status(mirror)["mirrors"][0]["name"], *at(mirror))
         wait_for(lambda: "was removed" in status(source)["problem"], "the mirror to be refused")

@@ -1,0 +1,18 @@
+"""What holds for every verb."""
+
+import click
+
+from nodedb_node.cli.main import cli
+
+
+def with_subcommands(command):
+    yield command
+    context = click.Context(command)
+    for name in command.list_commands(context) if isinstance(command, click.Group) else ():
+        yield from with_subcommands(command.get_command(context, name))
+
+
+def test_no_parameter_of_a_verb_overwrites_another():
+    for command in with_subcommands(cli):
+        names = [parameter.name for parameter in command.params]
+        assert len(names) == len(set(names)), f"{command.name}: {names}"
