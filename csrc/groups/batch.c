@@ -217,7 +217,8 @@ void submit_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_
     *o = (op){.to = *to, .read = false, .vshard = (uint16_t)vshard, .row = row};
     o->offset = log_put(&b->entry, row->id, written_to(row, vshard), argv, argc, size);
     b->commands++;
-    b->needs_space |= (row->flags & ND_CMD_DENYOOM) != 0;
+    /* A slice cannot be given up, so its claim stands for it. */
+    b->needs_space |= row->flags & ND_CMD_DENYOOM || (row == e->locks->claim_row && argv[2].len);
     raise_level(e, b, row, argv, argc);
     uint64_t grows = row->flags & (ND_CMD_GROWS | ND_CMD_ONCE) ? row_growth(e, row, vshard, argv, argc) : 0;
     b->grows += grows;

@@ -118,20 +118,23 @@ def switch(name: str, **where: str | None) -> int:
             progress.tell(f"waiting for mirror {found.name} to catch up")
             time.sleep(4 * LOOK_S)
         progress.tell(f"handing over to mirror {found.name}")
-        _await_handover(asked)
+        problem = _await_handover(asked)
     finally:
         progress.end()
     click.echo(f"switched: {found.name} takes writes, and this cluster is its mirror")
+    if problem:
+        click.echo(f"this cluster cannot follow yet: {printable(problem)}")
     return Exit.OK.value
 
 
-def _await_handover(asked: Asked) -> None:
+def _await_handover(asked: Asked) -> str:
+    """Returns why this cluster cannot follow, if it cannot."""
     end_s, now, is_noted = time.monotonic() + HANDOVER_S, MirrorStatus(), False
     while time.monotonic() < end_s:
         with suppress(StartError):  # the cluster goes on without this node
             now = _status(asked)
-        if now.role == "mirror" and not now.switching:
-            return
+        if now.role == "mirror" and (now.handed_over or not now.switching):
+            return now.problem if now.handed_over else ""
         if now.role == "source" and is_noted:
             raise StartError(Exit.UNAVAILABLE, "the switch was undone by a promotion: this cluster takes writes")
         is_noted |= now.switching

@@ -40,6 +40,10 @@ NOBODY = 1  # in place of a mirror's id: no mirror takes over
 NOT_A_MIRROR = "this cluster is not a mirror"
 
 
+class Stuck(Refused):
+    """The mirror has taken over, but the old source cannot follow it yet."""
+
+
 class Roles:
     """The role, as one mirror process sees to it."""
 
@@ -60,7 +64,8 @@ class Roles:
         if upstream.phase is Phase.FOLLOWING and self._follower is not None:
             return self._follower.status()
         waiting = "diverged" if isinstance(self._failure, Diverged) else "disconnected"
-        return MirrorStatus(role="mirror", state=waiting, problem=str(self._failure or f"it is {upstream.phase}"))
+        problem = str(self._failure or f"it is {upstream.phase}")
+        return MirrorStatus(role="mirror", state=waiting, problem=problem, handed_over=isinstance(self._failure, Stuck))
 
     def look(self, leads: bool, may_go_on: bool) -> None:
         """leads: the task may begin here. may_go_on: one that runs need not end yet."""
@@ -205,8 +210,11 @@ class Roles:
             raise Diverged(f"the mirror was promoted without the last writes: {ADVICE}")
         groups = {group: Cursor(*at) for group, at in handover.groups.items()}
         mark = Bookmark(groups, versions=handover.versions, ready=True, fenced=set(range(VSHARDS)))
-        fence, _ = await self._take(upstream)
-        await fence.apply([], Saved(upstream.epoch, mark, wall_ms(), wall_ms()))
+        try:
+            fence, _ = await self._take(upstream)
+            await fence.apply([], Saved(upstream.epoch, mark, wall_ms(), wall_ms()))
+        except Refused as error:
+            raise Stuck(str(error)) from error
         await self._node.change(lambda state: transitions.following(state, upstream, welcome.history))
         log.info("this cluster has handed over, and is a mirror now")
 

@@ -148,6 +148,7 @@ class MirrorStatus(Struct, frozen=True, kw_only=True):
     moment_ms: int = 0
     copied_vshards: int = 0
     switching: bool = False  # its role is being changed
+    handed_over: bool = False  # its mirror has taken over, but it cannot follow yet
     problem: str = ""
     mirrors: tuple[MirrorRow, ...] = ()
 

@@ -188,3 +188,18 @@ def test_a_node_mirrors_a_cluster_that_splits_and_loses_a_node(tmp_path):
                 reader.join()
         verb("mirror", "wait", "--timeout", 120, "--data-dir", cluster.data_dir(3))
         assert sums == {0} and contents(redis.Redis(port=cluster.port(3))) == contents(mirror.client())
+
+
+# Proves: S6
+def test_a_cluster_below_its_disk_floor_does_not_follow_and_can_still_change_its_role(tmp_path):
+    with new_node(tmp_path / "a") as source, new_node(tmp_path / "b", workers=2) as mirror:
+        one = source.start().client()
+        one.set("before", 1)
+        founded(mirror, *verb("mirror", "token", *at(source)).split()[2:])
+        verb("mirror", "wait", "--timeout", 120, *at(mirror))
+        source.stop()
+        source.settings["wal.floor_bytes"] = 1 << 40
+        assert "NOSPACE" in verb("mirror", "switch", *at(source.start()))
+        assert mirror.client().set("after", 1)
+        verb("mirror", "promote", *at(source))
+        assert not one.exists("after") and one.delete("before") == 1
