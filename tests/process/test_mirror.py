@@ -62,12 +62,14 @@ def refuses_writes(client):
         ("EVAL", script, 2, "a", "b"),
         ("EVAL", script, 2, "{a}1", "{a}2"),
         ("FLUSHALL",),
-        ("GRAPH.QUERY", "town", "CREATE (:Person)"),
         ("FUNCTION", "FLUSH"),
         ("FT.DROPINDEX", "names"),
         ("ACL", "SETUSER", "other"),
     ):
         with pytest.raises(redis.ResponseError, match="read only replica"):
+            client.execute_command(*command)
+    for command in (("GRAPH.QUERY", "town", "CREATE (:Person)"), ("GRAPH.DELETE", "town")):
+        with pytest.raises(redis.ReadOnlyError):
             client.execute_command(*command)
 
 

@@ -19,7 +19,7 @@ from workers.graph.storage.values import Record
 ROWS_AT_ONCE = 1024
 CODES = frozenset(
     ("ERR", "TRYAGAIN", "UNKNOWN", "WRONGTYPE", "OOM", "NOSPACE", "CLUSTERDOWN", "OVERLOAD", "DEADLINE", "NOPERM")
-)
+) | {"READONLY", "LOADING"}  # at a mirror
 ERROR_CHARACTERS_MAX = 2000
 STATISTICS = [name.replace("_", " ").capitalize() for name in Statistics.__struct_fields__]
 TOO_LONG = "ERR the result exceeds output_bytes_max: return fewer rows or properties"
