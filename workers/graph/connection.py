@@ -88,7 +88,7 @@ class Connection:
             return Outcome.COMMITTED
         if str(error).startswith("UNKNOWN"):
             return Outcome.UNKNOWN
-        if type(replies[-1]) is list:
+        if type(replies[-1]) is list and not str(error).startswith("READONLY"):  # a mirror refuses every part
             raise StoreError(f"UNKNOWN a part of the graph's commit has failed: {error}")
         if not str(error).startswith(PASSING):
             raise error
