@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import time
 from collections.abc import Callable
 
 import msgspec
@@ -25,6 +26,7 @@ from nodedb_node.transport.credentials.verify import ANYONE, PeerIdentity
 from nodedb_node.transport.quic import Credentials
 
 DATAGRAM_MAX = 1400
+REPEAT_S = 10.0  # all nodes that miss a peer announce themselves each second, and verifying is costly
 READ_MAX = 64  # datagrams of a turn
 SIGNS = b"nodedb-node place 1 "
 
@@ -51,6 +53,7 @@ class Beacon:
     ) -> None:
         """own: the address whose network is meant. OSError: it has no multicast, or the port is taken."""
         self._group, self._cluster_id, self._credentials, self._heard = group, cluster_id, credentials, heard
+        self._verified: dict[str, tuple[Place, float]] = {}  # by node id, with the time until which it is skipped
         self._socket = sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         try:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # other nodes of this machine hear it too
@@ -92,8 +95,8 @@ class Beacon:
                 self._heard(place)
 
     def _believed(self, raw: bytes) -> Place | None:
-        """The place that a member says it is at; None when the message is malformed, foreign or not signed by a
-        member."""
+        """The place that a member says it is at; None when the message is malformed, foreign, not signed by a
+        member, or was verified a moment ago."""
         try:
             said = msgspec.msgpack.decode(raw, type=Said)
             if said.cluster_id != self._cluster_id:
@@ -101,7 +104,15 @@ class Beacon:
             place = msgspec.msgpack.decode(said.place, type=Place)
         except msgspec.DecodeError:
             return None
-        return place if self._credentials.insecure or self._is_signed(said, place) else None
+        known, until_s = self._verified.get(place.node_id, (None, 0.0))
+        if place == known and time.monotonic() < until_s:
+            return None
+        if self._credentials.insecure:
+            return place
+        if not self._is_signed(said, place):
+            return None
+        self._verified[place.node_id] = place, time.monotonic() + REPEAT_S
+        return place
 
     def _is_signed(self, said: Said, place: Place) -> bool:
         found = self._credentials.judge([said.certificate], ANYONE)

@@ -52,6 +52,7 @@ class Children:
         self._emptied: set[GroupId] = set()  # dormant, and about to begin without rows
         self._clearing: set[GroupId] = set()
         self._early: dict[tuple[GroupId, type], tuple[NodeNumber, LaneMessage]] = {}  # the newest of each kind
+        self._parents: dict[int, GroupId] = {}  # by first vShard, as last found: each split is looked at many times
         self._whole_at: dict[GroupId, int] = {}  # the log's end when the replica left quarantine
         for child in table.own.keys() - set(owner.groups):
             self._empty(GroupId(child))
@@ -64,7 +65,9 @@ class Children:
 
     def propose(self, child: int, first: int) -> bool:
         """Has the engine gather the split, if the parent is led here and its members are not changing."""
-        parent = self._holder(first)
+        parent = self._parents.get(first)
+        if parent is None or first not in self.engine.rows(parent):
+            parent = self._parents[first] = self._holder(first)
         raft = self._multi.raft(parent)
         index, configuration = raft.configs[-1]
         steady = index <= raft.commit and not configuration.outgoing and raft.transfer_to == NOBODY
