@@ -46,6 +46,30 @@ def _fields(rng: random.Random) -> Command:
     return (b"FIELDS", b"%d" % len(names), *names)
 
 
+def _vector_member(rng: random.Random) -> bytes:
+    return member(rng) if rng.random() < 0.3 else b"v%d" % rng.randrange(60)
+
+
+def _vector(rng: random.Random) -> Command:
+    return (b"VALUES", b"24", *(b"%d" % (rng.getrandbits(10) - 512) for _ in range(24)))
+
+
+def _vector_write(rng: random.Random, key: bytes) -> Command:
+    name = _vector_member(rng)
+    attributes = b'{"year":%d,"pad":"%s"}' % (rng.randrange(50), b"p" * rng.choice((0, 0, 2000)))
+    if rng.random() < 0.25:
+        return rng.choice(((b"VREM", key, name), (b"VSETATTR", key, name, attributes)))
+    form = {b"0": (), b"1": (b"NOQUANT",), b"2": (b"BIN",)}[key[-1:]]
+    return (b"VADD", key, *_vector(rng), name, *form, *rng.choice(((), (b"SETATTR", attributes))))
+
+
+def _similar(rng: random.Random, key: bytes) -> Command:
+    """These sets are so small that the vector process compares all members too, and so agrees with the witness."""
+    target = _vector(rng) if rng.random() < 0.8 else (b"ELE", _vector_member(rng))
+    condition = rng.choice(((), (b"FILTER", b".year > 20")))
+    return (b"VSIM", key, *target, b"WITHSCORES", b"COUNT", rng.choice((b"5", b"99")), *condition)
+
+
 class Extended:
     """Draws commands; remembers the time of the newest sample."""
 
@@ -140,21 +164,23 @@ class Extended:
         )
 
     def _vectors(self, rng: random.Random) -> Command:
-        key, name = _key(rng, b"vectors"), member(rng) if rng.random() < 0.3 else b"v%d" % rng.randrange(60)
-        vector = (b"VALUES", b"24", *(b"%d" % (rng.getrandbits(10) - 512) for _ in range(24)))
-        attributes = b'{"year":%d,"pad":"%s"}' % (rng.randrange(50), b"p" * rng.choice((0, 0, 2000)))
-        if rng.random() < 0.5:
-            form = {b"0": (), b"1": (b"NOQUANT",), b"2": (b"BIN",)}[key[-1:]]
-            return (b"VADD", key, *vector, name, *form, *rng.choice(((), (b"SETATTR", attributes))))
+        key = _key(rng, b"vectors")
+        if rng.random() < 0.7:
+            return _vector_write(rng, key)
+        name = _vector_member(rng)
         return rng.choice(
             (
-                (rng.choice((b"VREM", b"VREM", b"VEMB", b"VGETATTR", b"VISMEMBER")), key, name),
-                (b"VSETATTR", key, name, attributes),
-                (b"VSIM", key, *vector, b"WITHSCORES", b"COUNT", b"5", *rng.choice(((), (b"FILTER", b".year > 20")))),
+                (rng.choice((b"VEMB", b"VGETATTR", b"VISMEMBER")), key, name),
+                _similar(rng, key),
                 (b"VRANGE", key, b"[" + name, b"+", b"10"),
                 (rng.choice((b"VCARD", b"VDIM")), key),
             )
         )
+
+    def writes_and_searches(self) -> list[tuple[Command, Command]]:
+        """Enough writes to make one vector set large under tiny limits, each with a VSIM to follow it."""
+        rng, key = self._rng, _key(self._rng, b"vectors")
+        return [(_vector_write(rng, key), _similar(rng, key)) for _ in range(30)]
 
     def _timed(self, rng: random.Random) -> Command:
         key, fields = rng.choice((_key(rng, b"timed"), b"{t}bighash", b"{t}doc0")), _fields(rng)

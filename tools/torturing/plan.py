@@ -44,6 +44,7 @@ WAYS = {
     Way.UNDONE_SCRIPT: 1,
     Way.SCRIPT_IN_MULTI: 6,
 }
+WRITING_WAYS = (Way.PLAIN, Way.ONCE, Way.MULTI, Way.SCRIPT, Way.FAILING_SCRIPT, Way.UNDONE_SCRIPT)
 MIXED_KEYS = (*classic.MIXED_KEYS, *bulk.DOCUMENTS[:3], b"{t}text0", b"{t}text1")
 EXTENDED_MIXED_KEYS = (*extended.KEYS, *MIXED_KEYS[::3])
 
@@ -110,10 +111,21 @@ class Plan:
         rng = self._rng
         for number in range(1, BATCHES):
             yield self._batch()
+            if number % 20 == 1:
+                yield self._vector_searches()
             if number % 40 == 0:
                 yield Audit(keys=False)
             if rng.random() < 0.05:
                 yield self._expiry()
+
+    def _vector_searches(self) -> Batch:
+        """Only a plain VSIM goes to the vector process, whose copy has to follow writes that came in any way."""
+        rng, steps = self._rng, list[Step]()
+        for pair in self._extended.writes_and_searches():
+            write, search = (keys.placed(command, self._families.extended) for command in pair)
+            way = rng.choices(WRITING_WAYS, [WAYS[way] for way in WRITING_WAYS])[0]
+            steps += [Step(way, (write,), rng.getrandbits(16)), Step(Way.PLAIN, (search,))]
+        return Batch(tuple(steps))
 
     def _large_reply(self) -> Batch:
         """ONCE keeps a reply that is larger than any value, in a row that then has to move."""
