@@ -110,7 +110,7 @@ class VectorSets:
             try:
                 await self._process.ready()
             except Refused as refused:
-                log.warning("VSIM compares all members: the vector process cannot start", why=str(refused))
+                log.warning("VSIM compares all members: there is no vector process", why=str(refused))
             link = self._process.link
         self._starting = None
         if link is None:
