@@ -6,6 +6,7 @@ import signal
 import struct
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,12 +15,13 @@ from tests.process.test_once import new_token
 from tests.process.wire import Connection, ErrorReply
 from tests.seeds import run_seed
 from tools.bench.scrape import scrape
+from workers.vectors import service
 
 pytestmark = pytest.mark.process
 
 Command = tuple[bytes | str | int, ...]
 LARGE = 50
-SETTINGS: dict[str, object] = {"index.vector_set_members_min": LARGE}
+SETTINGS: dict[str, object] = {"index.vector_set_members_min": LARGE, "clients.deadline_ms": 60_000}
 
 
 @pytest.fixture(scope="module")
@@ -170,22 +172,44 @@ def test_exact_queries_stay_in_the_worker(node: Node) -> None:
         assert replies[:3] == replies[5] * 3 and metric(node, "vector_set_queries_total") == before
 
 
-def test_the_worker_answers_for_a_process_that_hangs_or_is_dead(node: Node) -> None:
-    with Connection(node.port) as link, Connection(node.port) as writer:
+def test_the_worker_answers_for_a_process_that_dies(node: Node) -> None:
+    with Connection(node.port) as link, Connection(node.port) as waiting:
         for key in ("{v}same", "{v}changed"):
             fill(link, key, random.Random(1), LARGE + 1)
             copied(node, link, key)
-        exact = link.call("VSIM", "{v}same", "ELE", 0, "TRUTH")
-        for pid in vector_processes(node):
+        exact, pids = link.call("VSIM", "{v}same", "ELE", 0, "TRUTH"), vector_processes(node)
+        for pid in pids:
             os.kill(pid, signal.SIGSTOP)
-        writer.send(("VSIM", "{v}changed", "ELE", 0), ("VREM", "{v}changed", 0))
+        waiting.send(("VSIM", "{v}same", "ELE", 0), ("VSIM", "{v}changed", "ELE", 0), ("VREM", "{v}changed", 0))
+        wait_for(lambda: link.call("VCARD", "{v}changed") == LARGE, "the write to pass the open queries")
+        for pid in pids:
+            os.kill(pid, signal.SIGKILL)
+        assert waiting.read() == exact and str(waiting.read()).startswith("TRYAGAIN") and waiting.read() == 1
         assert link.call("VSIM", "{v}same", "ELE", 0) == exact
-        assert str(writer.read()).startswith("TRYAGAIN") and writer.read() == 1
-        assert link.call("VSIM", "{v}same", "ELE", 0) == exact
-        for pid in vector_processes(node):
-            os.kill(pid, signal.SIGCONT)
         copied(node, link, "{v}changed", 1)
         assert b"0" not in link.call("VSIM", "{v}changed", "ELE", 1, "COUNT", 100)
+
+
+def test_a_process_that_leaves_questions_open_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:
+    engine, link, host = Mock(take=lambda: (b"question", False)), Mock(full=False), Mock()
+    monkeypatch.setattr(service, "VectorSetsEngine", lambda *_: engine)
+    host.boot.config.clients.deadline_ms = 4000
+    sets = service.VectorSets(host, Mock())
+    sets._process.link = link
+
+    def wait(seconds: float) -> None:
+        while seconds > 0:
+            after_s, check = host.loop.call_later.call_args.args
+            seconds -= after_s
+            check()
+
+    sets.look()
+    wait(2)
+    sets._answers(b"answer")
+    wait(2)
+    assert not link.close.called
+    wait(0.5)
+    assert link.close.called
 
 
 def test_a_set_without_room_for_its_copy_stays_exact(tmp_path: Path) -> None:
