@@ -29,7 +29,7 @@ transactions is strictly serializable, the accounts have the same sum at any mom
 that of a statement is duckdb's on all rows, every key can be read at the end, and all replicas hold the same rows
 (`nodedb-node hash compare`).
 In `mixed`, clients also write rows of one array, which must lose no cells and never show half an assignment.
-Others move sums between the nodes of a graph (tools/graphs.py).
+Others move sums between the nodes of a graph (tools/graphs.py), and write by SQL on both ports (tools/sql_writers.py).
 The nodes have tiny limits (tools/tiny.py); settings in the environment (NODEDB_...) override them.
 Told is the longest time in which a group acknowledged no write. Exit code 1 with the shortest history that shows what
 is wrong; the nodes' directory stays.
@@ -75,12 +75,13 @@ from nodedb_node.placement.overview import GroupRow, Overview
 from tools import mirror_drill
 from tools.array_writers import ArrayWriters
 from tools.bench.servers import free_ports
-from tools.cluster import Failed, Local, counts, down, run_verb, wait_for
+from tools.cluster import SQL_PORT_OFFSET, SQL_PORTS, Failed, Local, counts, down, run_verb, wait_for
 from tools.graphs import Graphs
 from tools.histories import Clients, Finding, judge, now_us
 from tools.queries import Queries
 from tools.readers import Readers
 from tools.searches import Searches
+from tools.sql_writers import SqlWriters
 from tools.tiny import tiny_limits
 from tools.transfers import Transfers
 
@@ -95,7 +96,7 @@ FIGURES_S = 1.0  # as old may be what a node tells of its groups
 FINDINGS_SHOWN = 3
 QUERIES_BETWEEN = 100
 ARRAY_WRITERS = 2
-TRANSFERRING = SEARCHING = QUERYING = GRAPH_CLIENTS = 3  # clients
+TRANSFERRING = SEARCHING = QUERYING = SQL_WRITERS = GRAPH_CLIENTS = 3  # clients
 CLONE_NEWNET = 0x40000000
 
 
@@ -415,6 +416,10 @@ def told(finding: Finding) -> str:
     return "\n".join(lines)
 
 
+def writes_sql(options: argparse.Namespace) -> bool:
+    return bool(options.fault == "mixed" and not options.no_sql)
+
+
 def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
     """Runs the drill and returns what is wrong."""
     shared = [cluster.port(node) for node in cluster.numbers]
@@ -426,6 +431,8 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
     queries = Queries(shared, QUERYING if options.queries else 0, seed)
     arrays = ArrayWriters(shared, ARRAY_WRITERS if options.fault == "mixed" and not options.no_arrays else 0, seed)
     graphs = Graphs(shared, GRAPH_CLIENTS if options.fault == "mixed" and not options.no_graphs else 0, seed)
+    both_ports = [(cluster.port(node), cluster.port(node, SQL_PORT_OFFSET)) for node in cluster.numbers]
+    sql_writers = SqlWriters(both_ports, SQL_WRITERS if writes_sql(options) else 0, seed)
     run = Drill(cluster, seed)
     queries.start()
     deadline = time.monotonic() + 60 * (options.minutes or math.inf)
@@ -438,6 +445,7 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
         return time.monotonic() > deadline or 0 < options.queries <= queries.done
 
     graphs.start()
+    sql_writers.start()
     transfers.start()
     searches.start()
     readers.start()
@@ -453,6 +461,7 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
         arrays.stop()
         queries.stop()
         graphs.stop()
+        sql_writers.stop()
     graphs.read_all()
     clients.read_all()
     findings, undecided = judge(clients.histories)
@@ -463,13 +472,13 @@ def drill(cluster: Local, options: argparse.Namespace, seed: int) -> list[str]:
     print(f"transactions over several groups: {became}; {tangled} sets of keys too tangled to judge")
     if arrays.done:
         print(f"{arrays.done} aggregates of arrays were answered")
-    answered = searches.done + readers.done + graphs.done
+    answered = searches.done + readers.done + graphs.done + sql_writers.done
     print("answered: " + ", ".join(f"{count} {what}" for what, count in sorted(answered.items())))
     if options.queries:
         print(f"{queries.done} SQL statements were answered; asked again after {dict(queries.refused)}")
     print(f"longest time without an acknowledged write in a group: {max(silences):.2f} s")
     wrong = [told(finding) for finding in findings[:FINDINGS_SHOWN]]
-    everyone = clients, transfers, searches, readers, queries, arrays, graphs
+    everyone = clients, transfers, searches, readers, queries, arrays, graphs, sql_writers
     wrong += [line for one in everyone for line in one.strange[:FINDINGS_SHOWN]]
     try:
         print(run_verb("hash", "compare", "--data-dir", str(cluster.data_dir(1)), "--peers", cluster.peers), end="")
@@ -533,7 +542,7 @@ def main() -> int:
     seed = options.seed or random.SystemRandom().randrange(1, 1 << 31)
     directory = Path(options.dir or tempfile.mkdtemp(prefix="drill-")).resolve()
     base = options.base_port or free_ports(100 * (options.nodes + 1)) - 100
-    settings = tiny_limits(random.Random(seed))
+    settings = tiny_limits(random.Random(seed)) | (SQL_PORTS if writes_sql(options) else {})
     settings |= {name: value for name, value in os.environ.items() if name.startswith("NODEDB_")}
     cluster = Local(str(directory), options.nodes, options.workers[0], base, "mtls", settings)
     cluster.sizes = [*itertools.islice(itertools.cycle(options.workers), options.nodes)]

@@ -1,7 +1,7 @@
 """Search indexes and SQL tables over all keys of database 0, compared with what the witnesses have in these keys."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from tools.torturing import keys
 from tools.torturing.audit import types_of
@@ -20,6 +20,7 @@ TABLES = {
     b"documents": b"(colour text, price bigint) WITH (prefix = '%s', type = 'json')",
     b"samples": b"(room text) WITH (prefix = '%s', type = 'series')",
 }
+LOOKED_UP = 10  # keys in one statement
 
 Row = tuple[bytes | None, ...]
 Rows = dict[bytes, Row]  # by key
@@ -61,17 +62,39 @@ def differences(client: Client, witnesses: Witnesses, mark: bytes, indexes: bool
 
 
 def _audit(client: Client, witnesses: Witnesses, mark: bytes, indexes: bool, tables: bool) -> None:
-    types = {key: kind for key, kind in types_of(witnesses, 0).items() if key.startswith(keys.PREFIX)}
+    types = _types(witnesses)
     expected = {b"hashes": _hashes(witnesses, types), b"documents": _documents(witnesses, types)}
     for name, rows in expected.items():
         if indexes:
             _search(client, name, rows, mark)
         if tables:
-            filled = {key: row for key, row in rows.items() if any(row)}  # a key with none of the columns is no row
-            _select(client, b"SELECT key, colour, price FROM " + name, filled, mark)
+            filled, select = _filled(rows), b"SELECT key, colour, price FROM " + name
+            _select(client, select, filled, mark)
+            for some in filter(None, (sorted(rows)[:1], sorted(rows)[-LOOKED_UP:])):
+                found = {key: filled[key] for key in some if key in filled}
+                _select(client, b"%s WHERE key IN (%s)" % (select, listed(some)), found, mark)
     if tables:
         statement = b"SELECT key, room, count(*) FROM samples WHERE room IS NOT NULL GROUP BY key, room"
         _select(client, statement, _samples(witnesses), mark)
+
+
+def listed(names: Iterable[bytes]) -> bytes:
+    """As SQL strings."""
+    return b", ".join(b"'%s'" % name.replace(b"'", b"''") for name in names)
+
+
+def table_rows(witnesses: Witnesses, table: bytes) -> Rows:
+    """Those that the table of hashes or of documents should have."""
+    return _filled((_hashes if table == b"hashes" else _documents)(witnesses, _types(witnesses)))
+
+
+def _filled(rows: Rows) -> Rows:
+    """A key with none of the columns is no row."""
+    return {key: row for key, row in rows.items() if any(row)}
+
+
+def _types(witnesses: Witnesses) -> dict[bytes, bytes]:
+    return {key: kind for key, kind in types_of(witnesses, 0).items() if key.startswith(keys.PREFIX)}
 
 
 def _hashes(witnesses: Witnesses, types: Mapping[bytes, bytes]) -> Rows:

@@ -26,6 +26,7 @@ from tools.torturing.events import (
 )
 from tools.torturing.graph import Graph
 from tools.torturing.replies import compare
+from tools.torturing.sql_writes import SqlWrites
 from tools.torturing.subject import REPLY_S, Subject
 from tools.torturing.witness import Witnesses
 
@@ -43,6 +44,7 @@ class Session:
         self._listener = Client(subject.cluster.port(1), REPLY_S)
         self._mark = b""
         self._graph = Graph(0)
+        self._sql_writes = SqlWrites(0, witnesses)
         self._empty_bytes = 0
         self._dataset = arrays.Dataset(0)
         self._field_expired = False  # since indexes and tables were last compared
@@ -54,6 +56,7 @@ class Session:
         self._mark = keys.families(number).round
         self._dataset = arrays.Dataset(number)
         self._graph = Graph(number)
+        self._sql_writes = SqlWrites(number, self._witnesses)
         self._witnesses.reset()
         derived.drop(self._clients[0])
         self._indexes = self._tables = False
@@ -180,4 +183,7 @@ class Session:
                 raise finding
             time.sleep(0.1)
         self._field_expired = False
+        if audit.keys and self._tables:
+            node = 1 + self.counts["audits"] % self.subject.cluster.nodes
+            self._sql_writes.run(self._clients[node - 1], self.subject.sql_port(node), self.patience_s)
         self.subject.read_logs()

@@ -19,7 +19,7 @@ from nodedb_node.cli.ask import Asked
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.routing.partition import VSHARDS
 from tools.bench.servers import free_ports
-from tools.cluster import HOST, ROOT, Failed, Local, alive, run_verb, wait_for
+from tools.cluster import HOST, ROOT, SQL_PORT_OFFSET, SQL_PORTS, Failed, Local, alive, run_verb, wait_for
 from tools.tiny import tiny_limits
 from tools.torturing.events import Finding
 
@@ -116,8 +116,12 @@ class Subject:
         except (Failed, StartError) as error:
             raise Finding(f"no recovery from {name}", str(error)) from error
 
+    def sql_port(self, node: int) -> int:
+        """0 for a single node, whose many starts would each wait for the SQL process."""
+        return self.cluster.port(node, SQL_PORT_OFFSET) if self.cluster.nodes > 1 else 0
+
     def _start(self, rng: random.Random) -> None:
-        self.cluster.settings = PATIENT | tiny_limits(rng)
+        self.cluster.settings = PATIENT | tiny_limits(rng) | (SQL_PORTS if self.sql_port(1) else {})
         start_all(self.cluster)
 
     def _end(self, number: int, *nodes: int) -> None:
