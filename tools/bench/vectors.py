@@ -8,7 +8,7 @@ import statistics
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
@@ -81,7 +81,9 @@ def graph_seconds(node: NodeServer, members: int) -> float:
 
     def is_built() -> bool:
         time.sleep(0.2)
-        return scrape(node.http_port).total("vector_set_linked") == members
+        with suppress(OSError):  # a worker may serve before the HTTP port does
+            return scrape(node.http_port).total("vector_set_linked") == members
+        return False
 
     wait_for(is_built, lambda: "the node has not built the graph", begun + LATE_S)
     return time.monotonic() - begun
