@@ -21,7 +21,7 @@ import redis
 
 from tools.bench import pace, proc
 from tools.bench.servers import NodeServer, free_ports
-from tools.cluster import run_verb
+from tools.cluster import READY_S, run_verb, wait_for
 
 PROBE_S = 0.01
 WRITE_S = 0.002
@@ -54,10 +54,10 @@ def measure(directory: Path, rate: int, rounds: int, seconds: float, switches: i
         for node in nodes:
             node.environment = {"NODEDB_CPU_PIN": "false", "NODEDB_MIRROR_PORT": str(free_ports(1))}
             stack.callback(node.erase)
-        alone.start()
-        source.start()
+        _start(alone)
+        _start(source)
         mirror.options = run_verb("mirror", "token", *_at(source)).split()[2:]
-        mirror.start()
+        _start(mirror)
         _wait(mirror)
         for node in (alone, source):
             _us_per_set(node, rate, WARM_S)
@@ -71,6 +71,13 @@ def measure(directory: Path, rate: int, rounds: int, seconds: float, switches: i
     plain_us, mirrored_us = (statistics.median(some) for some in zip(*costs, strict=True))
     p50, p99 = (float(value) * 1000 for value in numpy.percentile(lags, [50, 99]))
     return Figures(plain_us, mirrored_us, statistics.median(ratios), ratios, p50, p99, len(lags), pauses, others)
+
+
+def _start(node: NodeServer) -> None:
+    """Workers answer before control takes orders."""
+    node.start()
+    deadline = time.monotonic() + READY_S
+    wait_for(lambda: "supervisor msg=ready" in node.log.read_text(), lambda: f"{node.name} is not ready", deadline)
 
 
 def _at(node: NodeServer) -> tuple[str, str]:
