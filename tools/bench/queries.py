@@ -132,7 +132,7 @@ def neighbours(servers: Servers, scale: float, count: int) -> Iterator[str]:
             copy.write_row((n, binary(vector)))
     graph = f"hnsw (v vector_cosine_ops) WITH (m = {LINKS}, ef_construction = {BUILD_CANDIDATES})"
     peer.execute(f"CREATE INDEX ON items USING {graph}").execute("VACUUM ANALYZE items")
-    servers.wait_for_index("items", "vectors_in_graph", stored)
+    servers.wait_for_index("items", "vectors_in_graph", stored if stored > 10_000 else 0)  # Fewer get no graph.
 
     class Vector(bytes):
         """pgvector's binary form."""
