@@ -424,7 +424,7 @@ class Supervisor:
         for line in lines:
             word, process, generation = line.split()
             assert word == b"ready", f"unknown status {line!r}"
-            if self.watch.on_ready(int(process), int(generation)):
+            if self.watch.on_ready(int(process), int(generation), now_us()):
                 self._on_node_ready()
 
     def _on_node_ready(self) -> None:

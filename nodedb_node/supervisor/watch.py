@@ -23,6 +23,7 @@ class Child:
     running: bool = False
     ready: bool = False
     started_us: int = 0
+    ready_us: int = 0
     start_at_us: int | None = 0  # when to start it; None while it runs or when it never will again
     failures: int = 0  # in a row
     restarts: int = 0
@@ -65,12 +66,12 @@ class Watch:
         child.start_at_us = now_us + wait_us
         return wait_us
 
-    def on_ready(self, process: int, generation: int) -> bool:
+    def on_ready(self, process: int, generation: int, now_us: int) -> bool:
         """A child serves. True the one time that this makes the node ready."""
         child = self.children[process]
         if generation != child.generation or not child.running:
             return False  # said by a life that has ended
-        child.ready = True
+        child.ready, child.ready_us = True, now_us
         if self.was_ready or not all(c.ready for c in self.children):
             return False
         self.was_ready = True
@@ -105,12 +106,12 @@ class Watch:
         self.resumed_us = now_us
 
     def stalled(self, now_us: int, beats_us: list[int]) -> list[int]:
-        """Processes whose loop has not turned for the stall limit; a child that never beat counts from its start."""
+        """Processes whose loop has not turned for the stall limit; the time before a child was ready does not count."""
         limit_us = self.limits.stall_ms * 1000
         return [
             p
             for p, c in enumerate(self.children)
-            if c.running and c.ready and now_us - max(beats_us[p], c.started_us, self.resumed_us) > limit_us
+            if c.running and c.ready and now_us - max(beats_us[p], c.ready_us, self.resumed_us) > limit_us
         ]
 
     def stop(self, now_us: int) -> None:

@@ -14,7 +14,7 @@ def running(count: int = 2) -> Watch:
     watch = Watch(count, LIMITS)
     for process in watch.due(0):
         watch.started(process, 0)
-    told = [watch.on_ready(process, 1) for process in range(count)]
+    told = [watch.on_ready(process, 1, 0) for process in range(count)]
     assert told == [False] * (count - 1) + [True]
     return watch
 
@@ -43,8 +43,8 @@ def test_ready_of_an_earlier_life_does_not_count() -> None:
     watch = running()
     watch.on_exit(0, -9, 10)
     watch.started(0, 10)
-    assert not watch.on_ready(0, 1) and not watch.children[0].ready
-    assert not watch.on_ready(0, 2) and watch.children[0].ready
+    assert not watch.on_ready(0, 1, 0) and not watch.children[0].ready
+    assert not watch.on_ready(0, 2, 0) and watch.children[0].ready
 
 
 def test_stalled_counts_from_the_last_beat_or_the_start() -> None:
@@ -57,6 +57,8 @@ def test_a_child_that_recovers_is_not_stalled() -> None:
     watch = Watch(1, LIMITS)
     watch.started(0, 0)
     assert watch.stalled(60_000 * MS, [0]) == []
+    watch.on_ready(0, 1, 60_000 * MS)
+    assert watch.stalled(60_001 * MS, [0]) == [] and watch.stalled(62_001 * MS, [0]) == [0]
 
 
 def test_permanent_errors_end_the_start_but_not_a_node_that_served() -> None:
