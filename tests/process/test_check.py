@@ -64,7 +64,8 @@ def test_a_running_node_halts_the_group_of_a_damaged_key_until_it_is_repaired(tm
             client.eval("return redis.call('incr', KEYS[1])", 1, "{set}beside")
         assert client.delete("{set}beside") == 1
         node.wait_log('msg="group halted".*check --repair')
-        assert "has a damaged key" in verb("status", "--groups", "--data-dir", node.data_dir).stdout
+        status = "status", "--groups", "--data-dir", node.data_dir
+        wait_for(lambda: "has a damaged key" in verb(*status).stdout, "the status to tell of it")
 
         assert client.rpush("list", "new") == 306, "a committed write repairs the counts that it needs"
         with pytest.raises(redis.ResponseError, match=HALTED):

@@ -121,7 +121,7 @@ def test_a_group_moved_by_hand_is_pinned_and_the_planner_evens_the_rest(cluster)
         groups = settled(cluster)
     assert 4 in groups[group].voters and sum(4 in one.voters for one in groups[1:]) == 8
     verb(cluster, f"group move {group} --auto")
-    assert not cluster.overview(3).groups[group].pinned
+    wait_for(lambda: not cluster.overview(3).groups[group].pinned, "node 3 to hear of it")
 
 
 def tag_of(row):
