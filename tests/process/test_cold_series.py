@@ -154,7 +154,7 @@ def test_samples_move_and_all_answers_stay_while_workers_die(node: Node) -> None
 
 
 def test_storage_that_hangs_is_told_and_holds_up_nobody_else(node: Node, bucket: Bucket) -> None:
-    link, model = node.client(decode_responses=True), Model()
+    link, model = node.client(decode_responses=True, socket_timeout=60), Model()  # longer than the node's deadline
     patient(link.flushall)
     fill(link, model, random.Random(1), 2500, "series-b")
     wait_for(lambda: memory(link) < LEFT_BYTES, "most samples to leave", 120)
