@@ -8,7 +8,7 @@ import pytest
 import redis
 
 from tests.clients import reference
-from tests.clients.differential import KEYS, Command, command, equal
+from tests.clients.differential import KEYS, Command, command, equal, settled
 from tests.process.node import Node, wait_for
 from tests.process.test_three_nodes import three_nodes
 from tests.seeds import chosen
@@ -60,9 +60,8 @@ def test_random_commands_in_random_databases(node: Node, redis_port: int, seed: 
         for one in (ours, theirs):
             one.run(b"FLUSHALL")
         for _ in range(COMMANDS // 20):
-            batch = [
-                one for one in (step(rng) for _ in range(20)) if not any(large in a for a in one for large in LARGE)
-            ]
+            drawn = [step(rng) for _ in range(20)]
+            batch = settled([one for one in drawn if not any(large in a for a in one for large in LARGE)])
             replies = zip(batch, ours.pipeline(batch), theirs.pipeline(batch), strict=True)
             for i, (sent, got, expected) in enumerate(replies):
                 assert equal(sent, got, expected), (
