@@ -192,6 +192,12 @@ def test_a_move_outlives_crashes_and_is_undone_if_its_target_stays_away(cluster)
     assert {2, 5} & set(settled(cluster)[group].voters) == {5}
 
 
+def knows_user(cluster, node):
+    """Polling by logins would trip the limit on failed ones."""
+    with redis.Redis(port=cluster.port(node), decode_responses=True) as one:
+        return "anna" in one.acl_users()
+
+
 def can_log_in(cluster, node):
     try:
         with redis.Redis(port=cluster.port(node), username="anna", password="pw", retry=None) as one:
@@ -210,14 +216,16 @@ def test_a_sixth_node_has_no_replica_of_group_0_and_fetches_the_shared_documents
         cluster.spawn(6, "--zone", "b", *verb(cluster, "token create").split()[2:])
         cluster.nodes = 6
         cluster.wait_serves(6, time.monotonic() + WAIT_S)
-        wait_for(lambda: can_log_in(cluster, 6) and not cluster.unready(6), "the users to arrive", WAIT_S)
+        wait_for(lambda: not cluster.unready(6) and knows_user(cluster, 6), "the users to arrive", WAIT_S)
+        assert can_log_in(cluster, 6)
         one.execute_command("ACL", "DELUSER", "anna")
-        wait_for(lambda: not any(can_log_in(cluster, node) for node in cluster.numbers), "the user to be refused")
+        wait_for(lambda: not any(knows_user(cluster, node) for node in cluster.numbers), "the user to be gone")
+        assert not can_log_in(cluster, 6)
     with redis.Redis(port=cluster.port(6)) as sixth:
         assert sixth.fcall("seven", 0) == 7 and sixth.mset({f"key{n}": n for n in range(KEYS)})
         sixth.execute_command("ACL", "SETUSER", "anna", "on", ">pw", "~*", "+@all")
         assert can_log_in(cluster, 6)
-    wait_for(lambda: can_log_in(cluster, 2), "a user of the sixth node to arrive")
+    wait_for(lambda: knows_user(cluster, 2), "a user of the sixth node to arrive")
     first = settled(cluster)[0]
     assert (first.voters, first.learners) == ((1, 2, 3, 4, 5), ())
     assert b"seven" in (cluster.data_dir(6) / "documents" / "3").read_bytes()
