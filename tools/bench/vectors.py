@@ -17,7 +17,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from tests.process.wire import Connection, ErrorReply, Reply, encode
-from tools.bench import proc
+from tools.bench.graph import cpu_seconds
 from tools.bench.scrape import scrape
 from tools.bench.servers import NodeServer, Server
 from tools.cluster import wait_for
@@ -89,10 +89,6 @@ def graph_seconds(node: NodeServer, members: int) -> float:
     return time.monotonic() - begun
 
 
-def cpu_seconds(server: Server) -> float:
-    return sum(map(proc.thread_seconds, proc.tree_of(server.pid)))
-
-
 def timed(link: Connection, query: Vectors, options: Options) -> tuple[float, list[Reply]]:
     """Milliseconds, and the members."""
     command = encode("VSIM", KEY, "FP32", query.tobytes(), "COUNT", NEIGHBOURS, *options)
@@ -113,12 +109,12 @@ def figures(variants: list[Variant], queries: Vectors, members: Vectors) -> list
     took, found, cpu_s = [list[float]() for _ in variants], [0] * len(variants), [0.0] * len(variants)
     for first, (at, (server, options)) in itertools.product(range(0, n, BLOCK), enumerate(variants)):
         with Connection(server.port, LATE_S) as link:
-            cpu_s[at] -= cpu_seconds(server)
+            cpu_s[at] -= cpu_seconds([server.pid])
             for number in ((one + at * BLOCK) % n for one in range(first, min(first + BLOCK, n))):
                 ms, reply = timed(link, queries[number], options)
                 took[at].append(ms)
                 found[at] += len(truth[number].intersection(reply))
-            cpu_s[at] += cpu_seconds(server)
+            cpu_s[at] += cpu_seconds([server.pid])
     return [
         Figure(statistics.median(ms), statistics.quantiles(ms, n=100)[-1], 1000 * cpu / n, hits / NEIGHBOURS / n)
         for ms, cpu, hits in zip(took, cpu_s, found, strict=True)
