@@ -6,7 +6,8 @@
  *   table  supervisor: version, then every bell without looking    process: sleeping word, then version
  * A sleeping word is a ticket, new for each sleep. A process that rings writes the bell first and then takes that
  * ticket away by compare and swap: killed or stopped between the two, it leaves a bell too many, never a sleeper whom
- * nobody rings.
+ * nobody rings. A restarted process begins far from the tickets of its predecessors, because a producer may still hold
+ * one of those.
  */
 #include "base/ringset.h"
 
@@ -17,6 +18,7 @@
 #define CALL_RECORDS_MAX 64         /* parts of large messages taken in by one call */
 #define ASSEMBLY_KEEP_BYTES 1048576 /* a larger reassembly buffer is freed after use */
 #define PUBLISH_TRIES 4
+#define TICKET_STRIDE 0x9e3779b9u /* between the first tickets of two generations: 2^32 by the golden ratio */
 #define PART_HEADER_BYTES sizeof(uint64_t) /* the first record of several begins with the message's length */
 
 typedef struct waiting { /* one message in a peer's overflow queue */
@@ -103,6 +105,7 @@ int nd_ringset_open(nd_shm *shm, uint32_t self, const int *bells, uint64_t overf
     set->self = self;
     set->n = n;
     set->generation = info.generation;
+    set->ticket = (uint32_t)info.generation * TICKET_STRIDE;
     set->overflow_bytes_max = overflow_bytes_max;
     set->scan = n;
     /* Before the entries are read: a change in between is then met once more as an event. */

@@ -116,6 +116,26 @@ static void bells(void)
     kit_free(&k);
 }
 
+/* A producer that is descheduled between the bell and its compare and swap may go on after the sleeper was replaced. */
+static void a_restarted_process_uses_other_tickets(void)
+{
+    kit k = kit_new();
+    uint32_t tickets[60];
+    for (int n = 0; n < 60;) {
+        nd_ringset *b = kit_open(&k, 2);
+        for (int i = 0; i < 20; i++, n++) {
+            ND_ASSERT(nd_ringset_sleep(b) == 1);
+            tickets[n] = nd_shm_proc(k.shm, 2)->sleeping;
+            for (int earlier = 0; earlier < n; earlier++)
+                ND_ASSERT(tickets[earlier] != tickets[n]);
+            nd_ringset_wake(b, 0);
+        }
+        nd_ringset_close(b);
+        kit_died(&k, 2);
+    }
+    kit_free(&k);
+}
+
 /* A producer that sleeps on a full ring is woken by the consumer that makes room. */
 static void room_wakes_the_producer(void)
 {
@@ -300,6 +320,7 @@ int main(void)
     order_through_overflow();
     overflow_is_bounded();
     bells();
+    a_restarted_process_uses_other_tickets();
     room_wakes_the_producer();
     fairness();
     states_are_told();
