@@ -74,10 +74,10 @@ from nodedb_node.membership.cluster import REPLICAS
 from nodedb_node.placement.overview import GroupRow, Overview
 from tools import mirror_drill
 from tools.array_writers import ArrayWriters
-from tools.bench.servers import free_ports
 from tools.cluster import SQL_PORT_OFFSET, SQL_PORTS, Failed, Local, counts, down, run_verb, wait_for
 from tools.graphs import Graphs
 from tools.histories import Clients, Finding, judge, now_us
+from tools.ports import free_ports
 from tools.queries import Queries
 from tools.readers import Readers
 from tools.searches import Searches

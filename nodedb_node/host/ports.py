@@ -151,7 +151,10 @@ def _bind_datagrams(host: str, port: int) -> socket.socket | None:
 
 
 def _in_use(host: str, port: int, what: str, knob: str) -> StartError:
-    line = f"port {port} ({what}) on {host} is in use; stop the program that uses it, or choose another with {knob}"
+    line = (
+        f"port {port} ({what}) on {host} is in use; stop the program that uses it (its closed connections can hold "
+        f"the port for another minute), or choose another with {knob}"
+    )
     return StartError(Exit.UNAVAILABLE, line)
 
 

@@ -10,7 +10,7 @@ import subprocess
 import time
 from collections.abc import Iterator
 
-from tests.process.node import free_ports
+from tools.ports import free_ports
 
 VERSION = "7.0.15"
 START_S = 30.0

@@ -6,10 +6,8 @@ a client finds it after a restart. Waiting is for a condition with a deadline, n
 
 import contextlib
 import os
-import random
 import re
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -18,6 +16,8 @@ from pathlib import Path
 from typing import TypeVar
 
 import redis
+
+from tools.ports import free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
 READY_S = 30.0
@@ -43,29 +43,6 @@ def alive(pid: int) -> bool:
     except (FileNotFoundError, ProcessLookupError):
         return False
     return stat.rpartition(")")[2].split()[0] not in "ZX"
-
-
-def free_ports(count: int = 16) -> int:
-    """The first of some ports in a row that nobody uses, below those the kernel gives to clients: so that none is taken
-    between two starts of a node. Each of pytest's parallel workers has a share of them: another one's node may be
-    about to take its own."""
-    workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) % workers
-    share = 12_000 // workers
-    while True:
-        first = 20_000 + worker * share + random.randrange(share - count)
-        if all(_free(first + i) for i in range(count)):
-            return first
-
-
-def _free(port: int) -> bool:
-    with socket.socket() as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind(("127.0.0.1", port))
-        except OSError:
-            return False
-        return True
 
 
 class Node:

@@ -11,7 +11,8 @@ from pathlib import Path
 
 import psycopg
 
-from tests.process.node import free_ports, wait_for
+from tests.process.node import wait_for
+from tools.ports import free_ports
 
 
 def programs() -> Path:

@@ -14,9 +14,10 @@ import httpx
 import pytest
 import redis
 
-from tests.process.node import Node, free_ports, wait_for
+from tests.process.node import Node, wait_for
 from tests.process.test_sql import sql
 from tests.seeds import chosen
+from tools.ports import free_ports
 
 pytestmark = pytest.mark.process
 

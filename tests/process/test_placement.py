@@ -17,8 +17,8 @@ from redis.crc import key_slot
 
 from nodedb_node.cli.status import ask
 from tests.process.node import wait_for
-from tools.bench.servers import free_ports
 from tools.cluster import HOST, Failed, Local, down, run_verb
+from tools.ports import free_ports
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 

@@ -19,8 +19,8 @@ import redis
 from nodedb_node.errors import StartError
 from tests.process.node import wait_for
 from tests.transport.rdma import twin
-from tools.bench.servers import free_ports
 from tools.cluster import Local, run_verb
+from tools.ports import free_ports
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
@@ -133,5 +133,7 @@ def test_a_node_joins_by_rdma_and_the_next_survives_a_queue_pair_in_the_error_st
     before = sum(cluster.metric(node, "rdma_fallbacks_total") for node in (1, 2))
     cluster.more = {"VERBS_STOP_AT": "5"}
     cluster.join(3)
-    assert cluster.metric(3, "rdma_bytes_total") > 0 and "the queue pair failed" in cluster.log_of(3)
+    assert cluster.metric(3, "rdma_bytes_total") > 0
+    # The sender always notices. The receiver may get the request to close before it sees the error itself.
+    assert "RDMA failed; the snapshot continues by QUIC" in cluster.log_of(1) + cluster.log_of(2)
     assert sum(cluster.metric(node, "rdma_fallbacks_total") for node in (1, 2)) > before

@@ -18,8 +18,8 @@ from redis.retry import Retry
 
 from tests.process.loopfs import MIB, LoopFilesystem, unavailable
 from tests.process.node import wait_for
-from tools.bench.servers import free_ports
 from tools.cluster import ROOT, Local, down, run_verb
+from tools.ports import free_ports
 
 MASTERS = RedisCluster.PRIMARIES
 pytestmark = [pytest.mark.process, pytest.mark.cluster]

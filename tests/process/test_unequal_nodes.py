@@ -8,8 +8,8 @@ import redis
 
 from tests.process.node import wait_for
 from tests.process.wire import Connection, slot, slot_ports
-from tools.bench.servers import free_ports
 from tools.cluster import HOST, Failed, Local, down, run_verb
+from tools.ports import free_ports
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 

@@ -20,8 +20,8 @@ from nodedb_node.arrays.placement import tag_of
 from tests.process.wire import Connection, ErrorReply, Reply
 from tools.array_model import Model
 from tools.bench import proc
-from tools.bench.servers import free_ports
 from tools.cluster import Local, down, wait_for
+from tools.ports import free_ports
 
 SIDE = 512  # a tile of SIDE × SIDE float32 has 1 MiB
 LATE_S = 300.0

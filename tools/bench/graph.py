@@ -20,8 +20,9 @@ import numpy as np
 
 from tests.process.wire import Connection, ErrorReply, Reply
 from tools.bench import proc
-from tools.bench.servers import RedisServer, free_ports
+from tools.bench.servers import RedisServer
 from tools.cluster import Local, down, wait_for
+from tools.ports import free_ports
 
 EDGES_PER_NODE = 10
 EDGES_PER_COMMAND = 500_000

@@ -20,8 +20,9 @@ import numpy
 import redis
 
 from tools.bench import pace, proc
-from tools.bench.servers import NodeServer, free_ports
+from tools.bench.servers import NodeServer
 from tools.cluster import READY_S, run_verb, wait_for
+from tools.ports import free_ports
 
 PROBE_S = 0.01
 WRITE_S = 0.002

@@ -16,8 +16,8 @@ from nodedb_node.placement.overview import GroupRow
 from nodedb_node.routing.table import vshard_of_slot
 from tests.placement.world import World
 from tests.process.wire import Connection, ErrorReply, slot
-from tools.bench.servers import free_ports
 from tools.cluster import Local, down, run_verb, wait_for
+from tools.ports import free_ports
 
 LATE_S = 300.0
 WINDOW_S, REST_WINDOWS = 1, 40

@@ -22,8 +22,8 @@ import psycopg
 
 from tests.process.postgresql import postgresql
 from tests.process.wire import Connection, ErrorReply
-from tools.bench.servers import free_ports
 from tools.cluster import HOST, SQL_PORT_OFFSET, SQL_PORTS, Local, down, wait_for
+from tools.ports import free_ports
 
 DOCUMENTS, VECTORS, ROWS = 200_000, 40_000, 500_000
 VOCABULARY, DOCUMENT_WORDS = 20_000, 30

@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import os
-import random
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -19,24 +17,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tools.bench import proc, resp
+from tools.ports import free_ports
 
 READY_DEADLINE_S = 30.0
 STOP_DEADLINE_S = 12.0
-PORTS = range(12_000, 32_000)  # above them the kernel takes ports for outgoing connections
-
-
-def free_ports(count: int) -> int:
-    """The first of count consecutive ports that nobody listens on, and that no outgoing connection is given."""
-    for _ in range(100):
-        first = random.SystemRandom().randrange(PORTS.start, PORTS.stop - count)
-        with contextlib.ExitStack() as held:
-            try:
-                for port in range(first, first + count):
-                    held.enter_context(socket.socket()).bind(("127.0.0.1", port))
-            except OSError:
-                continue
-            return first
-    raise RuntimeError(f"no {count} consecutive free ports found; free some and try again")
 
 
 @dataclass

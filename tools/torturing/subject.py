@@ -18,8 +18,8 @@ from nodedb_node.admin.orders import Done, MoveVShard, SplitGroup, Splitting, Tr
 from nodedb_node.cli.ask import Asked
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.routing.partition import VSHARDS
-from tools.bench.servers import free_ports
 from tools.cluster import HOST, ROOT, SQL_PORT_OFFSET, SQL_PORTS, Failed, Local, alive, run_verb, wait_for
+from tools.ports import free_ports
 from tools.tiny import tiny_limits
 from tools.torturing.events import Finding
 
