@@ -2,8 +2,10 @@
  *
  * No wakeup is lost because each pair of "store mine, then look at yours" is sequentially consistent on both sides:
  *   data   producer: head, then the consumer's sleeping word       consumer: sleeping word, then every head
+ *   epoch  producer: stamp, then the consumer's sleeping word      consumer: sleeping word, then every stamp
  *   room   producer: want_room and sleeping word, then tail        consumer: tail, then want_room, then sleeping word
  *   table  supervisor: version, then every bell without looking    process: sleeping word, then version
+ * A new epoch needs its own bell: the old one's records may fill the ring, and only the consumer can free them.
  * A sleeping word is a ticket, new for each sleep. A process that rings writes the bell first and then takes that
  * ticket away by compare and swap: killed or stopped between the two, it leaves a bell too many, never a sleeper whom
  * nobody rings. A restarted process begins far from the tickets of its predecessors, because a producer may still hold
@@ -65,6 +67,17 @@ struct nd_ringset {
     peer *peers;
 };
 
+static int wake_peer(peer *p)
+{
+    uint32_t ticket = __atomic_load_n(&p->proc->sleeping, __ATOMIC_SEQ_CST);
+    if (ticket == 0)
+        return 0;
+    nd_bell_ring(p->bell);
+    /* Fails when it slept anew meanwhile: that sleep looked at the rings after its own ticket was set. */
+    __atomic_compare_exchange_n(&p->proc->sleeping, &ticket, 0, false, __ATOMIC_SEQ_CST, __ATOMIC_RELAXED);
+    return 1;
+}
+
 /* ---- life ---- */
 
 static void peer_attach(nd_ringset *set, uint32_t number)
@@ -80,6 +93,7 @@ static void peer_attach(nd_ringset *set, uint32_t number)
                       (uint32_t)p->generation);
     nd_ring_rx_attach(&p->rx, nd_shm_ring(set->shm, number, set->self), size, (uint32_t)set->generation,
                       (uint32_t)p->generation);
+    wake_peer(p);
 }
 
 int nd_ringset_open(nd_shm *shm, uint32_t self, const int *bells, uint64_t overflow_bytes_max, nd_ringset **out)
@@ -254,17 +268,6 @@ static void overflow_drain(peer *p)
             p->last = NULL;
         free(w);
     }
-}
-
-static int wake_peer(peer *p)
-{
-    uint32_t ticket = __atomic_load_n(&p->proc->sleeping, __ATOMIC_SEQ_CST);
-    if (ticket == 0)
-        return 0;
-    nd_bell_ring(p->bell);
-    /* Fails when it slept anew meanwhile: that sleep looked at the rings after its own ticket was set. */
-    __atomic_compare_exchange_n(&p->proc->sleeping, &ticket, 0, false, __ATOMIC_SEQ_CST, __ATOMIC_RELAXED);
-    return 1;
 }
 
 /* 1 = something became visible. The peer stays dirty while its queue is not empty. */
@@ -469,6 +472,7 @@ static int compare_peer(nd_ringset *set, uint32_t number, nd_peer_event *ev)
     assembly_drop(&p->in);
     nd_ring_tx_epoch(&p->tx, (uint32_t)info.generation);
     nd_ring_rx_peer(&p->rx, (uint32_t)info.generation);
+    wake_peer(p);
     return 1;
 }
 

@@ -136,6 +136,38 @@ static void a_restarted_process_uses_other_tickets(void)
     kit_free(&k);
 }
 
+/* Only the consumer frees the records of an ended epoch. While they fill the ring, no message can wake it. */
+static void a_new_epoch_wakes_the_consumer(uint32_t victim)
+{
+    kit k = kit_new();
+    nd_peer_event ev;
+    nd_ringset *sets[] = {NULL, kit_open(&k, 1), kit_open(&k, 2)};
+    kit_push(sets[1], 2, 1, 1000000);
+    nd_ringset_publish_all(sets[1]);
+    nd_ringset_close(sets[victim]);
+    kit_died(&k, victim);
+    nd_shm_proc_started(k.shm, victim, 1);
+    if (victim == 2)
+        sets[2] = kit_open(&k, 2);
+    while (nd_ringset_peer_event(sets[2], &ev) == 1)
+        ;
+    nd_ringset_wake(sets[2], 1);
+    ND_ASSERT(nd_ringset_sleep(sets[2]) == 1 && !kit_rung(k.bells[2]));
+    if (victim == 1)
+        sets[1] = kit_open(&k, 1);
+    while (nd_ringset_peer_event(sets[1], &ev) == 1)
+        ;
+    ND_ASSERT(kit_push(sets[1], 2, 2, ND_RING_RECORD_BYTES_MAX) == 1);
+    nd_ringset_publish_all(sets[1]);
+    ND_ASSERT(nd_ringset_queued(sets[1], 2) > 0 && kit_rung(k.bells[2]));
+    expect_none(sets[2]);
+    nd_ringset_publish_all(sets[1]);
+    expect(sets[2], 1, 2, ND_RING_RECORD_BYTES_MAX);
+    nd_ringset_close(sets[1]);
+    nd_ringset_close(sets[2]);
+    kit_free(&k);
+}
+
 /* A producer that sleeps on a full ring is woken by the consumer that makes room. */
 static void room_wakes_the_producer(void)
 {
@@ -321,6 +353,8 @@ int main(void)
     overflow_is_bounded();
     bells();
     a_restarted_process_uses_other_tickets();
+    a_new_epoch_wakes_the_consumer(1);
+    a_new_epoch_wakes_the_consumer(2);
     room_wakes_the_producer();
     fairness();
     states_are_told();
