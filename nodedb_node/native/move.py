@@ -89,6 +89,7 @@ class RunWriter:
         fields = [(install, rows, len(rows)) for (install, _), rows in zip(pieces, self._buffers, strict=True)]
         self._pieces = ffi.new("nd_run_piece[]", fields)
         self._stopping = False
+        self.awaited = False
         self.result = 0  # negative: an errno
         self._thread = threading.Thread(target=self._write, name="install", daemon=True)
         try:
@@ -117,18 +118,20 @@ class RunWriter:
 
 class Installs:
     """The installs of several vShards of a group, which share their transactions. Leaving it undoes those that are not
-    committed. Rows wait in memory until `write`."""
+    committed. Rows wait in memory until `write`, and more can be added while a thread writes those."""
 
     def __init__(self, target: Store, group: int) -> None:
         self._store, self._group = target, group
         self._open: list[tuple[Any, Seal]] = []
         self._pieces: list[tuple[Any, bytes]] = []
+        self._writer: RunWriter | None = None
         self.waiting_bytes = 0
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self._stop_writer()
         if self._open and self._store.handle is not None:
             lib.nd_installs_abort(*self._take_seals(len(self._open)))
 
@@ -145,28 +148,37 @@ class Installs:
         self._pieces.append((self._open[-1][0], rows))
         self.waiting_bytes += len(rows)
 
-    def write(self, count: int) -> Iterator[None]:
-        """Steps that wait while a thread writes the waiting rows of the first `count` vShards."""
+    def write(self, count: int) -> None:
+        """Starts a thread that writes the waiting rows of the first `count` vShards. `wait` must follow."""
         installs = {install for install, _ in self._open[:count]}
         pieces = [piece for piece in self._pieces if piece[0] in installs]
         if not pieces:
             return
         del self._pieces[: len(pieces)]
         self.waiting_bytes -= sum(len(rows) for _, rows in pieces)
-        assert self._store.writer is None, "one install at a time"
-        self._store.writer = writer = RunWriter(pieces)
-        try:
-            while writer.running:
-                yield
-        finally:
-            writer.stop()
-            self._store.writer = None
+        assert self._store.writer is None, "one run at a time"
+        self._store.writer = self._writer = RunWriter(pieces)
+
+    def wait(self) -> Iterator[None]:
+        """Steps, until the thread has ended."""
+        if (writer := self._writer) is None:
+            return
+        writer.awaited = True
+        while writer.running:
+            yield
+        self._stop_writer()
         check(writer.result, f"install of group {self._group}")
 
     def commit(self, count: int) -> None:
         """Switches the first `count` vShards, whose rows are written. OSError EBADMSG: the rows of one are not what its
         seal says, and none was switched."""
+        assert self._writer is None, "wait for it first"
         check(lib.nd_installs_commit(*self._take_seals(count)), f"install of group {self._group}")
+
+    def _stop_writer(self) -> None:
+        if self._writer is not None:
+            self._writer.stop()
+            self._store.writer = self._writer = None
 
     def _take_seals(self, count: int) -> tuple[Any, int]:
         taken, self._open = self._open[:count], self._open[count:]

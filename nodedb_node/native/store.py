@@ -53,6 +53,8 @@ def check(code: int, what: str) -> int:
 class Writer(Protocol):
     """A thread that writes to the store (native/move.py)."""
 
+    awaited: bool  # its install has nothing else to do
+
     @property
     def running(self) -> bool: ...
 

@@ -252,7 +252,8 @@ def test_one_wrong_vshard_switches_none_of_its_transaction(source: Store, target
                 installs.begin(vshard, cut.seal._replace(digest=1) if wrong == "wrong seal" else cut.seal)
                 rows = cut.read(8 << 20)
             installs.add({"repeated rows": rows * 2, "cut row": rows[:-1]}.get(wrong, rows))
-        list(installs.write(3 if fault == "unwritten rows" else 4))
+        installs.write(3 if fault == "unwritten rows" else 4)
+        list(installs.wait())
         installs.commit(4)
     assert refused.value.errno == errno.EBADMSG and contents(target, GROUP) == before
 

@@ -70,7 +70,7 @@ class SnapshotFiles:
         return self._waiting
 
     def waits(self) -> bool:
-        if self._store.writer is not None and self._store.writer.running:
+        if (writer := self._store.writer) is not None and writer.awaited and writer.running:
             return True
         return self._waiting or not self._is_settled() or not self._store.wants_checkpoint(True)
 

@@ -127,8 +127,8 @@ class Incoming:
 
     def write(self, number: int, data: bytes) -> None:
         """Bytes of a chunk that the receiver has checked. OSError: the disk is full or failed."""
-        slot = SLOT.pack(kernels.crc32c(data), len(data))
-        _pwrite_all(self._fd, slot + data, self._offset(number))
+        _pwrite_all(self._fd, SLOT.pack(kernels.crc32c(data), len(data)), self._offset(number))
+        _pwrite_all(self._fd, data, self._offset(number) + SLOT.size)
         if number < self._digested:
             self._digest, self._digested = hashlib.blake2b(digest_size=DIGEST_BYTES), 0
         if number == self._digested:
@@ -171,10 +171,9 @@ class Incoming:
 
     def _chunk(self, number: int) -> bytes | None:
         length = self.manifest.chunk_length(number)
-        data = os.pread(self._fd, SLOT.size + length, self._offset(number))
-        if len(data) != SLOT.size + length or SLOT.unpack_from(data) != (kernels.crc32c(data[SLOT.size :]), length):
-            return None
-        return data[SLOT.size :]
+        slot = os.pread(self._fd, SLOT.size, self._offset(number))
+        data = os.pread(self._fd, length, self._offset(number) + SLOT.size)
+        return data if len(data) == length and slot == SLOT.pack(kernels.crc32c(data), length) else None
 
 
 class _Reader:
@@ -275,7 +274,8 @@ def _install_sections(
     reader: _Reader, store: Store, installs: Installs, vshards: int, wanted: Container[int] | None
 ) -> Iterator[None]:
     """Small vShards share a run and its transactions. A vShard is divided only if it exceeds a run by itself, because
-    its later runs write its pages again."""
+    its later runs write its pages again. The next run is read while a thread writes the last one."""
+    whole = 0  # leading vShards whose last rows have gone to the thread
     for _ in range(vshards):
         vshard, *seal = SECTION.unpack(reader.take(SECTION.size))
         if wanted is not None and vshard not in wanted:
@@ -285,18 +285,24 @@ def _install_sections(
         for rows in _pieces(reader):
             installs.add(rows)
             if installs.waiting_bytes > store.txn_bytes_max:
-                yield from _switch(store, installs, len(installs) - 1) if len(installs) > 1 else installs.write(1)
+                yield from _switch(store, installs, whole)
+                whole = len(installs) - 1
+                installs.write(max(1, whole))
             yield
         if installs.waiting_bytes > store.txn_bytes_max // 2:
-            yield from _switch(store, installs, len(installs))
+            yield from _switch(store, installs, whole)
+            whole = len(installs)
+            installs.write(whole)
         yield
+    yield from _switch(store, installs, whole)
+    installs.write(len(installs))
     yield from _switch(store, installs, len(installs))
 
 
 def _switch(store: Store, installs: Installs, count: int) -> Iterator[None]:
-    """Steps: writes and commits the first `count` vShards."""
+    """Steps: waits until the run is written, and commits the first `count` vShards."""
+    yield from installs.wait()
     if count:
-        yield from installs.write(count)
         yield from _until_no_checkpoint_runs(store)
         installs.commit(count)
 
