@@ -7,6 +7,8 @@
 
 #include "search/query_impl.h"
 
+#define FEW 8 /* so many matches among 64 documents are quicker to look at one by one */
+
 #define EARTH_M 6372797.560856 /* as the commands on places have it */
 
 /* ---- columns ---- */
@@ -264,6 +266,15 @@ static bool judge(const nd_query *q, nd_hit *hit)
 
 /* ---- a query ---- */
 
+/* Whether it is a conjunction of words. Most documents that have one of them do not match, and need no score. */
+static bool is_conjunction(const nd_node *nodes, uint32_t n)
+{
+    bool found = nodes[0].op == ND_NODE_AND;
+    for (uint32_t i = 1; i < n; i++)
+        found &= nodes[i].op == ND_NODE_TERM || nodes[i].op == ND_NODE_OR;
+    return found;
+}
+
 nd_query *nd_query_new(nd_index *x, const nd_node *nodes, uint32_t n, const nd_wanted *wanted)
 {
     nd_query *q = calloc(1, sizeof *q);
@@ -297,6 +308,10 @@ nd_query *nd_query_new(nd_index *x, const nd_node *nodes, uint32_t n, const nd_w
         q->places = malloc(words * sizeof(uint32_t[WINDOW][2]));
         ND_ASSERT(q->places);
     }
+    if (q->scored && is_conjunction(nodes, n)) {
+        q->saved = malloc(n * sizeof *q->saved);
+        ND_ASSERT(q->saved);
+    }
     return q;
 }
 
@@ -305,6 +320,7 @@ void nd_query_free(nd_query *q)
     for (uint32_t i = 0; i < q->nodes_n; i++)
         free(q->cursors[i].listed), free(q->cursors[i].gains);
     free(q->cursors);
+    free(q->saved);
     free(q->hits);
     free(q->places);
     free(q->matches);
@@ -320,6 +336,25 @@ static uint64_t without_expired(const nd_query *q, uint64_t found, uint32_t firs
             found &= ~(1ull << d);
     }
     return found;
+}
+
+/* The matches of the window, and their scores. The scores of other documents are undefined. */
+static void eval_scored(nd_query *q, uint64_t *out, double *scores)
+{
+    uint64_t matches[WORDS], any = 0;
+    if (q->saved) {
+        memcpy(q->saved, q->cursors, q->nodes_n * sizeof *q->saved);
+        eval(q, 0, out, NULL);
+        for (uint32_t k = 0; k < WORDS; k++)
+            any |= matches[k] = out[k];
+        if (!any)
+            return;
+        memcpy(q->cursors, q->saved, q->nodes_n * sizeof *q->saved);
+        q->only = matches;
+    }
+    memset(scores, 0, WINDOW * sizeof *scores);
+    eval(q, 0, out, scores);
+    q->only = NULL;
 }
 
 /* Whether one of 64 scores is as good. */
@@ -357,14 +392,18 @@ int nd_query_run(nd_query *q, uint32_t windows)
         uint64_t out[WORDS];
         double scores[WINDOW];
         if (scored)
-            memset(scores, 0, sizeof scores);
-        eval(q, 0, out, scored ? scores : NULL);
+            eval_scored(q, out, scores);
+        else
+            eval(q, 0, out, NULL);
         for (uint32_t k = 0; k < WORDS; k++) {
+            if (!out[k])
+                continue;
             uint64_t left = without_expired(q, out[k] & x->served[q->first / 64 + k], q->first + k * 64);
+            const int matches = __builtin_popcountll(left);
             if (by_score)
-                q->found += (uint64_t)__builtin_popcountll(left);
+                q->found += (uint64_t)matches;
             const bool full = by_score && q->hits_n == q->wanted.hits_max;
-            if (full && (!q->hits_n || (scored && !has_one(scores + k * 64, q->hits[0].score))))
+            if (full && (!q->hits_n || (scored && matches > FEW && !has_one(scores + k * 64, q->hits[0].score))))
                 continue; /* most of them */
             for (; left; left &= left - 1) {
                 const uint32_t d = k * 64 + (uint32_t)__builtin_ctzll(left);

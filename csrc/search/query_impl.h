@@ -22,12 +22,14 @@ struct nd_query {
     uint64_t found;
     nd_hit *hits; /* a heap, the last one of the order first, once it is full */
     uint32_t hits_n, hits_cap;
-    double per_average;  /* 1 / words of a document */
-    bool sorted, scored; /* scored: a word has a weight */
-    uint32_t *places;    /* of the words of phrases in this window: first one, and how many */
-    uint64_t *matches;   /* of a query for near vectors: documents that the conditions leave, as bits */
-    uint32_t compared;   /* words of these bits whose documents have been looked at */
-    bool asked;          /* the graph */
+    double per_average;   /* 1 / words of a document */
+    bool sorted, scored;  /* scored: a word has a weight */
+    uint32_t *places;     /* of the words of phrases in this window: first one, and how many */
+    uint64_t *matches;    /* of a query for near vectors: documents that the conditions leave, as bits */
+    uint32_t compared;    /* words of these bits whose documents have been looked at */
+    bool asked;           /* the graph */
+    cursor *saved;        /* for a query that scores only its matches: the cursors at the start of the window */
+    const uint64_t *only; /* while it scores them: these documents of the window, as bits */
 };
 
 static inline void set_bit(uint64_t *bits, uint32_t i) { bits[i / 64] |= 1ull << i % 64; }

@@ -53,6 +53,8 @@ double word_gain(const nd_query *q, const nd_node *n, double often, uint32_t wor
 
 static inline void count_word(const nd_query *q, uint32_t i, uint32_t number, double often, double *scores)
 {
+    if (q->only && !has_bit(q->only, number - q->first))
+        return;
     if (q->wanted.scorer) {
         scores[number - q->first] += often > 0 ? other_gain(q, &q->nodes[i], often, number) : 0;
         return;

@@ -2,6 +2,7 @@
 
 import random
 import struct
+from collections import defaultdict
 from itertools import pairwise
 
 import pytest
@@ -376,3 +377,30 @@ def test_a_full_index_asks_for_its_rows_once_there_is_room() -> None:
     indexes.take(b"".join(rows[2990:]))
     indexes.rescan(1, done=True)
     assert indexes.answer(Count(1, []), 0, ALL).documents == 10
+
+
+def test_a_conjunction_scores_its_matches_as_a_disjunction_does():
+    rng, indexes = random.Random(run_seed()), Indexes(EVER, lambda: 0)
+    indexes.open({0: Schema("text", 1, "HASH", [""], [Field("body", "body", "TEXT")], [])})
+    shares, having = {b"usual": 0.9, b"some": 0.1, b"other": 0.05, b"rare": 0.0004}, defaultdict(set)
+    for number in range(20_000):
+        key, words = b"%d" % number, [word for word, share in shares.items() if rng.random() < share]
+        body = b" ".join(words * rng.randrange(1, 4)) + b" x" * rng.randrange(1, 9)
+        for word in words:
+            having[word].add(key)
+        part = struct.pack("<BBHI", 0, 1, 0, len(body)) + body
+        indexes.take(struct.pack("<IHHqI", 20 + len(key) + len(part), 0, 0, 0, len(key)) + key + part)
+    index = indexes.find(1).index
+
+    def search(tree, most=EVER):
+        total, hits = index.search(tree, Wanted(hits_max=most, average=6.0), lambda: True)
+        return total, [(index.key(hit.document), hit.score) for hit in hits]
+
+    for first, *others in ([b"usual", b"some"], [b"rare", b"usual"], [b"some", b"other", b"rare"]):
+        head, *rest = (Condition(lib.ND_NODE_TERM, text=word, fields=1, weight=len(word)) for word in (first, *others))
+        scores = dict(search([Condition(lib.ND_NODE_OR, 2 + len(rest)), head, *rest])[1])
+        matches = having[first] & set().union(*map(having.__getitem__, others))
+        expected = sorted(((key, scores[key]) for key in matches), key=lambda hit: (-hit[1], hit[0]))
+        tree = [Condition(lib.ND_NODE_AND, 3 + len(rest)), head, Condition(lib.ND_NODE_OR, 1 + len(rest)), *rest]
+        assert search(tree) == (len(matches), expected)
+        assert search(tree, 10) == (len(matches), expected[:10])
