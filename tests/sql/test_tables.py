@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import Mock
 
 import duckdb
+import pyarrow as pa
 import pytest
 
 from tests.seeds import run_seed
@@ -15,6 +16,7 @@ from workers import resp
 from workers.sql import cancellation, columns, reply
 from workers.sql.database import open_database
 from workers.sql.lexer import SqlError
+from workers.sql.pgwire.rows import messages
 from workers.sql.session import Answer, Session
 from workers.sql.table import Column, Table
 from workers.sql.wire import Visible
@@ -172,3 +174,12 @@ def test_a_question_that_hears_nothing_ends_its_process(monkeypatch: pytest.Monk
 
     asyncio.run(stop())
     assert ended.is_set() and cursor.interrupt.call_count > 10 and cursor.close.called
+
+
+@pytest.mark.parametrize("value", ["{'day': 'infinity'::date}", "[{'at': timestamp '12000-01-01'}]"])
+def test_a_nested_date_that_python_cannot_hold_is_a_clear_error(value):
+    table = pa.table(duckdb.sql(f"SELECT {value} AS v").arrow())
+    with pytest.raises(SqlError, match="years 1 to 9999"):
+        reply.encoded(Answer("", table), 2, 1 << 20)
+    with pytest.raises(SqlError, match="years 1 to 9999"):
+        list(messages(table, [False]))

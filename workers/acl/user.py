@@ -84,9 +84,11 @@ class User(Struct, frozen=True, array_like=True):
     def reaches_all(self, prefix: bytes, access: int, command: str) -> bool:
         """Whether the command may read, or write, all keys that begin so, by one rule."""
         selectors = self._with(command)
+        if any(selector.all_keys for selector in selectors):
+            return True
         globs = [p.glob for selector in selectors for p in selector.patterns if p.access & access]
         plain = [glob[:-1] for glob in globs if glob.endswith(b"*") and not set(glob[:-1]) & set(b"*?[\\")]
-        return any(selector.all_keys for selector in selectors) or any(map(prefix.startswith, plain))
+        return any(map(prefix.startswith, plain))
 
     def line(self) -> bytes:
         """ACL LIST's line."""

@@ -21,6 +21,7 @@ from zoneinfo import ZoneInfo
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from workers.sql.lexer import SqlError
 from workers.sql.table import UNITS
 
 TYPES = {
@@ -58,6 +59,15 @@ def arrow_type(kind: str) -> pa.DataType:
         digits, scale = kind[8:-1].split(",")
         return pa.decimal128(int(digits), int(scale))
     return TYPES[kind]
+
+
+def python_values(column: pa.Array) -> list[Any]:
+    """Raises SqlError for a nested date that Python cannot hold."""
+    try:
+        return list(column.to_pylist())
+    except (ValueError, OverflowError):
+        message = "a date or timestamp in a list, struct or map is infinite or outside the years 1 to 9999"
+        raise SqlError("22008", message, "cast the value to text") from None
 
 
 def with_infinities(column: pa.Array, as_text: Callable[[pa.Array], pa.Array]) -> pa.Array:

@@ -8,11 +8,12 @@ from typing import Any
 import pyarrow as pa
 
 from workers import resp
-from workers.sql.conversion import with_infinities
+from workers.sql.conversion import python_values, with_infinities
 from workers.sql.lexer import SqlError
 from workers.sql.session import Answer
 
 INTEGERS = 1 << 63
+ROWS = 1000  # that become Python values at a time
 
 
 def value(found: Any, version: int) -> bytes:
@@ -30,12 +31,14 @@ def value(found: Any, version: int) -> bytes:
     return resp.bulk((format(found, "f") if isinstance(found, Decimal) else str(found)).encode())
 
 
-def listed(column: pa.Array) -> list[Any]:
+def listed(column: pa.ChunkedArray) -> list[Any]:
     """Python's dates end with the year 9999: with others the column is shown as text."""
+    if pa.types.is_nested(column.type):
+        return python_values(column)
     try:
         return list(column.to_pylist())
     except (ValueError, OverflowError):
-        return list(with_infinities(column, lambda finite: finite.cast(pa.string())).to_pylist())
+        return list(with_infinities(column.combine_chunks(), lambda finite: finite.cast(pa.string())).to_pylist())
 
 
 def encoded(answer: Answer, version: int, bytes_max: int) -> bytes:
@@ -45,9 +48,10 @@ def encoded(answer: Answer, version: int, bytes_max: int) -> bytes:
     table = answer.table
     parts = [b"*%d\r\n" % (table.num_rows + 1), resp.encode([*table.column_names], version)]
     head, size = b"*%d\r\n" % table.num_columns, 0
-    for batch in table.to_batches(max_chunksize=1000):
-        for row in zip(*map(listed, batch.columns), strict=True):
-            parts.append(head + b"".join(value(one, version) for one in row))
+    for first in range(0, table.num_rows, ROWS):
+        some = table.slice(first, ROWS) if table.num_rows > ROWS else table
+        for row in zip(*map(listed, some.itercolumns()), strict=True):
+            parts.append(head + b"".join([value(one, version) for one in row]))
             size += len(parts[-1])
         if size > bytes_max:
             raise SqlError("54000", "the result is larger than [clients] output_bytes_max", "add a LIMIT")

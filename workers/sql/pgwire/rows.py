@@ -16,7 +16,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from workers.sql.conversion import INFINITE_DAYS, INFINITE_MICROS, with_infinities
+from workers.sql.conversion import INFINITE_DAYS, INFINITE_MICROS, python_values, with_infinities
 from workers.sql.pgwire import few_rows, zones
 from workers.sql.pgwire.types import is_bytes, is_list, is_nested, type_of
 
@@ -78,7 +78,7 @@ def cells(column: pa.Array, binary: bool) -> pa.Array:
 
 
 def _each(column: pa.Array, write: Callable[[Any], bytes]) -> pa.Array:
-    return pa.array([None if value is None else write(value) for value in column.to_pylist()], pa.binary())
+    return pa.array([None if value is None else write(value) for value in python_values(column)], pa.binary())
 
 
 def _plain(value: Any) -> Any:
