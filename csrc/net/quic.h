@@ -49,8 +49,8 @@ uint32_t nd_quic_dial(nd_quic *q, const char *host, uint16_t port, int bulk);
 void nd_quic_admit(nd_quic *q, uint32_t conn);
 /* It carries large bodies: it is served after all others, a slice at a time. */
 void nd_quic_bulk(nd_quic *q, uint32_t conn);
-/* A quiet connection is pinged after 5 s without traffic instead of 0.3 s, if the peer's idle limit allows that. For 5 s after it has sent
- * on any stream but the first, it counts as busy: an answer may be awaited. */
+/* A quiet connection is pinged after 5 s without traffic instead of 0.3 s, if the peer's idle limit allows that. After it has sent on a stream
+ * other than the first, the pause begins at 0.3 s again and doubles. */
 void nd_quic_quiet(nd_quic *q, uint32_t conn, int quiet);
 /* borrowed: the bytes stay where they are until nd_quic_acked tells so, otherwise they are copied. Where they end in the
  * stream, or -ENOTCONN, -ENOMEM. */

@@ -312,9 +312,12 @@ struct conn *conn_make(nd_quic *q, const nd_udp_addr *remote, const ngtcp2_pkt_h
 
 void conn_keep_alive(struct conn *c, uint64_t now)
 {
-    const bool quiet = c->quiet && now >= c->called + QUIET_KEEPALIVE &&
-                       ngtcp2_conn_get_remote_transport_params(c->quic)->max_idle_timeout >= IDLE_FOR;
-    ngtcp2_conn_set_keep_alive_timeout(c->quic, c->suspect ? SUSPECT : quiet ? QUIET_KEEPALIVE : KEEPALIVE);
+    uint64_t wait = KEEPALIVE;
+    /* A reply may be awaited after a request. Most come at once, so the pause doubles with each ping. */
+    if (c->quiet && now > c->called + KEEPALIVE &&
+        ngtcp2_conn_get_remote_transport_params(c->quic)->max_idle_timeout >= IDLE_FOR)
+        wait = now - c->called < QUIET_KEEPALIVE ? now - c->called : QUIET_KEEPALIVE;
+    ngtcp2_conn_set_keep_alive_timeout(c->quic, c->suspect ? SUSPECT : wait);
 }
 
 void conn_await_answer(struct conn *c, uint64_t now)
