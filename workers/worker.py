@@ -390,7 +390,7 @@ class Worker:
             self.log, self.store, self.engine, self.eviction, self.metrics, send, way, lambda: search.vectors
         )
         idle, lost = self.turns.when_idle, self._lost_nodes
-        self.reconciler = Reconciler(cluster, self.log, self.groups, idle, lost, self.loop, now_us, reporter)
+        self.reconciler = Reconciler(cluster, self.boot.node_number, self.log, idle, lost, self.loop, now_us, reporter)
         self.lane.answers[Type.STATE_HASHES] = self._state_hashes
         self.lane.answers[Type.CLOCK] = self.members.witnesses.reading
         self.lane.later[Type.INDEX] = self.sessions.relay.on_lane

@@ -20,7 +20,7 @@
 #define CALL_RECORDS_MAX 64         /* parts of large messages taken in by one call */
 #define ASSEMBLY_KEEP_BYTES 1048576 /* a larger reassembly buffer is freed after use */
 #define PUBLISH_TRIES 4
-#define TICKET_STRIDE 0x9e3779b9u /* between the first tickets of two generations: 2^32 by the golden ratio */
+#define TICKET_STRIDE 0x9e3779b9u          /* between the first tickets of two generations: 2^32 by the golden ratio */
 #define PART_HEADER_BYTES sizeof(uint64_t) /* the first record of several begins with the message's length */
 
 typedef struct waiting { /* one message in a peer's overflow queue */

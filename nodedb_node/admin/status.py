@@ -260,17 +260,18 @@ class Document(Struct, frozen=True, kw_only=True):
     events: tuple[Event, ...] = ()
 
 
+Pairs = list[tuple[ProcessFacts, ProcessFacts | None]]
+
+
 def document(now: NodeFacts, earlier: NodeFacts | None, loops: Iterable[LoopMetrics] = ()) -> Document:
     """The picture now, with rates since `earlier` where there is one."""
     checks = readiness(now)
-    failed = tuple(f"{check.name}: {check.detail}" for check in checks if not check.ok)
-    interval = None if earlier is None or earlier.now_us >= now.now_us else (now.now_us - earlier.now_us) / 1e6
-    before = earlier.workers if earlier is not None and interval is not None else (None,) * len(now.workers)
-    pairs = list(zip(now.workers, before, strict=True))
+    failed = _failed(checks)
+    interval, pairs = _paired(now, earlier)
     workers = tuple(_worker(worker, previous, interval) for worker, previous in pairs)
     replicas = tuple(group for pair in pairs for group in _replicas(*pair, interval))
     used = now.cluster.level if now.cluster else levels.OWN
-    nodes = tuple(_nodes(now, _report(now, failed, workers, replicas)))
+    nodes = tuple(_nodes(now, _report(now, failed, pairs, interval, replicas)))
     return Document(
         schema=SCHEMA,
         version=now.version,
@@ -324,14 +325,34 @@ def document(now: NodeFacts, earlier: NodeFacts | None, loops: Iterable[LoopMetr
     )
 
 
+def own_report(now: NodeFacts, earlier: NodeFacts | None) -> Report:
+    """Only the part of `document` that other nodes ask for. The planner asks every node after each of its steps."""
+    interval, pairs = _paired(now, earlier)
+    replicas = [group for pair in pairs for group in _replicas(*pair, interval)]
+    return _report(now, _failed(readiness(now)), pairs, interval, replicas)
+
+
+def _failed(checks: Iterable[Check]) -> tuple[str, ...]:
+    return tuple(f"{check.name}: {check.detail}" for check in checks if not check.ok)
+
+
+def _paired(now: NodeFacts, earlier: NodeFacts | None) -> tuple[float | None, Pairs]:
+    """The seconds since `earlier`, and each worker with its facts of then."""
+    if earlier is None or earlier.now_us >= now.now_us:
+        return None, [(worker, None) for worker in now.workers]
+    return (now.now_us - earlier.now_us) / 1e6, list(zip(now.workers, earlier.workers, strict=True))
+
+
 def _arrays(now: NodeFacts) -> Arrays | None:
     sums = [sum(one.counters.values[f"arrays_{name}"] for one in now.workers) for name in Arrays.__struct_fields__]
     return Arrays(*sums) if any(sums) else None
 
 
-def _report(now: NodeFacts, failed: Sequence[str], workers: Sequence[Worker], replicas: Sequence[Group]) -> Report:
+def _report(
+    now: NodeFacts, failed: Sequence[str], pairs: Pairs, interval: float | None, replicas: Sequence[Group]
+) -> Report:
     """The report that this node gives the others about itself."""
-    rates = [worker.commands_per_second for worker in workers if worker.commands_per_second is not None]
+    rates = [found for pair in pairs if (found := rate("commands", *pair, interval)) is not None]
     led = [group.can_lose or 0 for group in replicas if group.role == "leader"]
     return Report(
         version=now.version,
@@ -346,8 +367,8 @@ def _report(now: NodeFacts, failed: Sequence[str], workers: Sequence[Worker], re
         level=levels.OWN,
         http_host=now.http_host,
         http_port=now.http_port,
-        memory_bytes=sum(worker.memory_bytes for worker in workers),
-        connections=sum(worker.connections for worker in workers),
+        memory_bytes=sum(worker.counters.values["store_memory_bytes"] for worker in now.workers),
+        connections=sum(worker.counters.values["connections"] for worker in now.workers),
         clock_ahead_ms=max((_clock_ahead_ms(worker) for worker in now.workers), key=abs, default=0),
     )
 
@@ -563,7 +584,6 @@ def recent(name: str, now: ProcessFacts, earlier: ProcessFacts | None) -> Histog
     return found if earlier is None else found.minus(earlier.counters.histograms[name])
 
 
-Pairs = list[tuple[ProcessFacts, ProcessFacts | None]]
 SYNC_US_SLOW = 50_000
 STALL_US_SLOW = 50_000
 DISK_NEAR = 2

@@ -29,10 +29,10 @@ SETTLED = 0.8  # of the limit: a clock at its edge is not wrong and right in tur
 class Peer:
     """Another process's clock: its distance from our boot clock is in least..most."""
 
-    __slots__ = ("_least", "_most", "heard_us")
+    __slots__ = ("_high", "_least", "_low", "_most", "heard_us")
 
     def __init__(self) -> None:
-        self.heard_us = 0
+        self.heard_us = self._low = self._high = 0
         self._least = deque[int](maxlen=SAMPLES)
         self._most = deque[int](maxlen=SAMPLES)
 
@@ -46,23 +46,25 @@ class Peer:
         ):  # beside rounding: it was set, and what was heard is over
             self._least = deque([self._least[-1]], SAMPLES)
             self._most = deque([self._most[-1]] if asked_us else [], SAMPLES)
+        self._low = max(self._least)
+        self._high = min((self._low + LATE_MS, *self._most))
 
     def near(self, own: int) -> int:
         """The distance nearest to our own clock's that may be."""
-        least = max(self._least)
-        return min(max(own, least), least + LATE_MS, *self._most)
+        return min(max(own, self._low), self._high)
 
 
 class ClusterClock:
     """The cluster's time, as one process judges it. ahead_ms: by how much this machine's clock is ahead of the median,
     negative: behind it; differs: by more than clocks may; is_wrong: it does, and the others agree."""
 
-    __slots__ = ("_peers", "ahead_ms", "differs", "is_wrong", "time")
+    __slots__ = ("_forget_us", "_peers", "ahead_ms", "differs", "is_wrong", "time")
 
     def __init__(self, skew_ms_max: int = SKEW_MS_MAX) -> None:
         self.ahead_ms = 0
         self.differs = self.is_wrong = False
         self._peers: dict[int, Peer] = {}
+        self._forget_us = 0  # no peer is too old before this
         self.time: Any = ffi.new("nd_time *", (UNKNOWN, 0, 0, skew_ms_max))  # C reads it too (csrc/base/clock.h)
 
     def read(self, wall_ms: int, now_us: int) -> int:
@@ -94,8 +96,15 @@ class ClusterClock:
         left that it answers, 0 = it answers none."""
         if wall_ms == 0:
             return
-        self._peers.setdefault(peer, Peer()).hear(wall_ms, now_us, asked_us)
-        self._peers = {one: row for one, row in self._peers.items() if now_us - row.heard_us < REMEMBERED_US}
+        own, known = self.time.own, self._peers.get(peer)
+        before = known.near(own) if known else None
+        heard = self._peers[peer] = known or Peer()
+        heard.hear(wall_ms, now_us, asked_us)
+        if now_us >= self._forget_us:
+            self._peers = {one: row for one, row in self._peers.items() if now_us - row.heard_us < REMEMBERED_US}
+            self._forget_us = min(row.heard_us for row in self._peers.values()) + REMEMBERED_US
+        elif heard.near(own) == before:  # as after nearly every heartbeat
+            return
         self._judge()
 
     def _judge(self) -> None:

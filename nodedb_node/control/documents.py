@@ -9,7 +9,7 @@ given.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
+from typing import TypeVar, cast
 
 import msgspec
 from msgspec import Struct
@@ -38,6 +38,7 @@ class SharedDocuments:
         """newest: version known last, by document, also by earlier lives; keep: makes it durable, or logs why not."""
         self._cluster_id, self._send, self._newest, self._keep = cluster_id, send, newest, keep
         self._held: dict[int, Document] = {}
+        self._members: tuple[Document | None, object] = None, None  # decoded once: it is large, and read often
         self._watching: dict[int, Callable[[], None]] = {}
         self._asked: dict[int, Ended] = {}
         self._finding: dict[int, Callable[[Places], None]] = {}
@@ -59,7 +60,14 @@ class SharedDocuments:
     def read(self, number: int, kind: type[T]) -> T | None:
         """None: there is none yet."""
         held = self._held.get(number)
-        return documents.unpack(held.data, self._cluster_id, kind) if held else None
+        if held is None:
+            return None
+        if number == documents.MEMBERS and self._members[0] is held:
+            return cast("T | None", self._members[1])
+        found = documents.unpack(held.data, self._cluster_id, kind)
+        if number == documents.MEMBERS:
+            self._members = held, found
+        return found
 
     def replace(self, number: int, content: Struct, ended: Ended) -> None:
         """In the place of the version that read gives now."""

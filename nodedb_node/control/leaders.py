@@ -12,7 +12,7 @@ from nodedb_node.host.boot import Boot
 from nodedb_node.ids import Group, Process
 from nodedb_node.membership.cluster import lane_number, node_of
 from nodedb_node.native import page, shm
-from nodedb_node.native.metrics import read_splits
+from nodedb_node.native.metrics import read_splits, routing_words
 from nodedb_node.routing.partition import groups_of_worker
 from nodedb_node.routing.table import Leader, after_splits, led
 
@@ -31,6 +31,7 @@ class Leaders:
         }
         self.splits = boot.bound_splits  # those that workers know of: the first vShard of each child
         self._known: dict[int, Leader] = {}
+        self._seen: list[tuple[bytes, int]] = []  # of each worker at the last look, with its state
         self._routes = page.Page(self._shared).routes()
 
     def look_at_splits(self) -> None:
@@ -47,6 +48,10 @@ class Leaders:
 
     def look(self) -> None:
         """Publish what changed; cheap while nothing did."""
+        seen = [(routing_words(self._shared.metrics(one)), self._shared.info(one).state) for one in self._groups]
+        if seen == self._seen:
+            return
+        self._seen = seen
         self.look_at_splits()
         changed = {}
         for process, groups in self._groups.items():

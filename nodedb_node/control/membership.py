@@ -129,7 +129,8 @@ class Membership:
             os.kill(self._boot.supervisor_pid, signal.SIGTERM)
         self._adopt(self._places.applied(found.cluster))
         now = {node.number for node in found.cluster.nodes}
-        log.info("the cluster's nodes", nodes=sorted(now), new=sorted(now - before), gone=sorted(before - now))
+        if now != before:
+            log.info("the cluster's nodes", nodes=sorted(now), new=sorted(now - before), gone=sorted(before - now))
 
     def _adopt(self, cluster: Cluster) -> None:
         """All processes use this from now on, and the next start."""

@@ -27,7 +27,7 @@ from nodedb_node.admin.facts import NodeFacts, State
 from nodedb_node.admin.guard import Guard
 from nodedb_node.admin.loops import LoopRegistry
 from nodedb_node.admin.sources import Sources, boottime_us
-from nodedb_node.admin.status import Document, document
+from nodedb_node.admin.status import Document, document, own_report
 from nodedb_node.admin.token import AdminToken
 from nodedb_node.control.joinserver import JoinServer
 from nodedb_node.control.leaders import Leaders
@@ -261,8 +261,8 @@ class Control:
         return alone(self._membership.members.cluster, self._leaders.splits)
 
     def _own_report(self) -> Report:
-        own = next((node.report for node in self._document(usage=False).nodes if node.here), None)
-        return replace(own or Report(), holdings=self._holdings())
+        own = own_report(self._sources.facts(usage=False), self._samples[0] if self._samples else None)
+        return replace(own, holdings=self._holdings())
 
     def _report(self, request: Arrival) -> bytes:
         """How this node is, for another one."""

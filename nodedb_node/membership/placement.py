@@ -66,6 +66,8 @@ def holders(cluster: Cluster, group: int, lost: frozenset[int] = frozenset()) ->
 def followers(cluster: Cluster, group: int) -> set[int]:
     """The nodes that should have a replica of the group even if they are not among its holders."""
     everywhere = group == SEQUENCER and not has_five_voters(cluster, group)
+    if not (everywhere or cluster.gathering):
+        return set()
     return {node.number for node in cluster.nodes if everywhere or node.number in cluster.gathering}
 
 

@@ -313,6 +313,11 @@ class RaftLog:
         """The worker's groups. Splits add to this list."""
         return self._groups
 
+    @property
+    def present(self) -> list[GroupId]:
+        """Those of `groups` that may have a replica here. In a large cluster they are few."""
+        return sorted(set(self._groups) - self._exchange.service.absent)
+
     def split(self, child: int, first: int) -> bool:
         """Has the engine gather a split; False: not here, or not now. Ask when no append is in flight."""
         self.take_back()
@@ -629,8 +634,12 @@ class RaftLog:
 
     def _look_who_is_alone(self) -> None:
         """After anything that Raft handed out."""
+        shared = self._exchange.shared
+        if len(shared) == len(self._groups):
+            self._alone.clear()
+            return
         for group in self._groups:
-            position = None if group in self._exchange.shared else self._multi.alone(group)
+            position = None if group in shared else self._multi.alone(group)
             if position is None:
                 self._alone.discard(group)
             else:

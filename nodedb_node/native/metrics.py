@@ -34,6 +34,7 @@ _BLOCK_WORDS = struct.Struct(f"={_INDEXES_AT // 8}Q")
 _HALT_WORDS = struct.Struct("=2Q")
 _HISTOGRAM_WORDS: int = ffi.sizeof(_HISTOGRAM) // 8
 _GROUPS_AT: int = next(field.offset for name, field in _BLOCK.fields if name == "groups") // 8
+_ROUTING_AT = [ffi.offsetof("nd_group_row", name) // 8 for name in ("held", "start", "term", "leader")]
 _GROUP_WORDS: int = ffi.sizeof(_GROUP) // 8
 _MEMBERS_AT: int = next(field.offset for name, field in _BLOCK.fields if name == "members") // 8
 _MEMBER_WORDS: int = ffi.sizeof(_MEMBER) // 8
@@ -280,3 +281,9 @@ def read_splits(metrics: Any) -> dict[int, int]:
     words = memoryview(ffi.buffer(metrics.groups)).cast("Q")
     starts = words[ffi.offsetof("nd_group_row", "start") // 8 :: _GROUP_WORDS].tolist()
     return {group: start for group, start in enumerate(starts) if start} if any(starts) else {}
+
+
+def routing_words(metrics: Any) -> bytes:
+    """Differs whenever the worker's knowledge of splits or leaders does."""
+    words = memoryview(ffi.buffer(metrics.groups)).cast("Q")
+    return b"".join([words[at::_GROUP_WORDS].tobytes() for at in _ROUTING_AT])

@@ -115,8 +115,9 @@ class Hub:
 
     def meet(self, peer: NodeId, lane: Process, address: Address) -> None:
         found = self._lane(peer, lane)
-        if found.address != address:
-            found.address = address
+        if found.address == address and found.link is not None:
+            return
+        found.address = address
         found.reach.wake(self._now_us())
         self._touch(found)
 

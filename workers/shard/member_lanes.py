@@ -132,6 +132,7 @@ class MemberLanes:
         self.documents: Documents | None = None  # worker 0 has them
         self._working = False  # snapshots have work for the next turns of the loop
         self._splits = raft_log.children.known if raft_log.children else {}
+        self._committed: tuple[tuple[int, int], list[tuple[int, int]]] = (0, 0), []
         self._splits_seen = self._eager_until_us = 0
         self._first_child = next((child for child, first in cluster.children.items() if first == vshards.start), 0)
         self.carrier = SnapshotCarrier(SnapshotLimits(), self, open_pair, loop, counters, now_us)
@@ -486,7 +487,9 @@ class MemberLanes:
         """This worker may begin with a child before its split is committed. A term of that group proves that it is."""
         child = self._first_child
         proven = [(child, self._vshards.start)] if child and self._log.raft(GroupId(child)).term else []
-        return sorted([*self._splits.items(), *proven])
+        if (sizes := (len(self._splits), len(proven))) != self._committed[0]:  # no split is ever forgotten
+            self._committed = sizes, sorted([*self._splits.items(), *proven])
+        return self._committed[1]
 
     # ---- time ----
 

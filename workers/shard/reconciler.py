@@ -7,7 +7,7 @@ new leader looks at the same description of the cluster and goes on. World file:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from functools import partial
 
 from nodedb_node import log
@@ -35,17 +35,18 @@ class Reconciler:
     def __init__(
         self,
         cluster: Cluster,
+        own: int,
         raft_log: RaftLog,
-        groups: Sequence[GroupId],
         idle: Callable[[Callable[[], None]], None],
         lost: Callable[[], frozenset[int]],
         loop: asyncio.AbstractEventLoop,
         now_us: Callable[[], int],
         reporter: Reporter,
     ) -> None:
-        """idle: runs what it is given when no append is in flight; lost: nodes that were silent for very long."""
+        """own: this node's number; idle: runs what it is given when no append is in flight; lost: nodes that were
+        silent for very long."""
         self.cluster, self.reporter = cluster, reporter
-        self._log, self._groups = raft_log, groups
+        self._own, self._log = own, raft_log
         self._idle, self._lost, self._loop, self._now_us = idle, lost, loop, now_us
         self._said: dict[GroupId, str] = {}
         self._handover_at = loop.time() + HANDOVER_S
@@ -67,7 +68,7 @@ class Reconciler:
     @property
     def leads(self) -> bool:
         """Somebody else could still take over a group that is led here."""
-        rafts = [self._log.raft(group) for group in self._groups]
+        rafts = [self._log.raft(group) for group in self._log.present]
         return any(raft.role is LEADER and any(map(partial(self._answers, raft), raft.voter_peers)) for raft in rafts)
 
     def _look(self) -> None:
@@ -76,17 +77,18 @@ class Reconciler:
 
     def _step(self) -> None:
         """Does what every group led here needs next."""
-        done = sum(move.group in self._groups for move in self.cluster.moves)  # a hand-over may bring it here
-        lost = self._lost()
-        for group in self._groups:
-            raft = self._log.raft(group)
-            if raft.role is not LEADER:
-                self._led.pop(group, None)
-                self._said.pop(group, None)
-            elif not self._log.busy:
+        present, lost = self._log.present, self._lost()
+        # A hand-over may bring a moving group here.
+        done = sum(move.group in present or move.target == self._own for move in self.cluster.moves)
+        led = {group: raft for group in present if (raft := self._log.raft(group)).role is LEADER}
+        for group in self._led.keys() - led.keys():
+            del self._led[group]
+            self._said.pop(group, None)
+        for group, raft in led.items():
+            if raft.role is LEADER and not self._log.busy:
                 self._led.setdefault(group, self._loop.time())
                 done += self._step_of(group, raft, lost)
-        self.reporter.report(self.cluster, self._groups, self._said)
+        self.reporter.report(self.cluster, present, self._said)
         self._next.cancel()
         self._next = self._loop.call_later(LOOK_S if done else CALM_S, self._look)
 
@@ -103,7 +105,7 @@ class Reconciler:
             learners=frozenset(node_of(member.node) for member in configuration.learners),
             reached=frozenset(node_of(peer.node) for peer in raft.peers.values() if self._answers(raft, peer)),
             lost=lost,
-            absent=self._absent(group),
+            absent=self._absent(group, lost),
             behind=frozenset(node_of(peer.node) for peer in raft.peers.values() if not self._is_near(raft, peer)),
             declining=frozenset(node for node, member in numbers.items() if self._log.declines(group, member)),
         )
@@ -157,12 +159,15 @@ class Reconciler:
         """This node is to hold the group no more."""
         return view.leader not in placement.holders(self.cluster, view.group, view.lost)
 
-    def _absent(self, group: GroupId) -> frozenset[int]:
-        """Nodes that cannot take a replica now: there is no lane, or the group must first split between two workers."""
+    def _absent(self, group: GroupId, lost: frozenset[int]) -> frozenset[int]:
+        """Nodes that should have a replica but cannot take one now: there is no lane, or the group must first split
+        between two workers."""
         rows, cluster = self._rows(group), self.cluster
+        wanted = {*placement.holders(cluster, group, lost), *placement.followers(cluster, group)}
         return frozenset(
             node.number
             for node in cluster.nodes
+            if node.number in wanted
             if not self._log.reaches(group, cluster.member(node, rows.start))
             or any(bound in rows[1:] for bound in cluster.bounds(node))
         )
