@@ -308,16 +308,18 @@ def mirror(directory: Path, json_path: Path | None, rate: int, rounds: int, seco
 
 
 @main.command()
-@click.argument("what", type=click.Choice(["pauses", "relief", "plan"]))
+@click.argument("what", type=click.Choice(["pauses", "relief", "groups", "sequencer", "plan"]))
 @directory_option
 @click.option("--busy-percent", default=30, show_default=True, help="Of a core; above it the planner relieves.")
 def placement(what: str, directory: Path, busy_percent: int) -> None:
-    """The pause of writes in splits and moves, the relief of a busy vShard, or the time of a plan for 1,000 nodes."""
+    """The pause of writes in splits and moves, the relief of a busy vShard, the cost of more groups, the sequencer's
+    cost with more nodes, or the time of a plan for 1,000 nodes."""
     from tools.bench import placement as run  # it needs tests/
 
     with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
         nodes = Path(base) / "nodes"
         runs = {"pauses": run.pauses(nodes), "relief": run.relief(nodes, busy_percent), "plan": run.plan_time(1000)}
+        runs |= {"groups": run.many_groups(nodes), "sequencer": run.sequencer(nodes)}
         for line in runs[what]:
             console.print(line, highlight=False)
 

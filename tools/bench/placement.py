@@ -1,5 +1,5 @@
 """What placement costs clients, and what it does for them: the pause of writes in a split and a move, the relief of a
-busy vShard, and the time of one plan. World file: processes and sockets."""
+busy vShard, the cost of more groups and nodes, and the time of one plan. World file: processes and sockets."""
 
 from __future__ import annotations
 
@@ -16,12 +16,17 @@ from nodedb_node.placement.overview import GroupRow
 from nodedb_node.routing.table import vshard_of_slot
 from tests.placement.world import World
 from tests.process.wire import Connection, ErrorReply, slot
+from tools.bench import proc
+from tools.bench.cells import Cell, Load, benchmark
+from tools.bench.cluster import worker_pid
+from tools.bench.servers import Server
 from tools.cluster import Local, down, run_verb, wait_for
 from tools.ports import free_ports
 
 LATE_S = 300.0
 WINDOW_S, REST_WINDOWS = 1, 40
 NEIGHBOURS = 16
+ROUNDS, SETS, MSETS = 5, 60_000, 20_000
 VALUE = bytes(1 << 20)  # BITCOUNT makes a read of it costly for the node and cheap for the client
 
 Words = tuple[str | bytes, ...]
@@ -118,6 +123,38 @@ def _changes_until_rest(look: Callable[[], object]) -> int:
         before, seen = seen, look()
         changes, calm = (changes, calm + 1) if seen == before else (changes + 1, 0)
     return changes
+
+
+def many_groups(directory: Path) -> Iterator[str]:
+    """The same SETs on two clusters of three nodes in turn: one has 8 groups, and the other is split into 32."""
+    directory.mkdir()
+    with _cluster(directory / "few", 3, {}) as few, _cluster(directory / "many", 3, {}) as many:
+        for row in [*many.overview(1).groups]:
+            first, last = row.vshards
+            for quarter in (3, 2, 1):
+                at = first + quarter * (last + 1 - first) // 4
+                run_verb("group", "split", str(row.group), "--at", str(at), "--data-dir", str(many.data_dir(1)))
+        wait_for(many.is_spread, lambda: "placement does not settle", time.monotonic() + LATE_S)
+        servers = [Server("cluster", directory, cluster.port(1, 10)) for cluster in (few, many)]
+        for cell in (Cell("set", 1, cluster=True), Cell("set", 32, cluster=True)):
+            requests = SETS * min(8, cell.pipeline)
+            rounds = [[benchmark(one, cell, Load(), requests)["rps"] for one in servers] for _ in range(ROUNDS)]
+            ratio = statistics.median(of_many / of_few for of_few, of_many in rounds)
+            yield f"{cell.name}: 32 groups reach {ratio:.2f} times the rate of 8"
+
+
+def sequencer(directory: Path) -> Iterator[str]:
+    """The CPU time of group 0's leader for an MSET of two random keys, which 50 clients send to another node."""
+    directory.mkdir()
+    cell, found = Cell("mset", 1, words=("MSET", "a:__rand_int__", "v", "b:__rand_int__", "v")), list[float]()
+    for nodes in (3, 16):
+        with _cluster(directory / str(nodes), nodes, {}) as cluster:
+            leader = cluster.overview(1).groups[0].leader
+            pid, server = worker_pid(cluster, leader), Server("cluster", directory, cluster.port(leader % nodes + 1))
+            before = proc.thread_seconds(pid)
+            benchmark(server, cell, Load(), MSETS)
+            found.append(1e6 * (proc.thread_seconds(pid) - before) / MSETS)
+        yield f"{nodes} nodes: {found[-1]:.0f} µs for an MSET, {found[-1] / found[0]:.2f} times that of 3"
 
 
 def plan_time(nodes: int) -> Iterator[str]:
