@@ -66,7 +66,7 @@ class Discovery:
         """Whether a member has said that this node was removed: by refusing its certificate or, where peers are not
         checked, in its reply to an exchange of addresses."""
         endpoint = self._lane.endpoint
-        return self._told_removed or (endpoint is not None and endpoint.hub.was_removed)
+        return self._told_removed or (endpoint is not None and endpoint.hub.sessions.was_removed)
 
     def host(self, known: str) -> str:
         """Returns this node's external host, for a node that listens on all addresses: `known` (the previous host) if
@@ -121,7 +121,7 @@ class Discovery:
         """Tries the next candidate address if a node is missing. replying: the addresses of the nodes that answer
         SWIM's probes, by node id."""
         endpoint = self._lane.endpoint
-        if endpoint is None or not self._others or endpoint.hub.draining:
+        if endpoint is None or not self._others or endpoint.hub.sessions.draining:
             return
         if self._beacon is None and not self._deaf:
             self._listen()
@@ -134,7 +134,7 @@ class Discovery:
         known |= {ours, *replying.values()}
         place = self._search.next(time.monotonic(), [one for one in self._places() if one not in known])
         if place is not None:
-            endpoint.hub.seek(CONTROL, place)
+            endpoint.hub.dialler.seek(CONTROL, place)
             if self._beacon is not None:
                 self._beacon.say(self._known.own)
 

@@ -136,7 +136,7 @@ class Liveness:
         """Notes a datagram's source. If that address is new, connects to it to exchange addresses (discovery.py)."""
         node = self._nodes[sender]
         if self._endpoint is not None and source != self._sources.get(sender, Address(node.host, node.peers)):
-            self._endpoint.hub.seek(CONTROL, source)
+            self._endpoint.hub.dialler.seek(CONTROL, source)
         self._sources[sender] = source
 
     def _on_timer(self) -> None:

@@ -25,6 +25,7 @@ class AnswerCache:
 
     def __init__(self) -> None:
         self._askers: OrderedDict[Asker, _Pages] = OrderedDict()
+        self._asked_again: dict[tuple[Asker, int], int] = {}  # unanswered request → the link of its last copy
 
     def begin(self, asker: Asker, id: int) -> Reply | bool:
         """True: new, do it. False: it is being done. A reply: it was done."""
@@ -35,10 +36,19 @@ class AnswerCache:
                 self._askers.popitem(last=False)
         return pages.begin(id)
 
-    def end(self, asker: Asker, id: int, reply: Reply) -> None:
+    def redirect(self, asker: Asker, id: int, link: int) -> None:
+        """Notes that a request in progress was asked again on this link."""
+        self._asked_again[(asker, id)] = link
+
+    def end(self, asker: Asker, id: int, reply: Reply) -> int:
+        """Keeps the reply. Returns the link on which the request was asked again, or 0."""
         pages = self._askers.get(asker)
         if pages is not None:
             pages.end(id, reply)
+        return self._asked_again.pop((asker, id), 0)
+
+    def forget_link(self, link: int) -> None:
+        self._asked_again = {request: other for request, other in self._asked_again.items() if other != link}
 
     def forget(self, peer: NodeId, lane: Process, before: int) -> None:
         """Starts of this lane older than `before` will not ask again."""

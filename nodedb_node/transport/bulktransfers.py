@@ -6,8 +6,7 @@ dialled when there is something to send and closed after some seconds without.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from typing import Protocol
+from collections.abc import Callable, Iterable
 
 from nodedb_node.rpc import messages, status
 from nodedb_node.rpc.frame import Flag, Frame, FrameError, Kind, encode
@@ -16,6 +15,7 @@ from nodedb_node.rpc.status import AnyStatus, Internal, OutcomeUnknown, Status
 from nodedb_node.transport.bulk import IDLE_US, TURN_BYTES, Incomings, Outgoing
 from nodedb_node.transport.interface import Answer, BulkOffer, BulkSource, Done, Handlers
 from nodedb_node.transport.lane import Figures, Lane
+from nodedb_node.transport.links import Links
 from nodedb_node.transport.queues import WINDOW_BYTES
 from nodedb_node.transport.session import Session
 
@@ -24,16 +24,11 @@ CLOSE_IDLE_US = 10_000_000
 TICK_US = 1_000_000
 
 
-class Connections(Protocol):
-    def write(self, link: int, kind: Kind, pieces: Sequence[bytes]) -> None: ...
-    def backlog(self, link: int, kind: Kind) -> int: ...
-
-
 class Transfers:
     """Both directions."""
 
     def __init__(
-        self, links: Connections, figures: Figures, touch: Callable[[Lane], None], random_bytes: Callable[[int], bytes]
+        self, links: Links, figures: Figures, touch: Callable[[Lane], None], random_bytes: Callable[[int], bytes]
     ) -> None:
         self._links = links
         self._figures = figures

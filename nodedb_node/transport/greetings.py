@@ -1,7 +1,7 @@
-"""Connections that are not sessions yet: for whom they were dialled, what they said too early, and if they may talk.
+"""Connections that are not sessions yet: what they said too early, and whether they may talk.
 
 Invariant: of a connection that was not judged nothing is read but its greeting; what other streams brought meanwhile is
-kept, within a bound, for when it was. Pure: it judges, hub acts.
+kept, within a bound, for when it was. Pure: it judges, sessions.py acts.
 """
 
 from __future__ import annotations
@@ -40,7 +40,6 @@ class Greetings:
     """The greetings of one hub."""
 
     def __init__(self, local: Local, registry: Registry) -> None:
-        self.dialled: dict[int, Key] = {}  # link → whom it is to reach, until it is a session
         self._local, self._registry = local, registry
         self._early: dict[int, list[tuple[Kind, bytes]]] = {}
 
@@ -65,15 +64,15 @@ class Greetings:
         """The frames that were kept of the link, in order; nothing afterwards."""
         return self._early.pop(link, [])
 
-    def judge(self, session: Session, frame: Frame) -> Greeted | Refused:
-        """The peer's first frame. FrameError: it is no greeting."""
+    def judge(self, session: Session, frame: Frame, sought: Key | None) -> Greeted | Refused:
+        """The peer's first frame. sought: whom we dialled, if we did. FrameError: it is no greeting."""
         wanted = (Type.WELCOME, Flag.REPLY) if session.dialled else (Type.HELLO, Flag.REQUEST)
         if (frame.type, frame.flags) != wanted or frame.id != GREETING_ID:
             raise FrameError("a session begins with a greeting")
         peer = hello.decode_hello(frame.body)
         if isinstance(peer, Refusal):
             return Refused(peer)
-        version = self._version(session, peer)
+        version = self._version(session, peer, sought)
         if isinstance(version, Refusal):
             return Refused(version)
         key = Key(peer.node_id, peer.lane, peer.bulk, session.dialled and peer.bulk)
@@ -82,9 +81,8 @@ class Greetings:
             return Refused(admission, self._registry.clone_links(key) if admission.why is Why.CLONE else ())
         return Greeted(peer, key, version, admission)
 
-    def _version(self, session: Session, peer: Hello) -> int | Refusal:
+    def _version(self, session: Session, peer: Hello, key: Key | None) -> int | Refusal:
         """The version of the session, if the peer is who it should be and wants this lane; else the refusal."""
-        key = self.dialled.get(session.link)
         dialled = key.peer if key is not None and key.peer != hello.ANYONE else None
         verdict = hello.judge(self._local, peer, session.certified, dialled)
         if isinstance(verdict, Refusal):

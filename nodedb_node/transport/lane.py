@@ -1,5 +1,5 @@
 """The state that a process keeps per lane of a peer: where it is, the session in use, queues, transfers. State only;
-hub acts."""
+the hub and its parts act."""
 
 from __future__ import annotations
 
@@ -39,6 +39,9 @@ class Figures(Struct):
     bulk_bytes_out: int = 0
     refusals: dict[str, int] = {}
 
+    def count(self, name: str) -> None:
+        self.refusals[name] = self.refusals.get(name, 0) + 1
+
 
 class Lane:
     """One process of a peer."""
@@ -74,6 +77,39 @@ class Lane:
     @property
     def queued_bytes(self) -> int:
         return sum(queue.bytes for queue in self.queues.values())
+
+
+class Lanes(dict[tuple[NodeId, Process], Lane]):
+    """All lanes that a process knows."""
+
+    def __init__(self, random: Callable[[], float]) -> None:
+        self._random = random
+
+    def ensure(self, peer: NodeId, lane: Process) -> Lane:
+        """Returns the lane, and adds it first if it is new."""
+        found = self.get((peer, lane))
+        if found is None:
+            found = self[(peer, lane)] = Lane(peer, lane, self._random)
+        return found
+
+
+class Schedule:
+    """The lanes that the hub's next flush() must visit, and the time of its next tick()."""
+
+    def __init__(self, wake: Callable[[], None]) -> None:
+        self.touched: set[Lane] = set()
+        self.due_us: int | None = None
+        self._wake = wake
+
+    def touch(self, lane: Lane) -> None:
+        if not self.touched:
+            self._wake()
+        self.touched.add(lane)
+
+    def remind(self, at_us: int | None) -> None:
+        """Asks for a tick() by this time."""
+        if at_us is not None and (self.due_us is None or at_us < self.due_us):
+            self.due_us = at_us
 
 
 class LaneStatus(Struct, frozen=True):

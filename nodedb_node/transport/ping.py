@@ -151,7 +151,7 @@ class Pinger:
 
     def _report(self, up: PeerUp, connect_us: float, times: list[float], rate: float | None) -> Report:
         conn = self._endpoint.connection(up.peer, up.lane)
-        session = self._hub.session(conn.link) if conn is not None else None
+        session = self._hub.sessions.by_link.get(conn.link) if conn is not None else None
         if conn is None or session is None:
             raise Refused("the session ended before everything was measured")
         return Report(

@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterator
 from nodedb_node.config import KIB, MIB
 from nodedb_node.ids import NodeId, Process
 from nodedb_node.rpc.frame import MESSAGE_BYTES_MAX, Frame, Kind, encoded_bytes
+from nodedb_node.rpc.status import AnyStatus, DeadlineExceeded, OutcomeUnknown
 from nodedb_node.transport.interface import Done
 
 # Waiting for one lane, before transport has given it to the connection; each holds the class's largest message.
@@ -32,6 +33,7 @@ WINDOW_BYTES: dict[Kind, int] = {
 }
 # Answers have their own allowance above the limit: a queue full of questions must not keep them back.
 REPLY_RESERVE_BYTES = 1 * MIB
+FULL_RETRY_MS = 20
 CALLS_MAX = 65_536  # of one process, waiting
 
 assert all(QUEUE_BYTES_MAX[kind] > MESSAGE_BYTES_MAX[kind] for kind in Kind)
@@ -110,6 +112,10 @@ class Call:
         self.again = again
         self.link = 0
         self.sent_us = 0
+
+    def unanswered(self, why: str) -> AnyStatus:
+        """Returns the status of a call that gets no answer. One that was ever sent may have been executed."""
+        return OutcomeUnknown(why) if self.sent_us else DeadlineExceeded()
 
 
 class Calls:

@@ -89,7 +89,7 @@ class Conn:
 
 
 class Endpoint:
-    """The connections of one process; implements hub.Links and carrier.Owner."""
+    """The connections of one process; implements links.Links and carrier.Owner."""
 
     def __init__(
         self,
@@ -200,7 +200,7 @@ class Endpoint:
         current = self._credentials.own().certificate
         older = [conn for conn in self.connections() if conn.shown != current]
         for conn in older:
-            self.hub.replace(conn.link)
+            self.hub.sessions.replace(conn.link)
         self.soon()
         return len(older)
 
@@ -220,7 +220,7 @@ class Endpoint:
         """The ways of all connections."""
         return [self.way(conn) for conn in self.connections()]
 
-    # ---- hub.Links ----
+    # ---- links.Links ----
 
     def dial(self, link: int, address: Address, expected: NodeId, bulk: bool) -> None:
         def found(host: str, why: str) -> None:
@@ -349,13 +349,13 @@ class Endpoint:
             self._refuse_stranger(conn, known, found)
             return
         if known is None:
-            known = Conn(conn, self.hub.new_link(), None, False)
+            known = Conn(conn, self.hub.dialler.new_link(), None, False)
             self._add(known)
         known.opened, known.chain, known.shown = True, chain, shown
         if found is not None:
             self._known_as(known, found)
         self.carrier.admit(conn)
-        self.hub.on_open(known.link, None if found is None else found.node_id)
+        self.hub.sessions.on_open(known.link, None if found is None else found.node_id)
 
     def on_data(self, conn: int, kind: Kind, data: Any) -> None:
         known = self._conns.get(conn)
@@ -364,12 +364,12 @@ class Endpoint:
         if kind is Kind.BULK and not known.bulk:
             known.bulk = True
             self.carrier.carries_bulk(conn)
-        self.hub.on_data(known.link, kind, data)
+        self.hub.receiver.on_data(known.link, kind, data)
 
     def on_acked(self, conn: int) -> None:
         known = self._conns.get(conn)
         if known is not None:
-            self.hub.on_acked(known.link)
+            self.hub.sessions.on_acked(known.link)
 
     def on_flood(self, conn: int) -> None:
         known = self._conns.get(conn)
@@ -380,7 +380,7 @@ class Endpoint:
         known = self._conns.get(conn)
         if known is not None:
             self._forget(known)
-            self.hub.on_closed(known.link, None if code is None else CODES.get(code), text)
+            self.hub.sessions.on_closed(known.link, None if code is None else CODES.get(code), text)
 
     # ---- small things ----
 
@@ -391,7 +391,7 @@ class Endpoint:
         self.udp.close()
 
     def _not_dialled(self, link: int, why: str) -> None:
-        self.hub.on_closed(link, None, why)
+        self.hub.sessions.on_closed(link, None, why)
         self.soon()
 
     def _show(self) -> None:
@@ -421,7 +421,7 @@ class Endpoint:
         """The endpoint's own end of what the hub knows."""
         self._forget(conn)
         self.carrier.end(conn.number, why.value, text)
-        self.hub.on_closed(conn.link, None, text)
+        self.hub.sessions.on_closed(conn.link, None, text)
 
     def _add(self, conn: Conn) -> None:
         self._conns[conn.number] = self._by_link[conn.link] = conn

@@ -1,7 +1,7 @@
 """One connection's life as a session: greet, be used, be drained, end. The transitions are data.
 
 Invariant: no frame but the greeting is read before both greetings were judged; a transition that is not in the table is
-the peer's fault and ends the session as garbled; what is over stays over. Pure: it holds state, hub acts.
+the peer's fault and ends the session as garbled; what is over stays over. Pure: sessions.py acts on it.
 """
 
 from __future__ import annotations

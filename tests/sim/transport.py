@@ -149,7 +149,7 @@ class Wire:
 
 
 class SimLinks:
-    """hub.Links of one process."""
+    """links.Links of one process."""
 
     def __init__(self, sim: Simulation, node_id: NodeId, address: Address) -> None:
         self.sim = sim
@@ -174,11 +174,11 @@ class SimLinks:
     def accept(self, wire: Wire, peer: NodeId) -> None:
         if not self.alive or self.hub is None:
             return
-        wire.numbers[1] = self.hub.new_link()
+        wire.numbers[1] = self.hub.dialler.new_link()
         self._wires[wire.numbers[1]] = (wire, 1)
         dialler = wire.ends[0]
-        self.call(lambda hub: hub.on_open(wire.numbers[1], peer))
-        self.sim.later(lambda: dialler.call(lambda hub: hub.on_open(wire.numbers[0], self.node_id)))
+        self.call(lambda hub: hub.sessions.on_open(wire.numbers[1], peer))
+        self.sim.later(lambda: dialler.call(lambda hub: hub.sessions.on_open(wire.numbers[0], self.node_id)))
 
     def write(self, link: int, kind: Kind, pieces: Sequence[bytes]) -> None:
         found = self._wires.get(link)
@@ -208,14 +208,14 @@ class SimLinks:
             self.turn()
 
     def data(self, link: int, kind: Kind, data: bytes) -> None:
-        self.call(lambda hub: hub.on_data(link, kind, data))
+        self.call(lambda hub: hub.receiver.on_data(link, kind, data))
 
     def acked(self, link: int) -> None:
-        self.call(lambda hub: hub.on_acked(link))
+        self.call(lambda hub: hub.sessions.on_acked(link))
 
     def closed(self, link: int, why: Why | None, text: str) -> None:
         self._wires.pop(link, None)
-        self.call(lambda hub: hub.on_closed(link, why, text))
+        self.call(lambda hub: hub.sessions.on_closed(link, why, text))
 
     def wake(self) -> None:
         self.sim.at(self.sim.now_us, lambda: self.call(lambda hub: None))

@@ -94,7 +94,7 @@ def test_mutated_peers_end_no_turn_but_their_own(stage: QuicStage) -> None:
     alice, server = stage.start(ALICE), stage.start(BOB)
     services = Services(lambda vshard: 3 if vshard < 10 else None, EpochFence(7))
     services.transport = server.transport
-    server.endpoint.hub._handlers = services
+    server.endpoint.hub.receiver._handlers = services
     alice.transport.meet(BOB, CONTROL, server.address)
     stage.run(lambda: up(alice, BOB))
     escaped: list[dict[str, Any]] = []

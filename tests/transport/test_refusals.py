@@ -117,8 +117,8 @@ def test_a_removed_node_learns_it_from_the_peer_that_it_dials(stage: QuicStage, 
     alice, carol = stage.start(ALICE), stage.start(CAROL)
     for player in (alice, carol):
         player.transport.meet(BOB, CONTROL, server.address)
-    stage.run(lambda: alice.transport.was_removed and carol.transport.figures.refused_out > 0)
-    assert not carol.transport.was_removed and not server.transport.was_removed
+    stage.run(lambda: alice.transport.sessions.was_removed and carol.transport.figures.refused_out > 0)
+    assert not carol.transport.sessions.was_removed and not server.transport.sessions.was_removed
 
 
 def test_a_session_ends_with_its_certificate(stage: QuicStage, server: QuicPlayer) -> None:
@@ -277,7 +277,7 @@ def test_something_else_than_a_greeting_first(stage: QuicStage, server: QuicPlay
 
 
 def test_too_many_greetings_at_once(stage: QuicStage, server: QuicPlayer, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("nodedb_node.transport.hub.GREETINGS_MAX", 2)
+    monkeypatch.setattr("nodedb_node.transport.sessions.GREETINGS_MAX", 2)
     peers = [member(stage, server, ALICE) for _ in range(3)]
     stage.run(lambda: any(peer.closed is not None for peer in peers))
     refused = [peer for peer in peers if peer.closed is not None]

@@ -1,0 +1,204 @@
+"""Reads the frames of all sessions, passes them to the handlers, and sends the answers to requests. Pure.
+
+Invariant: a peer's messages can end its own session, nothing else. Handlers never see a frame of a connection that was
+not judged; a handler that raises is answered `internal`; an answer counts only from the peer that was asked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec.structs import astuple
+
+from nodedb_node.rpc import status
+from nodedb_node.rpc.frame import MESSAGE_BYTES_MAX, BadBytes, Flag, Frame, FrameError, Kind
+from nodedb_node.rpc.hello import Why
+from nodedb_node.rpc.messages import Type
+from nodedb_node.rpc.status import AnyStatus, Internal, OutcomeUnknown, Overloaded
+from nodedb_node.transport.bulktransfers import Transfers
+from nodedb_node.transport.interface import Answer, Arrival, Handlers, Spoofed
+from nodedb_node.transport.lane import Figures, Lanes, Schedule
+from nodedb_node.transport.queues import FULL_RETRY_MS, REPLY_RESERVE_BYTES, Calls, Waiting
+from nodedb_node.transport.session import Session, State
+from nodedb_node.transport.sessions import Sessions
+from nodedb_node.transport.writer import Writer
+
+# Plain numbers for what every message asks: an Enum's members are looked up, and compared, by Python.
+REPLY, ONEWAY, ERROR, CANCEL = int(Flag.REPLY), int(Flag.ONEWAY), int(Flag.ERROR), int(Flag.CANCEL)
+FAREWELL, BULK = int(Type.FAREWELL), Kind.BULK
+REQUESTS_MAX = 4096  # of one session, waiting for our answer
+
+
+class Receiver:
+    def __init__(
+        self,
+        handlers: Handlers,
+        now_us: Callable[[], int],
+        figures: Figures,
+        lanes: Lanes,
+        schedule: Schedule,
+        sessions: Sessions,
+        writer: Writer,
+        calls: Calls,
+        transfers: Transfers,
+    ) -> None:
+        self._handlers, self._now_us = handlers, now_us
+        self._figures, self._lanes, self._schedule = figures, lanes, schedule
+        self._sessions, self._writer, self._calls, self._transfers = sessions, writer, calls, transfers
+        self._answers = sessions.answers
+
+    def on_data(self, link: int, kind: Kind, data: bytes) -> None:
+        """Bytes of the stream of a class, in order; a buffer that is good during this call only."""
+        session = self._sessions.by_link.get(link)
+        if session is None or session.state is State.CLOSED:
+            return
+        self._figures.bytes_in += len(data)
+        try:
+            if session.greeted:
+                self._read(session, kind, data)
+            else:
+                self._read_greeting(session, kind, data)
+        except BadBytes as error:
+            self._sessions.close(session, Why.GARBLED, str(error), self._now_us())
+        except Spoofed as error:
+            self._sessions.close(session, Why.SPOOFED, str(error), self._now_us())
+
+    def _read_greeting(self, session: Session, kind: Kind, data: bytes) -> None:
+        if kind is not Kind.CONTROL:
+            self._sessions.greetings.keep(session.link, kind, data)
+            return
+        for frame in session.readers[Kind.CONTROL].feed(data, 1):
+            self._sessions.greet(session, frame)
+        if session.greeted:
+            self._read(session, Kind.CONTROL, b"")
+            for early_kind, part in self._sessions.greetings.take_early(session.link):
+                self._read(session, early_kind, part)
+
+    def _read(self, session: Session, kind: Kind, data: bytes) -> None:
+        reader = session.reader(kind)
+        if reader is None:
+            raise FrameError(f"class {kind.name} has no place on this connection")
+        frames, begun = reader.feed(data), reader.waiting_bytes > 0
+        if begun != (kind in session.begun):
+            self._begun(session, kind, begun)
+        for frame in frames:
+            if not session.greeted:
+                return
+            self._figures.frames_in += 1
+            if frame.flags == ONEWAY and frame.type > FAREWELL and kind is not BULK:  # as most are
+                self._arrived(session, frame)
+            else:
+                self._frame(session, frame)
+
+    def _begun(self, session: Session, kind: Kind, begun: bool) -> None:
+        """The rest of a message is to come, or came: C that reads the stream beside this has to know."""
+        (session.begun.add if begun else session.begun.discard)(kind)
+        lane = None if session.key is None else self._lanes.get((session.key.peer, session.key.lane))
+        if lane is not None and lane.link == session.link:
+            lane.begin(kind, begun)
+
+    def _frame(self, session: Session, frame: Frame) -> None:
+        flags = frame.flags
+        if frame.type <= FAREWELL:
+            self._sessions.on_goodbye(session, frame)
+        elif frame.kind is Kind.BULK:
+            self._transfers.on_frame(session, frame, self._handlers, self._now_us())
+        elif flags & REPLY:
+            self._on_reply(session, frame)
+        elif flags == CANCEL:
+            session.requests.discard(frame.id)
+        else:
+            self._on_message(session, frame)
+
+    def _on_reply(self, session: Session, frame: Frame) -> None:
+        call, key = self._calls.get(frame.id), session.key
+        if call is not None and (key is None or (call.peer, call.lane) != (key.peer, key.lane)):
+            raise Spoofed(f"the answer to call {frame.id}, which is another peer's to give")
+        if frame.flags & ERROR:
+            self._sessions.end_call(frame.id, status.decode(frame.body))
+        else:
+            self._sessions.end_call(frame.id, Answer(frame.body))
+
+    # ---- the peers' requests ----
+
+    def _on_message(self, session: Session, frame: Frame) -> None:
+        assert session.key is not None
+        key = session.key
+        if frame.id:
+            asker = (key.peer, key.lane, session.generation)
+            if len(session.requests) >= REQUESTS_MAX:
+                body = status.encode(Overloaded(FULL_RETRY_MS, "requests"))
+                self._answer(session, Frame(frame.type, Flag.REPLY | Flag.ERROR, frame.kind, frame.id, 0, body))
+                return
+            session.requests.add(frame.id)
+            before = self._answers.begin(asker, frame.id)
+            if before is not True:
+                self._again(session, frame, before)
+                return
+        self._arrived(session, frame)
+
+    def _again(self, session: Session, frame: Frame, before: tuple[int, int, bytes] | bool) -> None:
+        """Asked before: the answer, if there is one already; otherwise it comes to this session."""
+        self._figures.duplicates += 1
+        if isinstance(before, tuple):
+            session.requests.discard(frame.id)
+            type_, flags, body = before
+            self._answer(session, Frame(type_, flags, frame.kind, frame.id, 0, body))
+        else:
+            assert session.key is not None
+            self._answers.redirect((session.key.peer, session.key.lane, session.generation), frame.id, session.link)
+
+    def _arrived(self, session: Session, frame: Frame) -> None:
+        key, number = session.key, frame.id
+        assert key is not None
+        deadline_us = self._now_us() + frame.deadline_ms * 1000 if frame.deadline_ms else 0
+        arrival = Arrival(
+            key.peer,
+            key.lane,
+            session.generation,
+            frame.kind,
+            frame.type,
+            frame.body,
+            number,
+            deadline_us,
+            session.link,
+            session.version,
+        )
+        try:
+            self._handlers.on_frame(arrival)
+        except Exception as error:  # noqa: BLE001 - a handler's failure is the caller's answer, never the session's end
+            self._figures.count("handler_errors")
+            if number:
+                self.reply(arrival, Internal(f"{type(error).__name__}: {error}"[: status.TEXT_MAX]))
+
+    def reply(self, arrival: Arrival, result: Answer | AnyStatus) -> None:
+        if isinstance(result, Answer):
+            flags, body = REPLY, result.body
+        else:
+            flags, body = Flag.REPLY | Flag.ERROR, status.encode(result)
+        if len(body) > MESSAGE_BYTES_MAX[arrival.kind]:
+            flags, body = Flag.REPLY | Flag.ERROR, status.encode(Internal("the answer is too large for its class"))
+        asker = (arrival.peer, arrival.lane, arrival.generation)
+        link = self._answers.end(asker, arrival.id, (arrival.type, flags, body)) or arrival.session
+        session = self._sessions.by_link.get(link)
+        if session is not None and session.greeted and arrival.id in session.requests:
+            session.requests.discard(arrival.id)
+            self._answer(session, Frame(arrival.type, flags, arrival.kind, arrival.id, 0, body))
+
+    def _answer(self, session: Session, frame: Frame) -> None:
+        """In order with everything else of its class where the session is the one in use."""
+        assert session.key is not None
+        lane = self._lanes.get((session.key.peer, session.key.lane))
+        if lane is not None and lane.link == session.link:
+            if self._writer.at_once(lane, session.link, *astuple(frame)):
+                return
+            if not lane.queues[frame.kind].offer(Waiting(frame, 0, 0), REPLY_RESERVE_BYTES):
+                self._figures.full += 1
+                if not frame.flags & Flag.ERROR:  # it was done: a refusal would say that nothing happened
+                    body = status.encode(OutcomeUnknown("no room for the answer"))
+                    frame = Frame(frame.type, Flag.REPLY | Flag.ERROR, frame.kind, frame.id, 0, body)
+                self._writer.write(session, frame)
+            self._schedule.touch(lane)
+        else:
+            self._writer.write(session, frame)
+            self._sessions.close_drained(session)

@@ -1,0 +1,304 @@
+"""Begins and ends the sessions of a process, and chooses the one that each lane sends on. Pure.
+
+Invariant: when a session ends, each call that was sent on it is queued again or ends as unknown.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from nodedb_node.ids import NodeId
+from nodedb_node.rpc.frame import Flag, Frame, FrameError, Kind
+from nodedb_node.rpc.hello import ANY_LANE, ANYONE, Local, Refusal, Why
+from nodedb_node.rpc.messages import Type
+from nodedb_node.rpc.status import AnyStatus, OutcomeUnknown
+from nodedb_node.transport.answers import AnswerCache
+from nodedb_node.transport.bulktransfers import TICK_US, Transfers
+from nodedb_node.transport.dialler import Dialler
+from nodedb_node.transport.greetings import Greeted, Greetings, Refused
+from nodedb_node.transport.interface import Answer, Handlers, PeerDown, PeerUp
+from nodedb_node.transport.lane import Figures, Lane, Lanes, Schedule
+from nodedb_node.transport.links import Links
+from nodedb_node.transport.queues import Call, Calls, Waiting
+from nodedb_node.transport.registry import Key, Registry
+from nodedb_node.transport.session import DRAIN_US, GREETING_US, Event, Session, State
+from nodedb_node.transport.writer import Writer
+
+GREETINGS_MAX = 64  # connections that are not sessions yet
+
+
+class Sessions:
+    def __init__(
+        self,
+        local: Local,
+        links: Links,
+        handlers: Handlers,
+        now_us: Callable[[], int],
+        figures: Figures,
+        lanes: Lanes,
+        schedule: Schedule,
+        dialler: Dialler,
+        writer: Writer,
+        calls: Calls,
+        transfers: Transfers,
+    ) -> None:
+        self.by_link: dict[int, Session] = {}
+        self.was_removed = False  # a peer that we dialled and verified has refused this node as a removed one
+        self.draining = False
+        self.answers = AnswerCache()
+        self._registry = Registry(local.node_id)
+        self.greetings = Greetings(local, self._registry)
+        self._local, self._links, self._handlers, self._now_us = local, links, handlers, now_us
+        self._figures, self._lanes, self._schedule = figures, lanes, schedule
+        self._dialler, self._writer, self._calls, self._transfers = dialler, writer, calls, transfers
+
+    # ---- what connections tell ----
+
+    def on_open(self, link: int, certified: NodeId | None) -> None:
+        """Encrypted, and the peer's certificate was judged; certified: whom it names, None in insecure mode."""
+        now = self._now_us()
+        key = self._dialler.pending.get(link)
+        session = Session(link, key is not None, certified, now, key is not None and key.bulk)
+        if self.draining or (key is None and self._awaiting() >= GREETINGS_MAX):
+            self._refuse(session, Refusal(Why.GOODBYE if self.draining else Why.BUSY, "no new sessions now"))
+            return
+        if certified is not None and key is not None and self._is_known(certified, key):
+            self._refuse(session, Refusal(Why.GOODBYE, "this node is known"))
+            return
+        self.by_link[link] = session
+        self._schedule.remind(now + GREETING_US)
+        if key is not None:
+            self._writer.write(session, self.greetings.hello(key))
+
+    def on_closed(self, link: int, why: Why | None, text: str) -> None:
+        """The connection is no more: the peer's reason, or None when it was lost."""
+        now = self._now_us()
+        key = self._dialler.pending.pop(link, None)
+        session = self.by_link.get(link)
+        if why is not None and why is not Why.GOODBYE:
+            self._figures.refused_out += 1
+            self._figures.count(f"out.{why.name.lower()}")
+        self.was_removed |= why is Why.REMOVED and key is not None and session is not None
+        reason = f"{why.name.lower()}: {text}" if why is not None else text
+        if session is not None:
+            self._gone(session, reason, now)
+        if key is not None:
+            self._dialler.failed(key, reason, now)
+
+    def on_acked(self, link: int) -> None:
+        """Part of the backlog is gone."""
+        session = self.by_link.get(link)
+        if session is None or session.key is None:
+            return
+        if session.state is State.DRAINING:
+            self.close_drained(session)
+        lane = self._lanes.get((session.key.peer, session.key.lane))
+        if lane is not None and (lane.queued_bytes or lane.outgoing):
+            self._schedule.touch(lane)
+
+    # ---- sessions begin ----
+
+    def greet(self, session: Session, frame: Frame) -> None:
+        """Judges the peer's first frame: the connection becomes a session, or is closed."""
+        found = self.greetings.judge(session, frame, self._dialler.pending.get(session.link))
+        if isinstance(found, Refused):
+            self._refuse(session, found.refusal)
+            for link in found.clones:
+                self.close(self.by_link[link], found.refusal.why, found.refusal.text, self._now_us())
+        else:
+            self._begin(session, found)
+
+    def _awaiting(self) -> int:
+        return sum(one.state is State.AWAITING for one in self.by_link.values())
+
+    def _is_known(self, peer: NodeId, sought: Key) -> bool:
+        """Returns true if the peer that seek() found is this process itself, or was reached already."""
+        if sought.peer != ANYONE or sought.lane == ANY_LANE:
+            return False
+        lane = self._lanes.get((peer, sought.lane))
+        return (peer, sought.lane) == (self._local.node_id, self._local.lane) or bool(lane and lane.link)
+
+    def _begin(self, session: Session, found: Greeted) -> None:
+        """The connection is a session now."""
+        now, peer, key, admission = self._now_us(), found.peer, found.key, found.admission
+        if not session.dialled:
+            self._writer.write(session, self.greetings.welcome(peer))
+        moved = session.move(Event.WELCOME if session.dialled else Event.HELLO, now)
+        assert moved
+        self._dialler.pending.pop(session.link, None)
+        session.key, session.generation, session.version, session.bulk = key, peer.generation, found.version, peer.bulk
+        session.since_us, session.software = now, peer.software
+        self._figures.sessions += 1
+        for old, why in admission.close:
+            self.close(self.by_link[old], why, "a newer start of this process is here", now)
+        self.answers.forget(key.peer, key.lane, peer.generation)
+        if admission.active:
+            self._activate(session, key)
+        for old in admission.drain if admission.active else (session.link,):
+            self.drain(self.by_link[old], now)
+
+    def _activate(self, session: Session, key: Key) -> None:
+        """This session is the one to send on."""
+        now = self._now_us()
+        lane = self._lanes.ensure(key.peer, key.lane)
+        if key.bulk:
+            if session.dialled:
+                lane.bulk_reach.up(now)
+                lane.bulk_link = session.link
+                self._transfers.up(lane, now)
+                self._schedule.remind(now + TICK_US)
+        else:
+            was = (lane.link is not None, lane.generation)
+            lane.use(session.link, self._links.number(session.link))
+            if lane.quiet:
+                self._links.quiet(session.link, True)
+            lane.generation, lane.version = session.generation, session.version
+            lane.reach.up(now)
+            lane.breaker.connected()
+            if was != (True, session.generation):
+                self._handlers.on_peer(PeerUp(key.peer, key.lane, session.generation))
+        self._schedule.touch(lane)
+
+    # ---- sessions end ----
+
+    def replace(self, link: int) -> None:
+        """End a session in order, for a new one to take its place: what was asked on it is answered on it."""
+        session = self.by_link.get(link)
+        if session is not None and session.state is not State.DRAINING:
+            self.drain(session, self._now_us())
+
+    def forget(self, peer: NodeId) -> None:
+        """Closes the sessions of a removed node."""
+        now = self._now_us()
+        for session in [one for one in self.by_link.values() if one.key is not None and one.key.peer == peer]:
+            self.close(session, Why.REMOVED, "this node was removed", now)
+        self._registry.forget(peer)
+
+    def close_late(self, now: int) -> None:
+        """Closes the connections whose greeting or drain has taken too long."""
+        for session in [one for one in self.by_link.values() if one.late_us is not None and one.late_us <= now]:
+            why = Why.GOODBYE if session.greeted else Why.GARBLED
+            self.close(session, why, "drained" if session.greeted else "no greeting in time", now)
+
+    def on_goodbye(self, session: Session, frame: Frame) -> None:
+        if frame.type not in (Type.GOAWAY, Type.FAREWELL) or frame.flags != Flag.ONEWAY:
+            raise FrameError("a greeting after the greeting")
+        if frame.type == Type.FAREWELL:
+            if not session.heard_goaway:
+                raise FrameError("a farewell without a goodbye")
+            session.heard_farewell = True
+            self.close_drained(session)
+            return
+        session.heard_goaway = True
+        now = self._now_us()
+        session.move(Event.GOAWAY, now)
+        self._inactive(session, "the peer ends", now)
+        self.drain(session, now)
+
+    def drain(self, session: Session, now: int) -> None:
+        """Nothing new from us on it; it is closed when both are done, or late."""
+        if not session.greeted:
+            self.close(session, Why.GOODBYE, "not needed any more", now)
+            return
+        session.move(Event.DRAIN, now)
+        self._schedule.remind(now + DRAIN_US)
+        self._inactive(session, "drained", now)
+        if not session.said_goaway:
+            session.said_goaway = True
+            self._writer.write(session, Frame(Type.GOAWAY, Flag.ONEWAY, Kind.CONTROL, 0, 0, b""))
+        self.close_drained(session)
+
+    def close_drained(self, session: Session) -> None:
+        """Farewell once we are owed nothing; the end when neither owes anything. A goodbye says less: it comes before
+        the rest of what was asked before it, because its class goes first."""
+        if session.may_say_farewell and not self._calls.on_link(session.link):
+            session.said_farewell = True
+            self._writer.write(session, Frame(Type.FAREWELL, Flag.ONEWAY, Kind.CONTROL, 0, 0, b""))
+        if session.drained and not any(self._links.backlog(session.link, kind) for kind in Kind):
+            self.close(session, Why.GOODBYE, "drained", self._now_us())
+
+    def _inactive(self, session: Session, why: str, now: int) -> None:
+        """Not to be sent on any more; calls that wait in queues stay there for the next session."""
+        key = session.key
+        if key is None:
+            return
+        self._registry.gone(key, session.link)
+        lane = self._lanes.get((key.peer, key.lane))
+        if lane is not None and lane.link == session.link:
+            if session.state is State.DRAINING:
+                self._writer.flush_rest(lane, session)
+            lane.use(None, 0)
+            lane.reach.lost(now, why)
+            self._schedule.remind(lane.reach.due_us())
+            for queue in lane.queues.values():
+                queue.drop_oneway()
+            self._handlers.on_peer(PeerDown(key.peer, key.lane, session.generation, why))
+        elif lane is not None and lane.bulk_link == session.link:
+            lane.bulk_link = None
+            lane.bulk_reach.lost(now, why)
+            self._schedule.remind(lane.bulk_reach.due_us())
+            self._transfers.down(lane)
+
+    def close(self, session: Session, why: Why, text: str, now: int) -> None:
+        """Our own end of it."""
+        if session.state is State.CLOSED:
+            return
+        self._links.end(session.link, why, text)
+        if why is not Why.GOODBYE:
+            self._figures.count(f"in.{why.name.lower()}")
+            self._figures.refused_in += 1
+        key = self._dialler.pending.pop(session.link, None)
+        self._gone(session, f"{why.name.lower()}: {text}", now)
+        if key is not None:
+            self._dialler.failed(key, text, now)
+
+    def _refuse(self, session: Session, refusal: Refusal) -> None:
+        self.by_link.setdefault(session.link, session)
+        self.close(session, refusal.why, refusal.text, self._now_us())
+
+    def _gone(self, session: Session, why: str, now: int) -> None:
+        """However it ended: calls given to it are asked again or unknown."""
+        session.move(Event.LOST, now)
+        session.state = State.CLOSED
+        self.by_link.pop(session.link, None)
+        self.greetings.take_early(session.link)
+        key = session.key
+        if key is None:
+            return
+        self._figures.lost += 1
+        lane = self._lanes.get((key.peer, key.lane))
+        if lane is not None and lane.link == session.link:
+            lane.breaker.unreachable(now)
+        self._inactive(session, why, now)
+        self._ask_again(lane, self._calls.on_link(session.link), why)
+        self.answers.forget_link(session.link)
+        self.forget_stranger(lane)
+
+    def _ask_again(self, lane: Lane | None, calls: Iterable[Call], why: str) -> None:
+        for call in sorted(calls, key=lambda one: one.number, reverse=True):
+            if call.again and lane is not None:
+                self._calls.give(call, 0)
+                lane.queues[call.frame.kind].put_back(Waiting(call.frame, call.number, call.deadline_us))
+            else:
+                self._figures.calls_unknown += 1
+                self.end_call(call.number, OutcomeUnknown(why))
+
+    def end_call(self, number: int, result: Answer | AnyStatus) -> None:
+        call = self._calls.end(number)
+        if call is None:
+            return
+        call.done(result)
+        session = self.by_link.get(call.link)
+        if session is not None and session.state is State.DRAINING:
+            self.close_drained(session)
+
+    def forget_stranger(self, lane: Lane | None) -> None:
+        """A lane without address exists for its session only."""
+        if lane is None or lane.link is not None or lane.address is not None or lane.outgoing:
+            return
+        keys = [one.key for one in self.by_link.values() if one.key is not None]
+        if not any((key.peer, key.lane) == (lane.peer, lane.lane) for key in keys):
+            for call in [self._calls.get(waiting.number) for queue in lane.queues.values() for waiting in queue]:
+                if call is not None:
+                    self.end_call(call.number, call.unanswered("the peer is gone"))
+            self._lanes.pop((lane.peer, lane.lane), None)
