@@ -304,7 +304,7 @@ class Control:
     async def _fetch_reports(self, only_moves: bool) -> None:
         cluster = self._membership.cluster
         if self._reports and self._liveness and cluster and (cluster.moves or not only_moves):
-            await self._reports.glance(self._liveness.dead())
+            await self._reports.refresh_stale(self._liveness.dead())
 
     async def _levels(self) -> dict[int, int]:
         """Returns the highest log format version (apply level) that each responding node supports, by node number."""

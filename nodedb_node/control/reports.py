@@ -176,7 +176,7 @@ class Reports:
             peer.body = body or peer.body
         await self._gather(peers, absent)
 
-    async def glance(self, absent: Collection[str]) -> None:
+    async def refresh_stale(self, absent: Collection[str]) -> None:
         """Refreshes the status reports cheaply, for frequent callers: waits only for nodes without a recent report."""
         now, lacking = time.monotonic(), []
         for peer in self._peers.values():

@@ -48,7 +48,7 @@ def document() -> str:
         "# Commands\n\nGenerated from workers/commands/ by `python -m tools.docs`.\nArity includes the command "
         "name, and a negative arity is a minimum. See also the [differences from Redis](differences.md).\n"
     ]
-    public = [row for row in ROWS if not row.name.startswith("nd.") and not _only_container(row)]
+    public = [row for row in ROWS if Flag.INTERNAL not in row.flags and not _only_container(row)]
     for family, title in FAMILIES.items():
         lines = [_line(row) for row in public if row.family == family]
         head = "| Command | Arity | Keys | Kind | Summary |\n|---|---|---|---|---|\n"
