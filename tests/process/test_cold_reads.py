@@ -5,10 +5,10 @@ import socket
 
 import pytest
 
+from nodedb_node.client import command
 from tests.process.node import Node, wait_for
 from tests.process.test_admin import total, values
 from tests.process.test_three_nodes import three_nodes
-from tools.bench.resp import command
 from tools.bench.scrape import scrape
 from tools.support.wire import Connection
 

@@ -29,14 +29,14 @@ from tools.bench import memory as memory_run
 from tools.bench import mirror as mirror_run
 from tools.bench import profile as profile_run
 from tools.bench import ratios as ratio_run
-from tools.bench import report, resp
+from tools.bench import report
 from tools.bench import rest as rest_run
 from tools.bench import scaling as scaling_run
 from tools.bench import snapshot as snapshot_run
 from tools.bench import sql as sql_run
 from tools.bench import startup as start_run
 from tools.bench.cells import Cell, Load, Measurement
-from tools.bench.servers import NodeServer, RedisServer, Server
+from tools.bench.servers import NodeServer, RedisServer, Server, fill_keys
 
 Command = Callable[..., Any]
 
@@ -130,7 +130,7 @@ def ratios(
         node = node_under_test(Path(base), workers, list(options), self_test)
         with running(redis, node):
             for server in (redis, node):
-                resp.fill(server.port, keys, value_bytes)
+                fill_keys(server.port, keys, value_bytes)
             facts: dict[str, Any] = report.machine_facts() | {
                 "node": node.describe(),
                 "redis": redis.describe(),
@@ -237,7 +237,7 @@ def scaling(
         nodes = [NodeServer(str(count), Path(base) / str(count), workers=count) for count in counts]
         with running(*nodes):
             for node in nodes:
-                resp.fill(node.port, keys, load.value_bytes)
+                fill_keys(node.port, keys, load.value_bytes)
             for one in scaling_run.measure(nodes, load, rounds):
                 progress(one)
                 found.append(one)
@@ -292,7 +292,7 @@ def ab(
             pair = [NodeServer(name, Path(base) / name, workers=workers, tree=tree) for name, tree in trees.items()]
             with running(*pair):
                 for server in pair:
-                    resp.fill(server.port, keys, load.value_bytes)
+                    fill_keys(server.port, keys, load.value_bytes)
                 described = {server.name: f"{server.tree}: {server.describe()}" for server in pair}
                 facts: dict[str, Any] = report.machine_facts() | described
                 cells = cells_named(names)
@@ -326,7 +326,7 @@ def checkpoint(
         node = NodeServer("node", Path(base) / "node", workers=workers)
         node.environment["NODEDB_STORE_DIRTY_BYTES_MAX"] = str(dirty_mib << 20)
         with running(node):
-            resp.fill(node.port, keys, load.value_bytes)
+            fill_keys(node.port, keys, load.value_bytes)
             facts = report.machine_facts() | {"node": node.describe(), "dirty_mib": dirty_mib}
             finish(facts, checkpoint_run.measure(node, fraction, seconds, load), json_path)
 
@@ -598,7 +598,7 @@ def profile(
         node = NodeServer("node", Path(base) / "node", workers=workers)
         server = RedisServer("redis", Path(base) / "redis") if of_redis else node
         with running(server):
-            resp.fill(server.port, keys, load.value_bytes)
+            fill_keys(server.port, keys, load.value_bytes)
             for cell in cells_named(names):
                 pids = [server.pid] if of_redis else node.worker_pids()
                 finish({}, profile_run.measure(server, pids, cell, load, top), json_path)

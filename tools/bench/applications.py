@@ -18,9 +18,10 @@ from pathlib import Path
 
 from rich.table import Table
 
-from tools.bench import cluster, proc, resp
+from tools.bench import cluster, proc
 from tools.bench.scrape import scrape
 from tools.bench.servers import NodeServer, RedisServer, Server
+from tools.support import raw
 from tools.support.cluster import READY_S, wait_for
 
 CLIENTS = Path(__file__).with_name("workloads")
@@ -160,7 +161,7 @@ def clients(workload: str, port: int, directory: Path) -> Iterator[Callable[[], 
 
 
 def sample(run: int, setup: Setup, workload: str, seconds: float, directory: Path) -> Sample:
-    if (reply := resp.ask(setup.port, b"FLUSHALL", timeout_s=30)) != b"+OK\r\n":
+    if (reply := raw.ask(setup.port, b"FLUSHALL", timeout_s=30)) != b"+OK\r\n":
         raise RuntimeError(f"{setup.name}: FLUSHALL replied {reply!r}")
     with clients(workload, setup.port, directory) as completed:
         deadline = time.monotonic() + FIRST_OPERATION_S

@@ -11,8 +11,8 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from tools.bench import resp
 from tools.bench.cluster import nodes
+from tools.bench.servers import fill_keys
 from tools.support.cluster import Local, wait_for
 
 MIB = 1 << 20
@@ -42,7 +42,7 @@ def measure(directory: Path, mib: int) -> Catchup:
     with nodes(directory) as cluster:
         cluster.signal(LOST, signal.SIGKILL)
         wait_for(lambda: {0, LOST}.isdisjoint(cluster.led(LOST)), lambda: "nobody took over", time.monotonic() + LATE_S)
-        resp.fill(cluster.port(1), mib * MIB // VALUE_BYTES, VALUE_BYTES)
+        fill_keys(cluster.port(1), mib * MIB // VALUE_BYTES, VALUE_BYTES)
         began = time.monotonic()
         cluster.spawn(LOST)
         cluster.wait_serves(LOST, began + LATE_S)

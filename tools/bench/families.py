@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from tools.bench import resp
 from tools.bench.cells import Cell
 from tools.bench.servers import Server
+from tools.support import raw
 
 CHUNK = 500
 PIPELINES = (1, 32)
@@ -47,7 +47,7 @@ def fill(server: Server, large: int) -> None:
     """The collections that the cells read and change."""
     for size in (10, 100, large):
         for words in _filling(size):
-            answer = resp.ask(server.port, *words, timeout_s=60)
+            answer = raw.ask(server.port, *words, timeout_s=60)
             if answer[:1] != b":":
                 raise ConnectionError(f"the server refused a write while filling: {answer[:200]!r}")
 

@@ -23,9 +23,9 @@ from pathlib import Path
 import redis
 
 from nodedb_node.client import command
-from tools.bench import proc, resp
+from tools.bench import proc
 from tools.bench.scrape import scrape
-from tools.bench.servers import NodeServer
+from tools.bench.servers import NodeServer, fill_keys, key
 
 MIB = 1 << 20
 TIMES_THE_BUDGET = 10
@@ -139,7 +139,7 @@ def cold_reads(port: int, keys: int, clients: int, keys_each: int, seconds: floa
     """Each client reads random keys, one command at a time. Returns the keys read per second."""
 
     def ask(link: socket.socket) -> None:
-        names = (resp.key(random.randrange(keys)) for _ in range(keys_each))
+        names = (key(random.randrange(keys)) for _ in range(keys_each))
         link.sendall(command(b"GET" if keys_each == 1 else b"MGET", *names))
         missing[link] = reply_bytes
 
@@ -299,7 +299,7 @@ def measure(base: Path, plan: Plan, parts: Iterable[str]) -> Iterator[str]:
     on_large = [run for run in (reads, absent, expiry) if run.__name__ in parts]
     if on_large:
         with started(base / "large", plan) as subject:
-            resp.fill(subject.node.port, plan.keys, VALUE_BYTES)
+            fill_keys(subject.node.port, plan.keys, VALUE_BYTES)
             yield f"{plan.keys:,} keys of {VALUE_BYTES} bytes, one worker, a budget of {plan.budget_mib} MiB"
             for run in on_large:
                 yield from run(subject, plan)
@@ -316,7 +316,7 @@ def churn(client: redis.Redis, rng: random.Random, keys: int, turn: int) -> None
     """One pipeline that leaves as much live data as there was: it replaces, deletes and lets expire what it adds."""
     pipe, value = client.pipeline(transaction=False), rng.randbytes(VALUE_BYTES)
     for i in range(50 * turn, 50 * turn + 50):
-        pipe.set(resp.key(rng.randrange(keys)), value).get(resp.key(rng.randrange(keys)))
+        pipe.set(key(rng.randrange(keys)), value).get(key(rng.randrange(keys)))
         pipe.set(f"moving:{i}", value).delete(f"moving:{i - keys // 100}")
         pipe.hset("window", f"field:{i}", "v" * 32).hdel("window", f"field:{i - keys // 100}")
     pipe.set(f"session:{turn}", value, px=5000).rpush("queue", *[value] * 10).ltrim("queue", -1000, -1)
@@ -333,7 +333,7 @@ def steady(base: Path, plan: Plan, minutes: float, say: Callable[[str], None]) -
     """Returns whether memory and disk stayed level."""
     samples: dict[str, list[int]] = {"memory": [], "disk": []}
     with started(base / "steady", plan) as subject:
-        resp.fill(subject.node.port, plan.keys, VALUE_BYTES)
+        fill_keys(subject.node.port, plan.keys, VALUE_BYTES)
         client, rng, turn, begun = subject.client(), random.Random(1), 0, time.monotonic()
         for sample in range(1, SAMPLES + 1):
             while time.monotonic() < begun + 60 * minutes * sample / SAMPLES:

@@ -12,10 +12,10 @@ import threading
 import time
 from dataclasses import dataclass
 
-from tools.bench import proc, resp
+from tools.bench import proc
 from tools.bench.cells import Load
 from tools.bench.scrape import scrape
-from tools.bench.servers import NodeServer, RedisServer
+from tools.bench.servers import NodeServer, RedisServer, fill_keys
 
 SAMPLE_EVERY_S = 0.03
 STEADY_SECONDS_MAX = 60.0
@@ -44,14 +44,14 @@ class MemoryUse:
 def measure(node: NodeServer, redis: RedisServer, load: Load) -> MemoryUse:
     """Both servers run and are empty."""
     redis_empty = proc.rss_bytes(redis.pid)
-    resp.fill(redis.port, load.keys, load.value_bytes)
+    fill_keys(redis.port, load.keys, load.value_bytes)
     growth = proc.rss_bytes(redis.pid) - redis_empty
     node_empty = steady(node)
     before = scrape(node.http_port).total("store_checkpoints_total")
     peak = Peak(node.pid)
     peak.start()
     for _ in range(1 + OVERWRITES):
-        resp.fill(node.port, load.keys, load.value_bytes)
+        fill_keys(node.port, load.keys, load.value_bytes)
     settled = steady(node)
     peak.stop()
     done = scrape(node.http_port).total("store_checkpoints_total") - before

@@ -23,8 +23,9 @@ import numpy
 from numpy.typing import NDArray
 
 from nodedb_node.client import command
-from tools.bench import resp
+from tools.bench.servers import key
 
+KEYS = 1_000_000
 TICK_S = 0.0005
 DRAIN_SECONDS_MAX = 10.0
 CLOCK_MONOTONIC = 1
@@ -121,7 +122,7 @@ class PacedLoad:
         for number in range(self.sent, until):
             chosen = number % len(self.links)
             self.waiting[chosen].append(self.begun + number / self.rate)
-            self.links[chosen].sendall(command(b"SET", resp.key(self.rng.randrange(resp.KEYS_DEFAULT)), value))
+            self.links[chosen].sendall(command(b"SET", key(self.rng.randrange(KEYS)), value))
         self.sent = max(self.sent, until)
 
     def receive(self, number: int) -> None:

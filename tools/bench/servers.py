@@ -16,11 +16,21 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tools.bench import proc, resp
+from tools.bench import proc
+from tools.support import raw
 from tools.support.ports import free_ports
 
 READY_DEADLINE_S = 30.0
 STOP_DEADLINE_S = 12.0
+
+
+def key(number: int) -> bytes:
+    """The name that redis-benchmark -r gives to this key."""
+    return b"key:%012d" % number
+
+
+def fill_keys(port: int, keys: int, value_bytes: int) -> None:
+    raw.set_all(port, map(key, range(keys)), b"v" * value_bytes)
 
 
 @dataclass
@@ -78,7 +88,7 @@ class Server:
             if self.process.poll() is not None:
                 break
             with contextlib.suppress(OSError):
-                if resp.ask(self.port, b"PING", timeout_s=1.0).startswith(b"+PONG"):
+                if raw.ask(self.port, b"PING", timeout_s=1.0).startswith(b"+PONG"):
                     return
             time.sleep(0.01)
         tail = self.log.read_text(errors="replace")[-2000:]

@@ -7,7 +7,6 @@ snapshot. The leader's cut precedes the offer, so the whole join is timed too. D
 from __future__ import annotations
 
 import re
-import socket
 import time
 from dataclasses import dataclass
 from datetime import datetime
@@ -16,9 +15,8 @@ from pathlib import Path
 
 from redis.crc import key_slot
 
-from nodedb_node.client import command
-from tools.bench import resp
-from tools.support.cluster import HOST, Local, down, run_verb, wait_for
+from tools.support import raw
+from tools.support.cluster import Local, down, run_verb, wait_for
 from tools.support.ports import free_ports
 
 MIB = 1 << 20
@@ -77,12 +75,8 @@ def measure(directory: Path, mib: int, vshard_mib: float, value_bytes: int) -> S
 def _fill(port: int, vshards: int, keys: int, value_bytes: int) -> None:
     """Spreads the keys over the first vShards of group 0."""
     tags = [next(n for n in count() if key_slot(b"%d" % n) // SLOTS_PER_VSHARD == vshard) for vshard in range(vshards)]
-    value = b"v" * value_bytes
-    with socket.create_connection((HOST, port), timeout=LATE_S) as link:
-        for first in range(0, keys, resp.CHUNK):
-            names = [b"{%d}%012d" % (tags[n * vshards // keys], n) for n in range(first, min(keys, first + resp.CHUNK))]
-            link.sendall(b"".join(command(b"SET", name, value) for name in names))
-            resp.expect_oks(link, len(names))
+    names = (b"{%d}%012d" % (tags[n * vshards // keys], n) for n in range(keys))
+    raw.set_all(port, names, b"v" * value_bytes, LATE_S)
 
 
 def _installed(cluster: Local) -> bool:

@@ -11,9 +11,9 @@ import statistics
 import time
 from dataclasses import dataclass
 
-from tools.bench import proc, resp
+from tools.bench import proc
 from tools.bench.cells import Load
-from tools.bench.servers import NodeServer
+from tools.bench.servers import NodeServer, fill_keys
 
 
 @dataclass(frozen=True)
@@ -38,7 +38,7 @@ def measure(node: NodeServer, load: Load, starts: int, idle_seconds: float) -> S
         times.append(node.start_seconds)
         node.stop()
     node.start()
-    resp.fill(node.port, load.keys, load.value_bytes)
+    fill_keys(node.port, load.keys, load.value_bytes)
     node.stop()
     node.start()
     restart = node.start_seconds

@@ -3,6 +3,7 @@
 import socket
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import Self
 
 from nodedb_node import client
@@ -103,3 +104,18 @@ class RawConnection:
             while len(replies) < len(commands):
                 replies.append(self.next())
         return replies + [b""] * (len(commands) - len(replies))
+
+
+def ask(port: int, *argv: bytes, timeout_s: float) -> bytes:
+    """Runs one command on a new connection."""
+    with RawConnection(port, timeout_s=timeout_s) as link:
+        return link.run(*argv)
+
+
+def set_all(port: int, keys: Iterable[bytes], value: bytes, timeout_s: float = 60.0) -> None:
+    """Gives every key the value, a thousand in each round trip."""
+    commands = ((b"SET", key, value) for key in keys)
+    with RawConnection(port, timeout_s=timeout_s) as link:
+        while batch := list(islice(commands, 1000)):
+            if refusals := set(link.pipeline(batch)) - {b"+OK\r\n"}:
+                raise ConnectionError(f"the server refused a write while filling: {min(refusals)[:200]!r}")
