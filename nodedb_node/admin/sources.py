@@ -26,6 +26,7 @@ from nodedb_node.admin.facts import (
     State,
     Usage,
 )
+from nodedb_node.clocks.system import boottime_us
 from nodedb_node.host.boot import Boot
 from nodedb_node.ids import CONTROL, Process, process_name
 from nodedb_node.membership.mirrors import Status
@@ -39,11 +40,6 @@ from nodedb_node.transport.board import LaneBoard
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 CHILDREN_AGE_US_MAX = 5_000_000
 USAGE_AGE_US_MAX = 1_000_000
-
-
-def boottime_us() -> int:
-    """CLOCK_BOOTTIME, which also runs while the machine sleeps."""
-    return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1000
 
 
 class Sources:

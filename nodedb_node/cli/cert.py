@@ -11,7 +11,6 @@ from __future__ import annotations
 import datetime
 import os
 import re
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -26,6 +25,7 @@ from nodedb_node.cli.ask import Asked
 from nodedb_node.cli.format import table
 from nodedb_node.cli.load import load_config
 from nodedb_node.cli.start import flags
+from nodedb_node.clocks.system import wall_s
 from nodedb_node.config import Config
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.host.datadir import cluster_of, holder, identity_of, layout_of
@@ -87,7 +87,7 @@ class Place(Struct, frozen=True):
         """Raises StartError if a member loses the certificate that it uses, and a group cannot do without that node.
         Other nodes refuse it from then on, so it cannot get another one."""
         number, state = self.members().get(node_id), self.store.read()
-        shown = state.shown(state.nodes[node_id], now_s()) if node_id in state.nodes else []
+        shown = state.shown(state.nodes[node_id], wall_s()) if node_id in state.nodes else []
         if number is None or not shown or not loses(max(shown, key=lambda leaf: leaf.recorded)):
             return
         try:
@@ -147,10 +147,6 @@ def _check_owner(path: str) -> None:
         raise StartError(Exit.USAGE, f"{path} belongs to user {owner}: run this as that user")
 
 
-def now_s() -> int:
-    return int(time.time())
-
-
 # ---- what there is ----
 
 
@@ -163,7 +159,7 @@ def show(config_file: str | None, data_dir: str | None, pem: bool) -> int:
         state = place.store.read()
         if not state.authorities:
             raise StartError(Exit.UNAVAILABLE, NONE_YET)
-        for line in pem_lines(state) if pem else lines(place, state, now_s()):
+        for line in pem_lines(state) if pem else lines(place, state, wall_s()):
             click.echo(line)
     return Exit.OK.value
 
@@ -238,7 +234,7 @@ def verify(config_file: str | None, data_dir: str | None, file: str, node: str |
     """Check whether this node would accept a peer with the certificates in FILE (PEM). Exits with 1 if not."""
     chain = certificates(file)
     with opened(config_file, data_dir) as place:
-        now = now_s()
+        now = wall_s()
         found = verify_peer(chain, place.trust(), now, Expected(None if node is None else NodeId(node), unknown))
     if isinstance(found, Refusal):
         click.echo(f"refused, {found}")
@@ -255,7 +251,7 @@ def verify(config_file: str | None, data_dir: str | None, file: str, node: str |
 def init(config_file: str | None, data_dir: str | None) -> int:
     """Create the cluster's CA and this node's certificate. The first start does this automatically."""
     with opened(config_file, data_dir, change=True) as place:
-        made = place.renewal().open(now_s())
+        made = place.renewal().open(wall_s())
         (mark, *_) = place.store.read().authorities
     click.echo(f"authority {_mark(mark)} {'was made' if made else 'was there already'}")
     return Exit.OK.value
@@ -279,7 +275,7 @@ def issue(config_file: str | None, data_dir: str | None, request: str, node: str
         if not force:
             key = spki_sha256(requested_key(der))
             place.check_cut_off(node, lambda leaf: leaf.spki_sha256 != key)
-        row = place.renewal().authority.issue(der, _node_id(node), now_s())
+        row = place.renewal().authority.issue(der, _node_id(node), wall_s())
     click.echo(pem(row.certificate))
     return Exit.OK.value
 
@@ -298,8 +294,8 @@ def renew(config_file: str | None, data_dir: str | None) -> int:
     A member of a cluster keeps its key, and keeps its certificate until it is due."""
     with opened(config_file, data_dir, change=True) as place:
         renewal = place.renewal()
-        row = renewal.renew(now_s())
-        renewal.publish(now_s())
+        row = renewal.renew(wall_s())
+        renewal.publish(wall_s())
     click.echo(f"serial {row.serial}, ends {_day(row.not_after_s)}")
     return Exit.OK.value
 
@@ -314,7 +310,7 @@ def rotate() -> None:
 def begin(config_file: str | None, data_dir: str | None) -> int:
     """Create and trust a new CA. Once every node trusts it, nodes renew automatically; see `cert show`."""
     with opened(config_file, data_dir, change=True) as place:
-        row = place.renewal().authority.begin_rotation(now_s())
+        row = place.renewal().authority.begin_rotation(wall_s())
     click.echo(
         f"authority {_mark(row.fingerprint)} was created; once all nodes have renewed, run nodedb-node cert "
         "rotate-ca finish"
@@ -327,7 +323,7 @@ def begin(config_file: str | None, data_dir: str | None) -> int:
 def finish(config_file: str | None, data_dir: str | None) -> int:
     """Stop trusting the old CA. Refused while a node still uses one of its certificates."""
     with opened(config_file, data_dir, change=True) as place:
-        place.renewal().authority.finish_rotation(now_s())
+        place.renewal().authority.finish_rotation(wall_s())
     click.echo("the old authority is retired")
     return Exit.OK.value
 
@@ -359,7 +355,7 @@ def revoke(config_file: str | None, data_dir: str | None, serial: str, force: bo
     with opened(config_file, data_dir, change=True) as place:
         if not force and (revoked := place.store.read().leaves.get(serial.lower())):
             place.check_cut_off(revoked.node_id, lambda leaf: leaf == revoked)
-        place.renewal().authority.revoke(serial.lower(), now_s())
+        place.renewal().authority.revoke(serial.lower(), wall_s())
     click.echo(f"{serial} is revoked")
     return Exit.OK.value
 
@@ -376,7 +372,7 @@ def remove(config_file: str | None, data_dir: str | None, node: str, yes: bool, 
     with opened(config_file, data_dir, change=True) as place:
         if not force and node != place.node_id:
             place.check_cut_off(node, lambda _: True)
-        place.renewal().authority.remove(NodeId(node), now_s())
+        place.renewal().authority.remove(NodeId(node), wall_s())
     click.echo(f"{node} is removed")
     return Exit.OK.value
 

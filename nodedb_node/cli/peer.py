@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import time
 from collections.abc import Iterator
 
 import click
@@ -18,6 +17,7 @@ import uvloop
 from nodedb_node.cli.format import duration, printable
 from nodedb_node.cli.load import load_config
 from nodedb_node.cli.start import flags
+from nodedb_node.clocks.system import wall_s
 from nodedb_node.config import ANYWHERE, Config
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.host.datadir import identity_of
@@ -130,11 +130,6 @@ def explained(failure: str) -> str:
     if word.replace("-", "_") in Reason.__members__:
         return f"this node does not accept it, {failure}; is it in this cluster? compare nodedb-node cert show on both"
     return failure
-
-
-def wall_s() -> int:
-    """Seconds since 1970."""
-    return int(time.time())
 
 
 def credentials_of(path: str, insecure: bool, cluster_id: ClusterId, node_id: NodeId) -> Credentials:

@@ -18,9 +18,10 @@ from msgspec.structs import replace
 
 from nodedb_node import log
 from nodedb_node.admin.loops import LoopMetrics
+from nodedb_node.clocks.system import wall_s
 from nodedb_node.config import PlacementSection
 from nodedb_node.control.liveness import Liveness
-from nodedb_node.control.membership import Membership, wall_s
+from nodedb_node.control.membership import Membership
 from nodedb_node.control.reports import Reports
 from nodedb_node.membership import levels
 from nodedb_node.membership.cluster import Cluster

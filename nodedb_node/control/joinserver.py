@@ -16,7 +16,8 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from nodedb_node import __version__, log
-from nodedb_node.control.membership import Decide, Membership, wall_s
+from nodedb_node.clocks.system import wall_s
+from nodedb_node.control.membership import Decide, Membership
 from nodedb_node.errors import StartError
 from nodedb_node.host.boot import Boot
 from nodedb_node.host.ports import listener

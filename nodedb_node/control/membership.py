@@ -20,6 +20,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from nodedb_node import log
+from nodedb_node.clocks.system import wall_s
 from nodedb_node.control.usersync import UserSync
 from nodedb_node.host.boot import Boot
 from nodedb_node.host.datadir import note_removal, write_cluster
@@ -38,11 +39,6 @@ Decide = Callable[[Members], Members]
 AGAIN_S = 0.05
 DECIDE_S = 10.0
 GATHER_S = 60.0
-
-
-def wall_s() -> int:
-    """Returns the Unix time in seconds, which is used for token expiry."""
-    return time.time_ns() // 1_000_000_000
 
 
 class Behind(Refused):

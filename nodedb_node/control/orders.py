@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
+from nodedb_node.clocks.system import wall_s
 from nodedb_node.control.joinserver import JoinServer
-from nodedb_node.control.membership import Membership, wall_s
+from nodedb_node.control.membership import Membership
 from nodedb_node.control.mirroring import Mirroring
 from nodedb_node.control.splitting import Splits
 from nodedb_node.membership.rules import USES_MAX, Refused

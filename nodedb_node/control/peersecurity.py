@@ -13,6 +13,7 @@ import time
 from nodedb_node import log
 from nodedb_node.admin.facts import PeerFacts
 from nodedb_node.admin.loops import LoopMetrics
+from nodedb_node.clocks.system import wall_s
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.host.boot import Boot
 from nodedb_node.ids import ClusterId, NodeId
@@ -26,11 +27,6 @@ from nodedb_node.transport.credentials.trust import TrustError
 WARNED_S = 60
 RETRY_S = 10
 INSECURE = "peers are NOT checked, so anyone can act as a node: [peers] security is insecure"
-
-
-def wall_s() -> int:
-    """Returns the Unix time in seconds, which is used for certificate dates."""
-    return time.time_ns() // 1_000_000_000
 
 
 class PeerSecurity:

@@ -26,16 +26,17 @@ from nodedb_node.admin.door import Door
 from nodedb_node.admin.facts import NodeFacts, State
 from nodedb_node.admin.guard import Guard
 from nodedb_node.admin.loops import LoopRegistry
-from nodedb_node.admin.sources import Sources, boottime_us
+from nodedb_node.admin.sources import Sources
 from nodedb_node.admin.status import Document, document, own_report
 from nodedb_node.admin.token import AdminToken
+from nodedb_node.clocks.system import boottime_us, wall_s
 from nodedb_node.control.joinserver import JoinServer
 from nodedb_node.control.leaders import Leaders
 from nodedb_node.control.membership import Membership, places_of
 from nodedb_node.control.memory import Memory
 from nodedb_node.control.mirroring import Mirroring
 from nodedb_node.control.orders import Orders
-from nodedb_node.control.peersecurity import PeerSecurity, wall_s
+from nodedb_node.control.peersecurity import PeerSecurity
 from nodedb_node.control.server import AdminServer
 from nodedb_node.control.sharedsecurity import SharedSecurity
 from nodedb_node.control.splitting import Splits

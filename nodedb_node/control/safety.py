@@ -12,7 +12,8 @@ from msgspec.structs import replace
 
 from nodedb_node import log
 from nodedb_node.admin.facts import NodeFacts, State
-from nodedb_node.control.membership import Decide, Membership, wall_s
+from nodedb_node.clocks.system import wall_s
+from nodedb_node.control.membership import Decide, Membership
 from nodedb_node.control.reports import Reports
 from nodedb_node.ids import CONTROL
 from nodedb_node.membership import rules

@@ -19,6 +19,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol
 
 from nodedb_node import __version__, log
+from nodedb_node.clocks.system import wall_s
 from nodedb_node.errors import StartError
 from nodedb_node.host.boot import Boot
 from nodedb_node.ids import CONTROL, ClusterId, NodeId, Process
@@ -286,8 +287,3 @@ def _credentials(boot: Boot) -> Credentials:
     if boot.config.peers.security == "insecure":
         return InsecureCredentials(ClusterId(boot.cluster_id), NodeId(boot.node_id), wall_s())
     return LiveCredentials(CredentialFiles(boot.data_dir), wall_s)
-
-
-def wall_s() -> int:
-    """Seconds since 1970: certificates are dated by it."""
-    return time.time_ns() // 1_000_000_000

@@ -13,7 +13,7 @@ from click.testing import CliRunner, Result
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from nodedb_node.cli.cert import command, now_s
+from nodedb_node.cli.cert import command, wall_s
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.metadata.catalog import Catalog, Identity
 from nodedb_node.metadata.limits import PIN_OVERLAP_S
@@ -130,7 +130,7 @@ def test_verify_says_why_not(made: Path, tmp_path: Path) -> None:
 
     assert reason(leaf()).startswith("refused, other-authority: ")
     assert reason(leaf(uris=[])).startswith("refused, no-name: ")
-    assert reason(make_authority(CLUSTER, SigningKey.make(), now_s()).der).startswith("refused, wrong-usage: ")
+    assert reason(make_authority(CLUSTER, SigningKey.make(), wall_s()).der).startswith("refused, wrong-usage: ")
     done = run(made, "verify", own(made), "--node", OTHER_NODE)
     assert (done.return_value, done.output[:20]) == (1, "refused, other-node:")
     (tmp_path / "text").write_text("hello")
@@ -188,8 +188,8 @@ def test_rotation(made: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     pem = good(made, "issue", "--csr", csr, "--node", OTHER_NODE)
     assert good(made, "issue", "--csr", csr, "--node", OTHER_NODE) == pem, "a node that joins does not turn it back"
     assert "in use" in str(refused(made, "rotate-ca", "finish"))
-    later_s = now_s() + PIN_OVERLAP_S + 1
-    monkeypatch.setattr("nodedb_node.cli.cert.now_s", lambda: later_s)
+    later_s = wall_s() + PIN_OVERLAP_S + 1
+    monkeypatch.setattr("nodedb_node.cli.cert.wall_s", lambda: later_s)
     assert "retired" in good(made, "rotate-ca", "finish")
     assert good(made, "verify", own(made)).startswith("passes")
     assert len(re.findall(r" issues ", good(made, "show"))) == 1
@@ -204,8 +204,8 @@ def test_a_lost_sealing_key_is_told_and_a_rotation_mends_it(made: Path, monkeypa
         store = catalog.security()
         store.change(store.generation(), [Acknowledge(NODE, store.generation())])
     good(made, "renew")
-    later_s = now_s() + PIN_OVERLAP_S + 1
-    monkeypatch.setattr("nodedb_node.cli.cert.now_s", lambda: later_s)
+    later_s = wall_s() + PIN_OVERLAP_S + 1
+    monkeypatch.setattr("nodedb_node.cli.cert.wall_s", lambda: later_s)
     good(made, "rotate-ca", "finish")
     assert good(made, "verify", own(made)).startswith("passes")
 
@@ -249,4 +249,4 @@ def test_days_of_a_certificate_are_a_setting(data: Path, monkeypatch: pytest.Mon
     monkeypatch.setenv("NODEDB_PEERS_CERTIFICATE_DAYS", "3")
     good(data, "init")
     found = x509.load_pem_x509_certificate(own(data).read_bytes())
-    assert 2 * DAY_S < found.not_valid_after_utc.timestamp() - now_s() <= 3 * DAY_S
+    assert 2 * DAY_S < found.not_valid_after_utc.timestamp() - wall_s() <= 3 * DAY_S

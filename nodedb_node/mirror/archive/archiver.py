@@ -16,6 +16,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from nodedb_node import log
+from nodedb_node.clocks.system import wall_ms
 from nodedb_node.membership.mirrors import Archive, ArchiveStatus, State
 from nodedb_node.membership.rules import Refused
 from nodedb_node.mirror.archive import integrity, layout
@@ -34,10 +35,6 @@ PRUNE_S = 3600.0
 CHECK_S = 600.0
 CHECK_SHARE = 0.01  # of the time, at most, goes into listing a large archive
 AFTER_FLUSH_S = 0.3  # whoever has flushed by mistake restores at once
-
-
-def wall_ms() -> int:
-    return time.time_ns() // 1_000_000
 
 
 class _Copied(NamedTuple):

@@ -14,6 +14,7 @@ from contextlib import aclosing
 from msgspec.structs import replace
 
 from nodedb_node import log
+from nodedb_node.clocks.system import wall_ms
 from nodedb_node.membership.mirrors import SILENT_S, MirrorStatus, State, Upstream
 from nodedb_node.membership.rules import Refused
 from nodedb_node.mirror import wire
@@ -34,10 +35,6 @@ UNPROVEN = (
     "the missing log also hides whether the source was rolled back: if it was, the new copy replaces writes that only "
     "this mirror has, and nodedb-node mirror promote --force keeps them"
 )
-
-
-def wall_ms() -> int:
-    return time.time_ns() // 1_000_000
 
 
 class Follower:

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from contextlib import closing
 
 from nodedb_node import log
+from nodedb_node.clocks.system import wall_ms
 from nodedb_node.families import are_same
 from nodedb_node.membership.mirrors import Access, Handover, MirrorStatus, Phase, Upstream
 from nodedb_node.membership.rules import Refused
@@ -22,7 +23,7 @@ from nodedb_node.mirror import secure, tokens, transitions, wire
 from nodedb_node.mirror.downstream import Downstream
 from nodedb_node.mirror.peers import OwnPeers, greet
 from nodedb_node.mirror.replica.fence import Fence, Saved
-from nodedb_node.mirror.replica.follower import ADVICE, Follower, wall_ms
+from nodedb_node.mirror.replica.follower import ADVICE, Follower
 from nodedb_node.mirror.replica.localcopy import remove_copies
 from nodedb_node.mirror.replica.verifying import Verification
 from nodedb_node.mirror.stream.merge import Bookmark, Cursor
