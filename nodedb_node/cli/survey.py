@@ -7,24 +7,20 @@ does not answer.
 from __future__ import annotations
 
 import asyncio
-import secrets
 import time
 
 import msgspec
 
-from nodedb_node import __version__
-from nodedb_node.config import MIB
 from nodedb_node.ids import ClusterId, NodeId, Process
 from nodedb_node.membership.cluster import Cluster, Node
-from nodedb_node.native.udp import Udp, bound
 from nodedb_node.rpc import hashes
 from nodedb_node.rpc.frame import Kind
 from nodedb_node.rpc.hashes import Hashes, Verdict
-from nodedb_node.rpc.hello import ANY_LANE, Local
 from nodedb_node.rpc.messages import Type
 from nodedb_node.rpc.status import AnyStatus
 from nodedb_node.transport.interface import Address, Answer, Arrival, BulkOffer, Full, Message, PeerDown, PeerUp
-from nodedb_node.transport.quic import Credentials, Endpoint
+from nodedb_node.transport.ping import tool_endpoint
+from nodedb_node.transport.quic import Credentials
 
 CALL_MS = 1_000
 AGAIN_S = 0.1  # replicas that did not meet at an index are asked again
@@ -37,17 +33,7 @@ class Survey:
         """us: whose credentials they are."""
         self._cluster = cluster
         self._up: set[tuple[NodeId, Process]] = set()
-        host = "::" if ":" in cluster.nodes[0].host else "0.0.0.0"
-        local = Local(
-            cluster_id=ClusterId(cluster.cluster_id),
-            node_id=us,
-            generation=time.time_ns() // 1_000_000,
-            nonce=secrets.token_bytes(16),
-            lane=ANY_LANE,
-            software=__version__,
-        )
-        udp = Udp(bound(host, 0), 8 * MIB)
-        self._endpoint = Endpoint(asyncio.get_running_loop(), udp, credentials, local, self)
+        self._endpoint = tool_endpoint(credentials, ClusterId(cluster.cluster_id), us, cluster.nodes[0].host, self)
         self._hub = self._endpoint.hub
         self.silent: dict[int, str] = {}  # nodes that did not answer the last time, and why
 

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from nodedb_node._native import ffi, lib
 from nodedb_node.native.engine import Engine
-from nodedb_node.native.store import check
+from nodedb_node.native.shm import check
 
 OK: int = lib.ND_ACL_OK
 DENIED_COMMAND: int = lib.ND_ACL_DENIED_COMMAND

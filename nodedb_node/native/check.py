@@ -1,7 +1,8 @@
 """csrc/commands/cmd_check.h: the search for damaged collections in one store, and their repair. Does I/O."""
 
 from nodedb_node._native import ffi, lib
-from nodedb_node.native.store import Store, check
+from nodedb_node.native.shm import check
+from nodedb_node.native.store import Store
 from nodedb_node.rpc.orders import CheckCursor, Finding
 
 COUNTS: int = lib.ND_DAMAGE_COUNTS

@@ -8,7 +8,7 @@ import threading
 from typing import Any, BinaryIO, Self
 
 from nodedb_node._native import ffi, lib
-from nodedb_node.native.store import check
+from nodedb_node.native.shm import check
 
 PIPE_BYTES = 1 << 20
 LATER: int = lib.ND_LOG_LATER

@@ -11,7 +11,8 @@ from typing import Any, NamedTuple
 from nodedb_node._native import ffi, lib
 from nodedb_node.errors import Kind
 from nodedb_node.ids import NodeNumber
-from nodedb_node.native.store import Store, check
+from nodedb_node.native.shm import check
+from nodedb_node.native.store import Store
 from nodedb_node.partition import worker_of_vshard
 
 PROPOSE: int = lib.ND_TURN_PROPOSE

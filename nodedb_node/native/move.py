@@ -10,7 +10,8 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple, Self
 
 from nodedb_node._native import ffi, lib
-from nodedb_node.native.store import GroupHeader, Store, check
+from nodedb_node.native.shm import check
+from nodedb_node.native.store import GroupHeader, Store
 
 # copy_vshard moves so many bytes of rows in one transaction. It begins small, since most vShards are.
 MOVE_BYTES_MIN = 64 << 10

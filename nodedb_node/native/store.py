@@ -9,6 +9,7 @@ import os
 from typing import Any, NamedTuple, Protocol, Self
 
 from nodedb_node._native import ffi, lib
+from nodedb_node.native.shm import check
 
 
 class StoreConfig(NamedTuple):
@@ -41,13 +42,6 @@ GROUP_STATE_BYTES_MAX = 1 << 20
 FENCE_OPEN: int = lib.ND_FENCE_OPEN
 FENCE_LOADING: int = lib.ND_FENCE_LOADING
 SPLITS_HEADER: int = lib.ND_STORE_SPLITS  # in place of a group's number
-
-
-def check(code: int, what: str) -> int:
-    """A C return code: itself when not negative, else OSError."""
-    if code < 0:
-        raise OSError(-code, f"{what}: {os.strerror(-code)}")
-    return code
 
 
 class Writer(Protocol):

@@ -57,7 +57,7 @@ class Udp:
 
     def __init__(self, sock: socket.socket, buffer_bytes: int, features: int = ALL) -> None:
         out = ffi.new("nd_udp **")
-        _check(lib.nd_udp_open(sock.fileno(), features, buffer_bytes, out))
+        check(lib.nd_udp_open(sock.fileno(), features, buffer_bytes, out))
         self._handle: Any = out[0]
         self._socket = sock
         # libuv stops watching a descriptor that reports an error, and an ICMP message is one: it sees this one instead.
@@ -93,7 +93,7 @@ class Udp:
 
     def receive(self) -> list[tuple[bytes, Address]]:
         """The datagrams that have come, at most about a thousand."""
-        count = _check(lib.nd_udp_recv(self._handle, self._datagrams, self._from))
+        count = check(lib.nd_udp_recv(self._handle, self._datagrams, self._from))
         found: list[tuple[bytes, Address]] = []
         last, address = -1, ("", 0)
         for i in range(count):
@@ -106,7 +106,7 @@ class Udp:
 
     def divert(self, prefix: bytes) -> None:
         """From now on datagrams that begin like this are kept for `diverted`, whoever receives on the socket."""
-        _check(lib.nd_udp_divert(self._handle, prefix, len(prefix)))
+        check(lib.nd_udp_divert(self._handle, prefix, len(prefix)))
 
     def diverted(self) -> list[tuple[bytes, Address]]:
         found = []
@@ -116,7 +116,7 @@ class Udp:
 
     def send(self, to: Address, data: bytes, segment: int) -> int:
         """Datagrams of `segment` bytes; how many were dropped because the way out has a smaller MTU."""
-        return _check(lib.nd_udp_send(self._handle, self._address(to), data, len(data), segment))
+        return check(lib.nd_udp_send(self._handle, self._address(to), data, len(data), segment))
 
     def unreachable(self) -> list[Address]:
         """Addresses where nobody listens, as the network said; anybody near the path could say so."""
@@ -143,7 +143,7 @@ class Udp:
             if len(self._addresses) >= ADDRESSES_MAX:
                 self._addresses.clear()
             found = ffi.new("nd_udp_addr *")
-            _check(lib.nd_udp_addr_of(to[0].encode(), to[1], found))
+            check(lib.nd_udp_addr_of(to[0].encode(), to[1], found))
             self._addresses[to] = found
         return found
 
@@ -164,7 +164,7 @@ def name_of(addr: Any) -> Address:
     return ffi.string(text).decode(), port
 
 
-def _check(code: int) -> int:
+def check(code: int) -> int:
     if code < 0:
         raise OSError(-code, os.strerror(-code))
     return code

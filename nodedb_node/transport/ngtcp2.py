@@ -6,7 +6,6 @@ them. Importing this fails with ImportError where the extension was not built, a
 
 from __future__ import annotations
 
-import os
 import struct
 from collections import deque
 from collections.abc import Sequence
@@ -16,7 +15,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from nodedb_node._quic import ffi, lib
-from nodedb_node.native.udp import Udp, name_of
+from nodedb_node.native.udp import Udp, check, name_of
 from nodedb_node.rpc.frame import LIMITS, Kind
 from nodedb_node.rpc.hello import ALPN
 from nodedb_node.transport.carrier import CarrierFigures, Owner, Way
@@ -39,7 +38,7 @@ class NativeQuic:
 
     def __init__(self, udp: Udp, reset_key: bytes, owner: Owner) -> None:
         out = ffi.new("nd_quic **")
-        _check(lib.nd_quic_open(udp.socket_fd, udp.handle, ALPN.encode(), reset_key, list(LIMITS), out))
+        check(lib.nd_quic_open(udp.socket_fd, udp.handle, ALPN.encode(), reset_key, list(LIMITS), out))
         self._handle: Any = out[0]
         self._owner = owner
         self._events = ffi.new("nd_quic_event[]", EVENTS)
@@ -51,7 +50,7 @@ class NativeQuic:
             return
         chain = b"".join(one.public_bytes(Encoding.PEM) for one in (own.certificate, *own.chain))
         key = own.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-        self._shown[_check(lib.nd_quic_identity(self._handle, chain, key, demand))] = own.certificate
+        self._shown[check(lib.nd_quic_identity(self._handle, chain, key, demand))] = own.certificate
 
     def dial(self, address: tuple[str, int], bulk: bool) -> int:
         return int(lib.nd_quic_dial(self._handle, address[0].encode(), address[1], bulk))
@@ -90,10 +89,10 @@ class NativeQuic:
         return out
 
     def read(self) -> None:
-        self.tell(self._events, _check(lib.nd_quic_read(self._handle, self._events, EVENTS)))
+        self.tell(self._events, check(lib.nd_quic_read(self._handle, self._events, EVENTS)))
 
     def receive(self) -> None:
-        _check(lib.nd_quic_receive(self._handle))
+        check(lib.nd_quic_receive(self._handle))
 
     def tell(self, events: Any, count: int) -> None:
         owner = self._owner
@@ -152,9 +151,3 @@ def _chain(data: bytes) -> list[bytes]:
         found.append(data[at + 4 : at + 4 + size])
         at += 4 + size
     return found
-
-
-def _check(code: int) -> int:
-    if code < 0:
-        raise OSError(-code, os.strerror(-code))
-    return code

@@ -14,6 +14,7 @@ from functools import partial
 from msgspec import Struct, structs
 
 from nodedb_node import __version__
+from nodedb_node.clocks.system import wall_ms
 from nodedb_node.config import MIB
 from nodedb_node.ids import ClusterId, NodeId
 from nodedb_node.native.udp import Udp, bound
@@ -23,7 +24,17 @@ from nodedb_node.rpc.messages import Type
 from nodedb_node.rpc.status import AnyStatus, Status
 from nodedb_node.rpc.verbs import RdmaError
 from nodedb_node.transport.credentials.verify import PeerIdentity
-from nodedb_node.transport.interface import Address, Answer, Arrival, BulkOffer, Full, Message, PeerDown, PeerUp
+from nodedb_node.transport.interface import (
+    Address,
+    Answer,
+    Arrival,
+    BulkOffer,
+    Full,
+    Handlers,
+    Message,
+    PeerDown,
+    PeerUp,
+)
 from nodedb_node.transport.quic import Credentials, Endpoint
 from nodedb_node.transport.rdma import ping as rdma
 from nodedb_node.transport.rdma.channel import OpenPair
@@ -68,23 +79,29 @@ class Zeros:
         return bytes(length)
 
 
+def tool_endpoint(
+    credentials: Credentials, cluster_id: ClusterId, node_id: NodeId, peer_host: str, handlers: Handlers
+) -> Endpoint:
+    """Opens an endpoint with a node's credentials that takes the place of none of its processes."""
+    local = Local(
+        cluster_id=cluster_id,
+        node_id=node_id,
+        generation=wall_ms(),
+        nonce=secrets.token_bytes(16),
+        lane=ANY_LANE,
+        software=__version__,
+    )
+    udp = Udp(bound("::" if ":" in peer_host else "0.0.0.0", 0), 8 * MIB)
+    return Endpoint(asyncio.get_running_loop(), udp, credentials, local, handlers)
+
+
 class Pinger:
     """interface.Handlers of one dial."""
 
     def __init__(self, credentials: Credentials, cluster_id: ClusterId, node_id: NodeId, address: Address) -> None:
         self._address = address
         self._up: asyncio.Future[PeerUp] = asyncio.get_running_loop().create_future()
-        host = "::" if ":" in address.host else "0.0.0.0"
-        local = Local(
-            cluster_id=cluster_id,
-            node_id=node_id,
-            generation=time.time_ns() // 1_000_000,
-            nonce=secrets.token_bytes(16),
-            lane=ANY_LANE,
-            software=__version__,
-        )
-        udp = Udp(bound(host, 0), 8 * MIB)
-        self._endpoint = Endpoint(asyncio.get_running_loop(), udp, credentials, local, self)
+        self._endpoint = tool_endpoint(credentials, cluster_id, node_id, address.host, self)
         self._hub = self._endpoint.hub
 
     def on_frame(self, arrival: Arrival) -> None:
