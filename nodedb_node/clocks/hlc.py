@@ -20,11 +20,6 @@ def physical_ms(stamp: int) -> int:
     return stamp >> LOGICAL_BITS
 
 
-def logical(stamp: int) -> int:
-    """The count of a stamp within its millisecond."""
-    return stamp & LOGICAL_MASK
-
-
 class Hlc:
     """The clock of one process; not shared between threads."""
 

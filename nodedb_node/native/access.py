@@ -13,7 +13,6 @@ from nodedb_node.native.shm import check
 
 OK: int = lib.ND_ACL_OK
 DENIED_COMMAND: int = lib.ND_ACL_DENIED_COMMAND
-DENIED_KEY: int = lib.ND_ACL_DENIED_KEY
 DENIED_CHANNEL: int = lib.ND_ACL_DENIED_CHANNEL
 
 

@@ -6,12 +6,10 @@ from nodedb_node.native.store import Store
 from nodedb_node.rpc.orders import CheckCursor, Finding
 
 COUNTS: int = lib.ND_DAMAGE_COUNTS
-MEMBERS: int = lib.ND_DAMAGE_MEMBERS
 PAGES: int = lib.ND_DAMAGE_PAGES
 MALFORMED: int = lib.ND_DAMAGE_KEY
 KEYS: int = lib.ND_CHECK_KEYS
 INDEX: int = lib.ND_CHECK_INDEX
-OUTBOX: int = lib.ND_CHECK_OUTBOX
 EXPIRY: int = lib.ND_CHECK_EXPIRY
 
 

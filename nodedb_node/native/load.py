@@ -26,7 +26,6 @@ ORDERS: dict[str, int] = {
     "latest": lib.ND_LOAD_LATEST,
 }
 OPS_MAX: int = lib.ND_LOAD_OPS_MAX
-TARGETS_MAX: int = lib.ND_LOAD_TARGETS_MAX
 WRONG_MAX: int = lib.ND_LOAD_WRONG_MAX
 CHECKED_BYTES_MIN: int = lib.ND_LOAD_CHECKED_BYTES_MIN
 BUCKETS: int = lib.ND_LOAD_BUCKETS

@@ -2,7 +2,7 @@
 
 Invariant: a message is delivered whole, once and in order to the process it was meant for, or not at all; a peer's
 death is told before anything of its next life is delivered. Workers drive their ring set from C, once per turn; this is
-the same ring set for a process whose loop is Python, and for tests. RingSet says what every implementation keeps.
+the same ring set for a process whose loop is Python, and for tests.
 """
 
 import errno
@@ -62,30 +62,8 @@ class CorruptRing(OSError):
     """A ring holds nonsense and is fenced: the process that reads it should exit and be started again."""
 
 
-class RingSet(Protocol):
-    """All ring ends of one process. One turn: wake, events, next until None, push, publish, sleep."""
-
-    bell: int
-
-    @property
-    def generation(self) -> int: ...
-    def push(self, peer: int, type_: int, request_id: int, data: bytes) -> bool:
-        """False = ring and overflow are full. Raises PeerDown, ValueError for a message that is too large."""
-
-    def publish(self) -> int:
-        """Make everything pushed visible; returns the bells rung."""
-
-    def next(self) -> Message | None: ...
-    def sleep(self) -> bool:
-        """True = nothing to do, wait for the bell; False = run another turn."""
-
-    def wake(self, rung: bool) -> None: ...
-    def event(self) -> PeerEvent | None: ...
-    def close(self) -> None: ...
-
-
 class NativeRingSet:
-    """The real one; bells by process, borrowed."""
+    """All ring ends of one process, with borrowed bells. One turn: wake, events, next, push, publish, sleep."""
 
     def __init__(self, shm: SharedMemory, process: int, bells: Sequence[int], overflow_bytes: int) -> None:
         out = ffi.new("nd_ringset **")
@@ -104,6 +82,7 @@ class NativeRingSet:
         return lib.nd_ringset_generation(self.handle)
 
     def push(self, peer: int, type_: int, request_id: int, data: bytes) -> bool:
+        """False = ring and overflow are full. Raises PeerDown, ValueError for a message that is too large."""
         part = ffi.new("nd_arg *", {"ptr": ffi.from_buffer("uint8_t[]", data), "len": len(data)})
         code = lib.nd_ringset_push(self.handle, peer, type_, request_id, part, 1)
         if code == -errno.EHOSTDOWN:
@@ -113,6 +92,7 @@ class NativeRingSet:
         return check(code, "push") == 1
 
     def publish(self) -> int:
+        """Make everything pushed visible; returns the bells rung."""
         return lib.nd_ringset_publish_all(self.handle)
 
     def next(self) -> Message | None:
@@ -125,6 +105,7 @@ class NativeRingSet:
         return Message(self._peer[0], m.generation, m.type, m.request_id, bytes(ffi.buffer(m.data, m.len)))
 
     def sleep(self) -> bool:
+        """True = nothing to do, wait for the bell; False = run another turn."""
         return lib.nd_ringset_sleep(self.handle) == 1
 
     def wake(self, rung: bool) -> None:

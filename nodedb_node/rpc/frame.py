@@ -79,8 +79,6 @@ LIMITS = tuple(FRAME_BYTES_MAX[kind] for kind in Kind)
 assert all(FRAME_BYTES_MAX[kind] <= MESSAGE_BYTES_MAX[kind] for kind in Kind)
 assert MESSAGE_BYTES_MAX[Kind.LOG] >= ENTRY_BYTES_MAX + KIB  # the headers of an append
 
-DEADLINE_NONE = 0
-
 
 class FrameError(BadBytes):
     """The peer sent what no version of this protocol sends; its session ends."""

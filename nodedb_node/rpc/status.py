@@ -67,11 +67,9 @@ class OutcomeUnknown(Status, frozen=True, gc=False, array_like=True, tag=8):
     why: str = ""
 
 
+# Nothing happened: the same call may be made again, there or elsewhere.
 Refused = NotLeader | WrongOwner | StaleEpoch | Overloaded | DeadlineExceeded | Unsupported
 AnyStatus = Refused | Internal | OutcomeUnknown
-
-# Nothing happened: the same call may be made again, there or elsewhere.
-NEVER_APPENDED = (NotLeader, WrongOwner, StaleEpoch, Overloaded, DeadlineExceeded, Unsupported)
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[AnyStatus] = msgspec.msgpack.Decoder(AnyStatus)

@@ -33,7 +33,6 @@ class Figures(Struct):
     calls_unknown: int = 0
     calls_late: int = 0
     full: int = 0
-    unknown_types: int = 0
     duplicates: int = 0  # requests asked again that were not done again
     bulk_bytes_in: int = 0
     bulk_bytes_out: int = 0

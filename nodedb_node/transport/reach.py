@@ -82,7 +82,6 @@ class Breaker:
         self._failures = 0
         self._open_until_us = 0
         self._probing = False
-        self.refused = 0
 
     def admit(self, now_us: int) -> int:
         """0 = go on, otherwise the ms after which to ask again."""
@@ -91,7 +90,6 @@ class Breaker:
         if now_us >= self._open_until_us and not self._probing:
             self.state, self._probing = BreakerState.HALF_OPEN, True
             return 0
-        self.refused += 1
         return max(1, (self._open_until_us - now_us) // 1000)
 
     def connected(self) -> None:

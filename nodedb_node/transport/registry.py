@@ -83,11 +83,6 @@ class Registry:
         found = self._links.get(key)
         return None if found is None else found[0]
 
-    def generation(self, peer: NodeId, lane: Process) -> int:
-        """The newest seen, 0 = none."""
-        known = self._starts.get((peer, lane))
-        return 0 if known is None else known.generation
-
     def forget(self, peer: NodeId) -> None:
         """A removed node's starts; its links were closed by the caller."""
         for lane in [lane for lane in self._starts if lane[0] == peer]:

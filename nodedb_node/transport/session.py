@@ -27,32 +27,24 @@ class State(Enum):
 class Event(Enum):
     HELLO = auto()
     WELCOME = auto()
-    FRAME = auto()
     GOAWAY = auto()
     DRAIN = auto()  # our own wish
-    LATE = auto()
     LOST = auto()
 
 
 TABLE: dict[tuple[State, Event], State] = {
     (State.GREETING, Event.WELCOME): State.UP,
     (State.GREETING, Event.DRAIN): State.CLOSED,
-    (State.GREETING, Event.LATE): State.CLOSED,
     (State.GREETING, Event.LOST): State.CLOSED,
     (State.AWAITING, Event.HELLO): State.UP,
     (State.AWAITING, Event.DRAIN): State.CLOSED,
-    (State.AWAITING, Event.LATE): State.CLOSED,
     (State.AWAITING, Event.LOST): State.CLOSED,
-    (State.UP, Event.FRAME): State.UP,
     (State.UP, Event.GOAWAY): State.DRAINING,
     (State.UP, Event.DRAIN): State.DRAINING,
     (State.UP, Event.LOST): State.CLOSED,
-    (State.DRAINING, Event.FRAME): State.DRAINING,
     (State.DRAINING, Event.GOAWAY): State.DRAINING,
     (State.DRAINING, Event.DRAIN): State.DRAINING,
-    (State.DRAINING, Event.LATE): State.CLOSED,
     (State.DRAINING, Event.LOST): State.CLOSED,
-    (State.CLOSED, Event.FRAME): State.CLOSED,
     (State.CLOSED, Event.LOST): State.CLOSED,
     (State.CLOSED, Event.DRAIN): State.CLOSED,
 }
@@ -73,7 +65,6 @@ class Session:
         self.generation = 0
         self.version = 0
         self.software = ""
-        self.since_us = now_us
         self.said_goaway = False
         self.heard_goaway = False
         self.said_farewell = False

@@ -127,7 +127,7 @@ class Sessions:
         assert moved
         self._dialler.pending.pop(session.link, None)
         session.key, session.generation, session.version, session.bulk = key, peer.generation, found.version, peer.bulk
-        session.since_us, session.software = now, peer.software
+        session.software = peer.software
         self._figures.sessions += 1
         for old, why in admission.close:
             self.close(self.by_link[old], why, "a newer start of this process is here", now)

@@ -5,7 +5,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nodedb_node.clocks.hlc import LOGICAL_BITS, LOGICAL_MASK, Hlc, logical, physical_ms
+from nodedb_node.clocks.hlc import LOGICAL_BITS, LOGICAL_MASK, Hlc, physical_ms
 
 WALL = st.integers(0, 1 << 47)
 JUMP = st.integers(-3_600_000, 3_600_000)
@@ -15,7 +15,7 @@ def test_stamp_is_milliseconds_then_count() -> None:
     clock = Hlc()
     assert clock.now(1_000) == 1_000 << LOGICAL_BITS
     second = clock.now(1_000)
-    assert (physical_ms(second), logical(second)) == (1_000, 1)
+    assert (physical_ms(second), second & LOGICAL_MASK) == (1_000, 1)
 
 
 def test_count_restarts_with_the_next_millisecond() -> None:

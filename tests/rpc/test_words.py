@@ -73,7 +73,7 @@ def test_golden_bulk_and_wrapped() -> None:
 
 def test_every_status_says_whether_it_may_be_asked_again() -> None:
     never = {type(one) for one in STATUSES} - {status.Internal, status.OutcomeUnknown}
-    assert set(status.NEVER_APPENDED) == never
+    assert set(status.Refused.__args__) == never
 
 
 @given(st.binary(max_size=64))

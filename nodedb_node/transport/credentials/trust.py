@@ -62,10 +62,6 @@ class Trust(Struct, frozen=True, kw_only=True):
     authorities: tuple[Authority, ...]
     membership: Membership
 
-    def stale(self, now_s: int) -> tuple[Authority, ...]:
-        """Authorities whose revocation list should have been replaced by now."""
-        return tuple(found for found in self.authorities if now_s > found.revocations.next_update_s)
-
 
 def trust(
     cluster_id: ClusterId, generation: int, authorities: Iterable[tuple[bytes, bytes]], membership: Membership

@@ -11,12 +11,13 @@ from typing import Protocol
 
 import pytest
 
-from nodedb_node.native.ringset import MESSAGE_BYTES_MAX, NativeRingSet, PeerDown, RingSet
+from nodedb_node.native.ringset import MESSAGE_BYTES_MAX, NativeRingSet, PeerDown
 from nodedb_node.native.shm import DOWN, STARTING, SharedMemory, create, ring_all
 from tests.sim.rings import SimMemory, SimRingSet
 
 # One for the whole run: parallel test processes must collect the same tests.
 FRESH_SEED = zlib.crc32(os.environ.get("PYTEST_XDIST_TESTRUNUID", str(os.getpid())).encode())
+RingSet = NativeRingSet | SimRingSet
 PROCESSES = 3
 RING_BYTES = 262_144
 OVERFLOW_BYTES = 40_000_000

@@ -163,10 +163,8 @@ def _with_serials(found: Authority, serials: frozenset[int]) -> Authority:
     return msgspec.structs.replace(found, revocations=msgspec.structs.replace(found.revocations, serials=serials))
 
 
-def test_a_list_past_its_time_still_counts_and_is_told() -> None:
+def test_a_list_past_its_time_still_counts() -> None:
     old = trusting(revoked=[9], made_s=NOW_S - 2 * LIST_S)
-    assert [found.fingerprint for found in old.stale(NOW_S)] == [old.authorities[0].fingerprint]
-    assert not OURS.stale(NOW_S)
     assert passes([leaf(serial=8)], old)
     refused([leaf(serial=9)], Reason.REVOKED, trust=old)
 
