@@ -41,12 +41,20 @@ from tools.bench.servers import NodeServer, RedisServer, Server, fill_keys
 Command = Callable[..., Any]
 
 console = Console(width=170)
+
+
+def scratch_directory(ctx: click.Context, _: click.Parameter, parent: Path) -> Path:
+    """Makes a directory below --dir, which is removed when the command ends."""
+    return Path(ctx.with_resource(tempfile.TemporaryDirectory(prefix="bench-", dir=parent)))
+
+
 directory_option = click.option(
     "--dir",
-    "directory",
+    "base",
     type=click.Path(path_type=Path),
     default=Path(tempfile.gettempdir()),
     show_default=True,
+    callback=scratch_directory,
     help="Where both servers' data directories are made: one file system for both.",
 )
 json_option = click.option(
@@ -107,7 +115,7 @@ def running(*servers: Server) -> Iterator[None]:
 @click.option("--option", "options", multiple=True, help="One more word on the node's command line; repeat.")
 @click.option("--plot", type=click.Path(path_type=Path), help="Write a picture of the ratios.")
 def ratios(
-    directory: Path,
+    base: Path,
     json_path: Path | None,
     names: tuple[str, ...],
     rounds: int,
@@ -125,27 +133,25 @@ def ratios(
     """SET and GET at pipeline 1 and 32: node against redis-server, interleaved, medians."""
     load = Load(connections, value_bytes, keys, seconds, threads)
     cells = cells_named(names) + (ratio_run.CLUSTER_CELLS if cluster else ())
-    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
-        redis = RedisServer("redis", Path(base) / "redis")
-        node = node_under_test(Path(base), workers, list(options), self_test)
-        with running(redis, node):
-            for server in (redis, node):
-                fill_keys(server.port, keys, value_bytes)
-            facts: dict[str, Any] = report.machine_facts() | {
-                "node": node.describe(),
-                "redis": redis.describe(),
-                "client mode": "shared port, plain client"
-                + (", and cluster client on worker ports" if cluster else ""),
-                "load": f"{connections} connections, {value_bytes} B values, {keys:,} keys",
-            }
+    redis = RedisServer("redis", base / "redis")
+    node = node_under_test(base, workers, list(options), self_test)
+    with running(redis, node):
+        for server in (redis, node):
+            fill_keys(server.port, keys, value_bytes)
+        facts: dict[str, Any] = report.machine_facts() | {
+            "node": node.describe(),
+            "redis": redis.describe(),
+            "client mode": "shared port, plain client" + (", and cluster client on worker ports" if cluster else ""),
+            "load": f"{connections} connections, {value_bytes} B values, {keys:,} keys",
+        }
 
-            def keep(so_far: list[Measurement]) -> None:
-                facts["rounds"] = f"{so_far[-1].round} of {seconds} s a cell"
-                if json_path:
-                    made = ratio_run.table(so_far, node.name, redis.name, ratio_run.marks_for(workers))
-                    report.write_json(json_path, ratio_run.as_json(made, so_far, facts, workers))
+        def keep(so_far: list[Measurement]) -> None:
+            facts["rounds"] = f"{so_far[-1].round} of {seconds} s a cell"
+            if json_path:
+                made = ratio_run.table(so_far, node.name, redis.name, ratio_run.marks_for(workers))
+                report.write_json(json_path, ratio_run.as_json(made, so_far, facts, workers))
 
-            found = ratio_run.measure(node, redis, cells, load, rounds, progress, keep)
+        found = ratio_run.measure(node, redis, cells, load, rounds, progress, keep)
     rows = ratio_run.table(found, node.name, redis.name, ratio_run.marks_for(workers))
     report.print_facts(console, facts)
     report.print_rows(console, rows, node.name, redis.name)
@@ -160,17 +166,16 @@ def ratios(
 @click.option("--seconds", default=2.0, show_default=True, help="Length of one cell.")
 @click.option("--large", default=1_000_000, show_default=True, help="Elements of the large collections.")
 @click.option("--tries", default=4, show_default=True, help="How often a cell is measured while others are loud.")
-def families(directory: Path, json_path: Path | None, rounds: int, seconds: float, large: int, tries: int) -> None:
+def families(base: Path, json_path: Path | None, rounds: int, seconds: float, large: int, tries: int) -> None:
     """Hashes, sets, sorted sets and lists: node against redis-server, interleaved, medians."""
     load = Load(keys=1000, seconds=seconds, tries=tries)
-    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
-        redis = RedisServer("redis", Path(base) / "redis")
-        node = node_under_test(Path(base), 1, [], False)
-        with running(redis, node):
-            for server in (redis, node):
-                family_run.fill(server, large)
-            facts = report.machine_facts() | {"node": node.describe(), "redis": redis.describe()}
-            found = ratio_run.measure(node, redis, family_run.cells(large), load, rounds, progress, lambda _: None)
+    redis = RedisServer("redis", base / "redis")
+    node = node_under_test(base, 1, [], False)
+    with running(redis, node):
+        for server in (redis, node):
+            family_run.fill(server, large)
+        facts = report.machine_facts() | {"node": node.describe(), "redis": redis.describe()}
+        found = ratio_run.measure(node, redis, family_run.cells(large), load, rounds, progress, lambda _: None)
     rows = ratio_run.table(found, node.name, redis.name)
     report.print_facts(console, facts)
     report.print_rows(console, rows, node.name, redis.name)
@@ -184,14 +189,11 @@ def families(directory: Path, json_path: Path | None, rounds: int, seconds: floa
 @click.option("--row", "names", multiple=True, type=click.Choice([*application_run.ROWS]), help="Repeat; default: all.")
 @click.option("--runs", default=3, show_default=True, type=click.IntRange(1))
 @click.option("--seconds", default=2.0, show_default=True, type=click.FloatRange(0.1), help="Of one measurement.")
-def applications(directory: Path, json_path: Path | None, names: tuple[str, ...], runs: int, seconds: float) -> None:
+def applications(base: Path, json_path: Path | None, names: tuple[str, ...], runs: int, seconds: float) -> None:
     """Unmodified RQ, Celery, Dramatiq and BullMQ, and commands on random keys, against redis-server."""
     rows = [row for name, row in application_run.ROWS.items() if name in names or not names]
     facts, samples = report.machine_facts(), []
-    with (
-        tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base,
-        contextlib.closing(application_run.measure(Path(base), rows, runs, seconds)) as measured,
-    ):
+    with contextlib.closing(application_run.measure(base, rows, runs, seconds)) as measured:
         for one in measured:
             console.print(str(one), highlight=False)
             samples.append(one)
@@ -219,7 +221,7 @@ def applications(directory: Path, json_path: Path | None, names: tuple[str, ...]
 @click.option("--threads", default=0, help="Threads of redis-benchmark (0: its plain single-threaded mode).")
 @click.option("--tries", default=4, show_default=True, help="How often a cell is measured while others are loud.")
 def scaling(
-    directory: Path,
+    base: Path,
     json_path: Path | None,
     worker_counts: tuple[int, ...],
     rounds: int,
@@ -233,16 +235,15 @@ def scaling(
     counts = sorted({*worker_counts}) or scaling_run.worker_counts(len(os.sched_getaffinity(0)))
     load = Load(connections=connections, keys=keys, seconds=seconds, threads=threads, tries=tries)
     facts, found = report.machine_facts(), []
-    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
-        nodes = [NodeServer(str(count), Path(base) / str(count), workers=count) for count in counts]
-        with running(*nodes):
-            for node in nodes:
-                fill_keys(node.port, keys, load.value_bytes)
-            for one in scaling_run.measure(nodes, load, rounds):
-                progress(one)
-                found.append(one)
-                if json_path:
-                    report.write_json(json_path, {"facts": facts, "measurements": [*map(dataclasses.asdict, found)]})
+    nodes = [NodeServer(str(count), base / str(count), workers=count) for count in counts]
+    with running(*nodes):
+        for node in nodes:
+            fill_keys(node.port, keys, load.value_bytes)
+        for one in scaling_run.measure(nodes, load, rounds):
+            progress(one)
+            found.append(one)
+            if json_path:
+                report.write_json(json_path, {"facts": facts, "measurements": [*map(dataclasses.asdict, found)]})
     report.print_facts(console, facts)
     console.print(scaling_run.table(found))
 
@@ -274,7 +275,7 @@ def merge(json_path: Path | None, paths: tuple[Path, ...]) -> None:
 @click.argument("a", type=click.Path(path_type=Path, exists=True, file_okay=False, resolve_path=True))
 @click.argument("b", type=click.Path(path_type=Path, exists=True, file_okay=False, resolve_path=True))
 def ab(
-    directory: Path,
+    base: Path,
     json_path: Path | None,
     names: tuple[str, ...],
     rounds: int,
@@ -287,22 +288,21 @@ def ab(
     """Two trees of the node, each with its own build: B ÷ A of rates and CPU time per command, interleaved, medians."""
     load, runs = Load(keys=keys, seconds=seconds), []
     for workers in worker_counts:
-        with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
-            trees = {"A": a, "B": b}
-            pair = [NodeServer(name, Path(base) / name, workers=workers, tree=tree) for name, tree in trees.items()]
-            with running(*pair):
-                for server in pair:
-                    fill_keys(server.port, keys, load.value_bytes)
-                described = {server.name: f"{server.tree}: {server.describe()}" for server in pair}
-                facts: dict[str, Any] = report.machine_facts() | described
-                cells = cells_named(names)
+        trees = {"A": a, "B": b}
+        pair = [NodeServer(name, base / name, workers=workers, tree=tree) for name, tree in trees.items()]
+        with running(*pair):
+            for server in pair:
+                fill_keys(server.port, keys, load.value_bytes)
+            described = {server.name: f"{server.tree}: {server.describe()}" for server in pair}
+            facts: dict[str, Any] = report.machine_facts() | described
+            cells = cells_named(names)
 
-                def keep(so_far: list[Measurement], facts: dict[str, Any] = facts, workers: int = workers) -> None:
-                    if json_path:
-                        made = ratio_run.as_json(ratio_run.table(so_far, "B", "A"), so_far, facts, workers)
-                        report.write_json(json_path, {"runs": [*runs, made]})
+            def keep(so_far: list[Measurement], facts: dict[str, Any] = facts, workers: int = workers) -> None:
+                if json_path:
+                    made = ratio_run.as_json(ratio_run.table(so_far, "B", "A"), so_far, facts, workers)
+                    report.write_json(json_path, {"runs": [*runs, made]})
 
-                found = ratio_run.measure(pair[1], pair[0], cells, load, rounds, progress, keep)
+            found = ratio_run.measure(pair[1], pair[0], cells, load, rounds, progress, keep)
         rows = ratio_run.table(found, "B", "A")
         report.print_facts(console, facts)
         report.print_rows(console, rows, "B", "A")
@@ -318,17 +318,16 @@ def ab(
 @click.option("--dirty-mib", default=16, show_default=True, help="Changed rows that start a checkpoint.")
 @click.option("--keys", default=1_000_000, show_default=True)
 def checkpoint(
-    directory: Path, json_path: Path | None, workers: int, fraction: float, seconds: float, dirty_mib: int, keys: int
+    base: Path, json_path: Path | None, workers: int, fraction: float, seconds: float, dirty_mib: int, keys: int
 ) -> None:
     """Foreground SET p99 and timer lateness while checkpoints run."""
     load = Load(keys=keys)
-    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
-        node = NodeServer("node", Path(base) / "node", workers=workers)
-        node.environment["NODEDB_STORE_DIRTY_BYTES_MAX"] = str(dirty_mib << 20)
-        with running(node):
-            fill_keys(node.port, keys, load.value_bytes)
-            facts = report.machine_facts() | {"node": node.describe(), "dirty_mib": dirty_mib}
-            finish(facts, checkpoint_run.measure(node, fraction, seconds, load), json_path)
+    node = NodeServer("node", base / "node", workers=workers)
+    node.environment["NODEDB_STORE_DIRTY_BYTES_MAX"] = str(dirty_mib << 20)
+    with running(node):
+        fill_keys(node.port, keys, load.value_bytes)
+        facts = report.machine_facts() | {"node": node.describe(), "dirty_mib": dirty_mib}
+        finish(facts, checkpoint_run.measure(node, fraction, seconds, load), json_path)
 
 
 @main.command()
@@ -337,10 +336,9 @@ def checkpoint(
 @click.option("--rounds", default=3, show_default=True)
 @click.option("--seconds", default=4.0, show_default=True, help="Length of one cell.")
 @click.option("--keys", default=1_000_000, show_default=True)
-def cluster(directory: Path, json_path: Path | None, rounds: int, seconds: float, keys: int) -> None:
+def cluster(base: Path, json_path: Path | None, rounds: int, seconds: float, keys: int) -> None:
     """Three nodes on this machine, one worker each, beside three members of etcd."""
     with contextlib.ExitStack() as stack:
-        base = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-", dir=directory)))
         other = None
         try:
             other = stack.enter_context(cluster_run.etcd(base / "etcd", cluster_run.driver()))
@@ -360,10 +358,9 @@ def cluster(directory: Path, json_path: Path | None, rounds: int, seconds: float
 @directory_option
 @json_option
 @click.option("--mib", default=1024, show_default=True, help="Written while the member is away, in values of 1 KiB.")
-def catchup(directory: Path, json_path: Path | None, mib: int) -> None:
+def catchup(base: Path, json_path: Path | None, mib: int) -> None:
     """How fast a member of three that was away catches up."""
-    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
-        found = catchup_run.measure(Path(base) / "nodes", mib)
+    found = catchup_run.measure(base / "nodes", mib)
     finish(report.machine_facts() | {"MB/s": round(found.rate)}, found, json_path)
 
 
@@ -374,27 +371,25 @@ def catchup(directory: Path, json_path: Path | None, mib: int) -> None:
 @click.option("--rounds", default=7, show_default=True, type=click.IntRange(1))
 @click.option("--seconds", default=4.0, show_default=True, type=click.FloatRange(0.1), help="Of each source's load.")
 @click.option("--switches", default=6, show_default=True, type=click.IntRange(0))
-def mirror(directory: Path, json_path: Path | None, rate: int, rounds: int, seconds: float, switches: int) -> None:
+def mirror(base: Path, json_path: Path | None, rate: int, rounds: int, seconds: float, switches: int) -> None:
     """The CPU that a mirror costs its source's worker, its lag, and the pause of writes in a switch."""
-    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
-        finish(report.machine_facts(), mirror_run.measure(Path(base), rate, rounds, seconds, switches), json_path)
+    finish(report.machine_facts(), mirror_run.measure(base, rate, rounds, seconds, switches), json_path)
 
 
 @main.command()
 @click.argument("what", type=click.Choice(["pauses", "relief", "groups", "sequencer", "plan"]))
 @directory_option
 @click.option("--busy-percent", default=30, show_default=True, help="Of a core; above it the planner relieves.")
-def placement(what: str, directory: Path, busy_percent: int) -> None:
+def placement(what: str, base: Path, busy_percent: int) -> None:
     """The pause of writes in splits and moves, the relief of a busy vShard, the cost of more groups, the sequencer's
     cost with more nodes, or the time of a plan for 1,000 nodes."""
     from tools.bench import placement as run  # it needs tests/
 
-    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
-        nodes = Path(base) / "nodes"
-        runs = {"pauses": run.pauses(nodes), "relief": run.relief(nodes, busy_percent), "plan": run.plan_time(1000)}
-        runs |= {"groups": run.many_groups(nodes), "sequencer": run.sequencer(nodes)}
-        for line in runs[what]:
-            console.print(line, highlight=False)
+    nodes = base / "nodes"
+    runs = {"pauses": run.pauses(nodes), "relief": run.relief(nodes, busy_percent), "plan": run.plan_time(1000)}
+    runs |= {"groups": run.many_groups(nodes), "sequencer": run.sequencer(nodes)}
+    for line in runs[what]:
+        console.print(line, highlight=False)
 
 
 @main.command()
@@ -403,10 +398,9 @@ def placement(what: str, directory: Path, busy_percent: int) -> None:
 @click.option("--mib", default=1024, show_default=True, type=click.IntRange(64), help="Size of the group.")
 @click.option("--vshard-mib", default=16.0, show_default=True, type=click.FloatRange(0.01), help="Of 128 at most.")
 @click.option("--value-bytes", default=1024, show_default=True, type=click.IntRange(0))
-def snapshot(directory: Path, json_path: Path | None, mib: int, vshard_mib: float, value_bytes: int) -> None:
+def snapshot(base: Path, json_path: Path | None, mib: int, vshard_mib: float, value_bytes: int) -> None:
     """How fast a joining node gets the snapshot of one group, and how much it writes."""
-    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
-        found = snapshot_run.measure(Path(base) / "nodes", mib, vshard_mib, value_bytes)
+    found = snapshot_run.measure(base / "nodes", mib, vshard_mib, value_bytes)
     finish(report.machine_facts() | found.facts, found, json_path)
 
 
@@ -415,15 +409,14 @@ def snapshot(directory: Path, json_path: Path | None, mib: int, vshard_mib: floa
 @json_option
 @click.option("--workers", default=1, show_default=True)
 @click.option("--keys", default=1_000_000, show_default=True)
-def memory(directory: Path, json_path: Path | None, workers: int, keys: int) -> None:
+def memory(base: Path, json_path: Path | None, workers: int, keys: int) -> None:
     """Memory of the keys, steady and at the checkpoint's peak, against redis-server."""
-    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
-        redis = RedisServer("redis", Path(base) / "redis")
-        node = NodeServer("node", Path(base) / "node", workers=workers)
-        with running(redis, node):
-            facts = report.machine_facts() | {"node": node.describe(), "redis": redis.describe()}
-            found = memory_run.measure(node, redis, Load(keys=keys))
-            finish(facts | {"steady ratio": found.steady_ratio, "peak ratio": found.peak_ratio}, found, json_path)
+    redis = RedisServer("redis", base / "redis")
+    node = NodeServer("node", base / "node", workers=workers)
+    with running(redis, node):
+        facts = report.machine_facts() | {"node": node.describe(), "redis": redis.describe()}
+        found = memory_run.measure(node, redis, Load(keys=keys))
+        finish(facts | {"steady ratio": found.steady_ratio, "peak ratio": found.peak_ratio}, found, json_path)
 
 
 @main.command()
@@ -434,16 +427,15 @@ def memory(directory: Path, json_path: Path | None, workers: int, keys: int) -> 
 @click.option("--only", multiple=True, type=click.Choice(large_run.PARTS), help="Repeat; default: all.")
 @click.option("--steady", type=click.FloatRange(0.01), metavar="MINUTES", help="Run a steady load instead.")
 def large(
-    directory: Path, budget_mib: int, seconds: float, delay_us: int, only: tuple[str, ...], steady: float | None
+    base: Path, budget_mib: int, seconds: float, delay_us: int, only: tuple[str, ...], steady: float | None
 ) -> None:
     """Data of ten times the memory: cold reads, absent keys, expiry and bytes written. --steady exits with 1 if memory
     or disk grow under constant live data."""
     plan = large_run.Plan(budget_mib, seconds, delay_us)
-    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
-        if steady:
-            sys.exit(not large_run.steady(Path(base), plan, steady, click.echo))
-        for line in large_run.measure(Path(base), plan, only or large_run.PARTS):
-            click.echo(line)
+    if steady:
+        sys.exit(not large_run.steady(base, plan, steady, click.echo))
+    for line in large_run.measure(base, plan, only or large_run.PARTS):
+        click.echo(line)
 
 
 @main.command()
@@ -453,12 +445,11 @@ def large(
 @click.option("--rows", default=1_000_000, show_default=True, help="Of each of the two large tables.")
 @click.option("--samples", default=10_000_000, show_default=True, help="Of a thousand series together.")
 @click.option("--rounds", default=9, show_default=True)
-def sql(directory: Path, nodes: int, workers: int, rows: int, samples: int, rounds: int) -> None:
+def sql(base: Path, nodes: int, workers: int, rows: int, samples: int, rounds: int) -> None:
     """Aggregates and joins of hashes and time series, and the p99 of GET beside them."""
-    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
-        for one in sql_run.measure(Path(base), nodes, workers, rows, samples, rounds):
-            told = f"{one.ms:6.0f} ms {one.cpu_ms:6.0f} ms of CPU, p99 of GET {one.p99:4.1f} ×"
-            console.print(f"{one.name:12} {one.error or told}  {sql_run.STATEMENTS[one.name]}", highlight=False)
+    for one in sql_run.measure(base, nodes, workers, rows, samples, rounds):
+        told = f"{one.ms:6.0f} ms {one.cpu_ms:6.0f} ms of CPU, p99 of GET {one.p99:4.1f} ×"
+        console.print(f"{one.name:12} {one.error or told}  {sql_run.STATEMENTS[one.name]}", highlight=False)
 
 
 @main.command()
@@ -469,13 +460,12 @@ def sql(directory: Path, nodes: int, workers: int, rows: int, samples: int, roun
 @click.option("--tiles", default=100_000, show_default=True, help="Of the large commit.")
 @click.option("--operations", default=10_000, show_default=True, help="Random ones, compared with numpy.")
 @click.option("--rounds", default=3, show_default=True)
-def arrays(directory: Path, nodes: int, workers: int, mib: int, tiles: int, operations: int, rounds: int) -> None:
+def arrays(base: Path, nodes: int, workers: int, mib: int, tiles: int, operations: int, rounds: int) -> None:
     """Arrays beside zarr on local files, aggregates, and the p99 of GET beside them."""
     from tools.bench import arrays as array_run  # zarr is slow to import
 
-    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
-        for line in array_run.measure(Path(base), nodes, workers, mib, tiles, operations, rounds):
-            console.print(line, highlight=False)
+    for line in array_run.measure(base, nodes, workers, mib, tiles, operations, rounds):
+        console.print(line, highlight=False)
 
 
 @main.command()
@@ -490,13 +480,12 @@ def arrays(directory: Path, nodes: int, workers: int, mib: int, tiles: int, oper
 @click.option("--members", default=40_000, show_default=True, type=click.IntRange(5000))
 @click.option("--dimension", default=384, show_default=True)
 @click.option("--queries", default=1000, show_default=True)
-def vectors(directory: Path, program: Path, members: int, dimension: int, queries: int) -> None:
+def vectors(base: Path, program: Path, members: int, dimension: int, queries: int) -> None:
     """VSIM on a large vector set beside Redis 8, with the recall of both: one worker, one client."""
     from tools.bench import vectors as vector_run  # numpy is slow to import
 
-    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
-        for line in vector_run.measure(Path(base), program, members, dimension, queries):
-            console.print(line, highlight=False)
+    for line in vector_run.measure(base, program, members, dimension, queries):
+        console.print(line, highlight=False)
 
 
 @main.command()
@@ -509,14 +498,13 @@ def vectors(directory: Path, program: Path, members: int, dimension: int, querie
     type=click.Path(path_type=Path, exists=True, file_okay=False, resolve_path=True),
     help="A directory with redis-server and falkordb.so. Default: that of the package falkordblite or falkordb-bin.",
 )
-def graph(directory: Path, nodes: int, workers: int, people: int, falkordb: Path | None) -> None:
+def graph(base: Path, nodes: int, workers: int, people: int, falkordb: Path | None) -> None:
     """Loading, queries, merges and algorithms on one graph: CPU time against FalkorDB's."""
     if not (programs := falkordb or graph_run.installed_falkordb()):
         raise click.UsageError("install falkordblite or falkordb-bin, or give --falkordb")
-    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
-        console.print(f"{'':32} {'nodedb-node':>12} {'FalkorDB':>12} {'ratio':>7}")
-        for row in graph_run.measure(Path(base), programs, nodes, workers, people):
-            console.print(row, highlight=False)
+    console.print(f"{'':32} {'nodedb-node':>12} {'FalkorDB':>12} {'ratio':>7}")
+    for row in graph_run.measure(base, programs, nodes, workers, people):
+        console.print(row, highlight=False)
 
 
 @main.command()
@@ -530,13 +518,12 @@ def graph(directory: Path, nodes: int, workers: int, people: int, falkordb: Path
 @click.option("--only", multiple=True, type=click.Choice(["words", "neighbours", "rows"]), help="Default: all.")
 @click.option("--scale", default=1.0, show_default=True, help="Of 200,000 documents, 40,000 vectors and 500,000 rows.")
 @click.option("--rounds", default=5, show_default=True, help="Of 200 queries to each server.")
-def queries(directory: Path, postgresql: Path, only: tuple[str, ...], scale: float, rounds: int) -> None:
+def queries(base: Path, postgresql: Path, only: tuple[str, ...], scale: float, rounds: int) -> None:
     """Two words, ten neighbours, and reads and writes of a row by key: the median latency against PostgreSQL's."""
     from tools.bench import queries as query_run  # psycopg is slow to import
 
-    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
-        for line in query_run.measure(Path(base), postgresql, only or [*query_run.KINDS], scale, rounds):
-            console.print(line, highlight=False, soft_wrap=True)
+    for line in query_run.measure(base, postgresql, only or [*query_run.KINDS], scale, rounds):
+        console.print(line, highlight=False, soft_wrap=True)
 
 
 @main.command()
@@ -562,15 +549,14 @@ def groups(busy: int, turns: int, idle: int, seconds: int) -> None:
 @click.option("--keys", default=1_000_000, show_default=True)
 @click.option("--starts", default=5, show_default=True)
 @click.option("--idle-seconds", default=10.0, show_default=True)
-def start(directory: Path, json_path: Path | None, workers: int, keys: int, starts: int, idle_seconds: float) -> None:
+def start(base: Path, json_path: Path | None, workers: int, keys: int, starts: int, idle_seconds: float) -> None:
     """Start on an empty directory, restart with every key, idle CPU."""
-    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
-        node = NodeServer("node", Path(base) / "node", workers=workers)
-        try:
-            found = start_run.measure(node, Load(keys=keys), starts, idle_seconds)
-            finish(report.machine_facts() | {"node": node.describe()}, found, json_path)
-        finally:
-            node.erase()
+    node = NodeServer("node", base / "node", workers=workers)
+    try:
+        found = start_run.measure(node, Load(keys=keys), starts, idle_seconds)
+        finish(report.machine_facts() | {"node": node.describe()}, found, json_path)
+    finally:
+        node.erase()
 
 
 @main.command()
@@ -583,7 +569,7 @@ def start(directory: Path, json_path: Path | None, workers: int, keys: int, star
 @click.option("--redis", "of_redis", is_flag=True, help="Profile redis-server instead.")
 @click.option("--cell", "names", multiple=True, type=click.Choice(CELL_NAMES), default=CELL_NAMES)
 def profile(
-    directory: Path,
+    base: Path,
     json_path: Path | None,
     workers: int,
     keys: int,
@@ -594,14 +580,13 @@ def profile(
 ) -> None:
     """Where a worker's time goes in each cell, by perf."""
     load = Load(keys=keys, seconds=seconds)
-    with tempfile.TemporaryDirectory(prefix="bench-", dir=directory) as base:
-        node = NodeServer("node", Path(base) / "node", workers=workers)
-        server = RedisServer("redis", Path(base) / "redis") if of_redis else node
-        with running(server):
-            fill_keys(server.port, keys, load.value_bytes)
-            for cell in cells_named(names):
-                pids = [server.pid] if of_redis else node.worker_pids()
-                finish({}, profile_run.measure(server, pids, cell, load, top), json_path)
+    node = NodeServer("node", base / "node", workers=workers)
+    server = RedisServer("redis", base / "redis") if of_redis else node
+    with running(server):
+        fill_keys(server.port, keys, load.value_bytes)
+        for cell in cells_named(names):
+            pids = [server.pid] if of_redis else node.worker_pids()
+            finish({}, profile_run.measure(server, pids, cell, load, top), json_path)
 
 
 def finish(facts: dict[str, Any], found: Any, json_path: Path | None) -> None:
@@ -646,10 +631,9 @@ def lanes(
 @click.option("--seconds", default=60.0, show_default=True, help="Length of the measurement.")
 @directory_option
 @json_option
-def rest(nodes: int, seconds: float, directory: Path, json_path: Path | None) -> None:
+def rest(nodes: int, seconds: float, base: Path, json_path: Path | None) -> None:
     """CPU and memory of each node of a cluster on this machine that has nothing to do."""
-    with tempfile.TemporaryDirectory(dir=directory) as base:
-        found = rest_run.run(base, nodes, seconds, console.print)
+    found = rest_run.run(str(base), nodes, seconds, console.print)
     for name, figures in found.items():
         console.print(f"{name:20} median {figures['median']:7.2f}  largest {figures['largest']:7.2f}")
     if json_path:

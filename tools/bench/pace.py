@@ -44,9 +44,8 @@ class Paced:
     unanswered: int
     errors: int
 
-    def percentile_ms(self, percent: float, begun: float = 0.0, ended: float = float("inf")) -> float:
-        chosen = self.latency_s[(self.due_s >= begun) & (self.due_s < ended)]
-        return float(numpy.percentile(chosen, percent)) * 1e3 if len(chosen) else float("nan")
+    def percentile_ms(self, percent: float) -> float:
+        return float(numpy.percentile(self.latency_s, percent)) * 1e3 if len(self.latency_s) else float("nan")
 
     def within(self, windows: list[tuple[float, float]]) -> Paced:
         mask = numpy.zeros(len(self.due_s), dtype=bool)
