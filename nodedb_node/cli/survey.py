@@ -19,8 +19,7 @@ from nodedb_node.rpc.hashes import Hashes, Verdict
 from nodedb_node.rpc.messages import Type
 from nodedb_node.rpc.status import AnyStatus
 from nodedb_node.transport.interface import Address, Answer, Arrival, BulkOffer, Full, Message, PeerDown, PeerUp
-from nodedb_node.transport.ping import tool_endpoint
-from nodedb_node.transport.quic import Credentials
+from nodedb_node.transport.quic import Credentials, tool_endpoint
 
 CALL_MS = 1_000
 AGAIN_S = 0.1  # replicas that did not meet at an index are asked again

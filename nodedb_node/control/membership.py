@@ -174,7 +174,7 @@ class Membership:
             fitted = table.fitted(wanted.cluster, wall_s())
             wanted = replace(wanted, cluster=replace(fitted, epoch=members.cluster.epoch + 1))
             ended: asyncio.Future[Replaced] = loop.create_future()
-            self._documents.replace(documents.MEMBERS, wanted, partial(_end, ended))
+            self._documents.replace(documents.MEMBERS, wanted, partial(resolve, ended))
             how = await ended
             if how.done or self._documents.read(documents.MEMBERS, Members) == wanted:
                 return wanted
@@ -287,7 +287,7 @@ class Membership:
     async def find_places(self) -> list[int]:
         """Returns a consistent cut across the cluster: each vShard's last log index as of one point in time."""
         found: asyncio.Future[documents.Places] = asyncio.get_running_loop().create_future()
-        self._documents.find_places(partial(_end, found))
+        self._documents.find_places(partial(resolve, found))
         places = await found
         if places.why:
             raise Refused(places.why)
@@ -296,7 +296,7 @@ class Membership:
     async def check(self, order: Check | Resume) -> Checked:
         """Carries out one request of the operator's data check and repair (`nodedb-node check`). Raises Refused."""
         ended: asyncio.Future[Checked | str] = asyncio.get_running_loop().create_future()
-        self._documents.check(order, partial(_end, ended))
+        self._documents.check(order, partial(resolve, ended))
         checked = await ended
         if isinstance(checked, str):
             raise Refused(checked)
@@ -349,7 +349,8 @@ def _own_count(cluster: Cluster, count: int) -> int:
     return 0 if count == cluster.workers else count
 
 
-def _end(ended: asyncio.Future[T], how: T) -> None:
+def resolve(ended: asyncio.Future[T], how: T) -> None:
+    """Sets the future's result, unless it is done or cancelled."""
     if not ended.done():
         ended.set_result(how)
 

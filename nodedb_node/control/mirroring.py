@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec import Struct
@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from nodedb_node import log
 from nodedb_node.admin.loops import LoopMetrics
+from nodedb_node.control.membership import resolve
 from nodedb_node.control.usersync import UserSync
 from nodedb_node.errors import StartError
 from nodedb_node.host.boot import Boot
@@ -35,7 +36,6 @@ from nodedb_node.mirror.stream import retention
 from nodedb_node.rpc import orders
 from nodedb_node.supervisor.run import spawn
 
-T = TypeVar("T")
 LOOK_S = 1.0
 STATUS_S = 3.0
 ROLE_S = 20.0  # how long a status request waits for worker 0 to report whether the cluster is a mirror
@@ -154,13 +154,13 @@ class Mirroring:
         request = msgspec.msgpack.decode(body, type=wire.ToControl)
         if isinstance(request, wire.AskWorker):
             ended: asyncio.Future[bytes | None] = asyncio.get_running_loop().create_future()
-            self._users.ask_for_mirror(request.worker, request.request, partial(_end, ended))
+            self._users.ask_for_mirror(request.worker, request.request, partial(resolve, ended))
             if (reply := await ended) is None:
                 raise Refused(f"worker {request.worker} of this node is not running: try again in a moment")
             return msgspec.Raw(reply)
         if isinstance(request, wire.SetUsers):
             stored: asyncio.Future[str] = asyncio.get_running_loop().create_future()
-            self._users.adopt_mirrored(request.users, partial(_end, stored))
+            self._users.adopt_mirrored(request.users, partial(resolve, stored))
             if why := await stored:
                 raise Refused(f"the source's users cannot be stored: {why}")
             return None
@@ -216,8 +216,3 @@ class Mirroring:
         finally:
             self._orders, self._ordered_s = self._orders - 1, time.monotonic()
             self._changed.set()
-
-
-def _end(ended: asyncio.Future[T], reply: T) -> None:
-    if not ended.done():
-        ended.set_result(reply)

@@ -25,19 +25,13 @@ ADDRESSES_MAX = 65_536
 class UdpStats(NamedTuple):
     """Units and meaning: csrc/net/udp.h."""
 
-    calls_in: int
     datagrams_in: int
     bytes_in: int
-    calls_out: int
     datagrams_out: int
     bytes_out: int
-    dropped_full: int
-    dropped_size: int
-    dropped_error: int
     refused: int
     features: int
     receive_buffer: int
-    send_buffer: int
 
 
 def bound(host: str, port: int) -> socket.socket:

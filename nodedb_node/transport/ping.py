@@ -7,35 +7,20 @@ everything has a deadline, and a refusal is the peer's own words. It changes not
 from __future__ import annotations
 
 import asyncio
-import secrets
 import time
 from functools import partial
 
 from msgspec import Struct, structs
 
-from nodedb_node import __version__
-from nodedb_node.clocks.system import wall_ms
-from nodedb_node.config import MIB
 from nodedb_node.ids import ClusterId, NodeId
-from nodedb_node.native.udp import Udp, bound
 from nodedb_node.rpc.frame import Kind
-from nodedb_node.rpc.hello import ANY_LANE, ANYONE, Local
+from nodedb_node.rpc.hello import ANY_LANE, ANYONE
 from nodedb_node.rpc.messages import Type
 from nodedb_node.rpc.status import AnyStatus, Status
 from nodedb_node.rpc.verbs import RdmaError
 from nodedb_node.transport.credentials.verify import PeerIdentity
-from nodedb_node.transport.interface import (
-    Address,
-    Answer,
-    Arrival,
-    BulkOffer,
-    Full,
-    Handlers,
-    Message,
-    PeerDown,
-    PeerUp,
-)
-from nodedb_node.transport.quic import Credentials, Endpoint
+from nodedb_node.transport.interface import Address, Answer, Arrival, BulkOffer, Full, Message, PeerDown, PeerUp
+from nodedb_node.transport.quic import Credentials, tool_endpoint
 from nodedb_node.transport.rdma import ping as rdma
 from nodedb_node.transport.rdma.channel import OpenPair
 
@@ -77,22 +62,6 @@ class Zeros:
 
     def read(self, offset: int, length: int) -> bytes:
         return bytes(length)
-
-
-def tool_endpoint(
-    credentials: Credentials, cluster_id: ClusterId, node_id: NodeId, peer_host: str, handlers: Handlers
-) -> Endpoint:
-    """Opens an endpoint with a node's credentials that takes the place of none of its processes."""
-    local = Local(
-        cluster_id=cluster_id,
-        node_id=node_id,
-        generation=wall_ms(),
-        nonce=secrets.token_bytes(16),
-        lane=ANY_LANE,
-        software=__version__,
-    )
-    udp = Udp(bound("::" if ":" in peer_host else "0.0.0.0", 0), 8 * MIB)
-    return Endpoint(asyncio.get_running_loop(), udp, credentials, local, handlers)
 
 
 class Pinger:

@@ -17,14 +17,15 @@ from typing import Any, Protocol
 
 from cryptography import x509
 
-from nodedb_node import log
+from nodedb_node import __version__, log
 from nodedb_node._native import ffi, lib
-from nodedb_node.clocks.system import boottime_us
-from nodedb_node.ids import NodeId, Process
+from nodedb_node.clocks.system import boottime_us, wall_ms
+from nodedb_node.config import MIB
+from nodedb_node.ids import ClusterId, NodeId, Process
 from nodedb_node.lograte import LineRate
-from nodedb_node.native.udp import Udp
+from nodedb_node.native.udp import Udp, bound
 from nodedb_node.rpc.frame import Kind
-from nodedb_node.rpc.hello import Local, Why
+from nodedb_node.rpc.hello import ANY_LANE, Local, Why
 from nodedb_node.transport.carrier import Carrier, Owner, Way
 from nodedb_node.transport.credentials.live import Own
 from nodedb_node.transport.credentials.reasons import Reason, Refusal
@@ -434,6 +435,22 @@ class Endpoint:
     def _shown_address(self, number: int) -> str:
         host, port = self.carrier.way(number).address
         return f"{host}:{port}"
+
+
+def tool_endpoint(
+    credentials: Credentials, cluster_id: ClusterId, node_id: NodeId, peer_host: str, handlers: Handlers
+) -> Endpoint:
+    """Opens an endpoint with a node's credentials that takes the place of none of its processes."""
+    local = Local(
+        cluster_id=cluster_id,
+        node_id=node_id,
+        generation=wall_ms(),
+        nonce=os.urandom(16),
+        lane=ANY_LANE,
+        software=__version__,
+    )
+    udp = Udp(bound("::" if ":" in peer_host else "0.0.0.0", 0), 8 * MIB)
+    return Endpoint(asyncio.get_running_loop(), udp, credentials, local, handlers)
 
 
 def best() -> Make:
