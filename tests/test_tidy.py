@@ -360,7 +360,7 @@ def test_every_counter_has_a_producer() -> None:
     def produces(text: str, name: str) -> bool:
         ways = (
             rf"(?:->|\.){name}\s*(?:(?:,[^=\n]*)?=[^=]|\+=|-=|\+\+|--)|\+\+\s*\w+(?:->|\.){name}\b",
-            rf'(?:_observe|histogram)\([^)]*"{name}"',
+            rf'(?:observe|histogram)\([^)]*"{name}"',
             rf"nd_hist_add\(&[\w>.\-\[\]]*{name}\b",
         )
         return name in text and any(re.search(way, text) for way in ways)

@@ -75,7 +75,7 @@ from workers.frontend.handlers import (
 from workers.frontend.local_admin import LocalAdmin, address
 from workers.frontend.relay import Reach, Relay
 from workers.frontend.requests import Change, Changed, Request
-from workers.frontend.server_info import Calls
+from workers.frontend.server_info import Calls, Figures
 from workers.frontend.shared_documents import SharedDocument
 from workers.frontend.versioned_requests import VersionedCalls
 from workers.shard.cluster_documents import Documents
@@ -129,17 +129,16 @@ class Host(Protocol):
 
     @property
     def reach(self) -> Reach | None: ...
+    @property
+    def source(self) -> SourceLink | None: ...
 
     access: Access
     loop: asyncio.AbstractEventLoop
     store: Store
     documents: Documents | None
-    source: SourceLink | None
     sidecar_memory: SidecarMemory
     metrics: Any
 
-    def facts(self) -> server_info.Figures: ...
-    def calls(self) -> dict[str, Calls]: ...
     def time_ms(self) -> int: ...
     def now_us(self) -> int: ...
 
@@ -332,9 +331,7 @@ class CommandContext:
         shown = {name: live_settings.shown(name, value) for name, value in changed.items()}
         return server_info.settings(self._sessions.host.boot) | shown
 
-    def info(
-        self, figures: list[server_info.Figures], databases: list[tuple[int, int, int]]
-    ) -> Mapping[str, Mapping[str, object]]:
+    def info(self, figures: list[Figures], databases: list[tuple[int, int, int]]) -> Mapping[str, Mapping[str, object]]:
         boot, machine = self._sessions.host.boot, server_info.Machine(SYSTEM_BYTES, int(time.time()))
         return server_info.info(boot, figures, databases, self.role(), self.shared_port, machine)
 
@@ -353,7 +350,7 @@ class Sessions:
 
     indexes: SharedDocument[EngineCatalog]
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, facts: Callable[[], Figures], calls: Callable[[], dict[str, Calls]]) -> None:
         self.host = host
         clients = host.boot.config.clients
         self.local_admin = LocalAdmin(
@@ -364,8 +361,8 @@ class Sessions:
             int(host.boot.worker),
             self._session,
             host.now_us,
-            host.facts,
-            host.calls,
+            facts,
+            calls,
             {
                 "client-query-buffer-limit": clients.query_bytes_max,
                 live_settings.EVENTS: live_settings.parse_events(clients.keyspace_events),

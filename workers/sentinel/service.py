@@ -63,8 +63,8 @@ class Sentinel:
         worker.access.on_deleted.append(self._server.close_of_user)
         listening = listener(boot.ports.clients_host, boot.ports.sentinel)
         keep_alive(listening, clients.keepalive_s)
-        assert worker.lane is not None, "it is made before the worker listens"
-        worker.lane.answers[Type.SENTINEL] = lambda _: msgspec.msgpack.encode(self._view.own)
+        assert worker.link.lane is not None, "it is made before the worker listens"
+        worker.link.lane.answers[Type.SENTINEL] = lambda _: msgspec.msgpack.encode(self._view.own)
         for work in (self._server.serve(listening), self._watch(), self._poll_peers(), self._tidy()):
             self._start(work)
 
@@ -94,12 +94,12 @@ class Sentinel:
             self._workers_seen_us = now_us
         if worker.source is not None:
             return Condition.MIRROR
-        if not worker.knows_source:
+        if not worker.control.knows_source:
             return Condition.STARTING
         if self._stopping:
             return Condition.STOPPING
-        if worker.members is not None:
-            unreachable = worker.members.silent(CUT_OFF_MS * 1000) & {node.number for node in boot.others}
+        if worker.link.members is not None:
+            unreachable = worker.link.members.silent(CUT_OFF_MS * 1000) & {node.number for node in boot.others}
             if discovery.is_cut_off(1 + len(boot.others), unreachable, worker.page.routes()):
                 return Condition.CUT_OFF
         if not self._workers_seen_us or now_us - self._workers_seen_us > WORKER_DOWN_US:
@@ -138,7 +138,7 @@ class Sentinel:
 
     async def _poll(self, node: Node) -> None:
         """An older version does not answer, nor does a node without a Sentinel port."""
-        members = self._worker.members
+        members = self._worker.link.members
         assert members is not None, "a worker that listens has joined its cluster's members"
         try:
             offer = msgspec.msgpack.decode(await members.ask(node.number, 0, Type.SENTINEL, b"", POLL_MS), type=Offer)

@@ -1,0 +1,1 @@
+"""The parts of a running worker, which workers/worker.py puts together."""
