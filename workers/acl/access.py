@@ -24,6 +24,7 @@ from workers.acl.compile import compiled
 from workers.acl.limiter import Bucket, FailureLimiter
 from workers.acl.passwords import Busy, Passwords, is_argon2
 from workers.acl.user import DEFAULT, User, decode, default_user, encode
+from workers.tasks import Tasks
 
 TRIES_MAX = 8
 SECOND_US = 1_000_000
@@ -80,7 +81,7 @@ class Access:
         self._slow = False  # some user's password is slow to compare
         self._asked: dict[int, asyncio.Future[bytes | None]] = {}
         self._next_request = 1
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self.on_deleted: list[Callable[[bytes], None]] = []  # for connections that C does not have
         engine.protect(PROTECTED if clients.protected_mode else "")
         engine.auth_limit(clients.auth_ms)
@@ -134,7 +135,7 @@ class Access:
         self._version = news.version
         self._engine.send(messages.ACK, 0, messages.encode(messages.Ack(news.version)))
         if news.unsettled and self._first:
-            self._task(self._settle())
+            self._tasks.start(self._settle())
 
     def _put(self, user: User) -> None:
         before, fresh = self._known.get(user.name), Known(user, CompiledUser(compiled(user)))
@@ -143,11 +144,6 @@ class Access:
             self._engine.set_default(fresh.compiled)
         if before is not None:
             self._engine.swap(before.compiled, fresh.compiled)
-
-    def _task(self, work: Any) -> None:
-        task = self._loop.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
 
     async def _settle(self) -> None:
         """Bring in what the configuration says, once per life of control."""

@@ -22,6 +22,7 @@ from nodedb_node.native.engine import Engine
 from workers.acl.access import Access
 from workers.engines.sql.lexer import SqlError
 from workers.engines.sql.wire import Enter
+from workers.tasks import Tasks
 
 VISIT_BYTES_MAX = 64 << 10
 TOO_OFTEN = "53300"  # the code of auth.py for who is to come again later
@@ -40,7 +41,7 @@ class HttpClients:
     ) -> None:
         self._door = socket.socket(fileno=os.dup(boot.door_fds[1]))
         self._engine, self._access, self._enter, self._loop = engine, access, enter, loop
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         loop.add_reader(self._door.fileno(), self._come)
 
     def close(self) -> None:
@@ -57,9 +58,7 @@ class HttpClients:
         visit = msgspec.msgpack.decode(data, type=Visit)
         visitor = socket.socket(fileno=sockets[0])
         visitor.set_inheritable(False)  # or processes that this one starts would keep it open
-        task = self._loop.create_task(self._let_in(visit, visitor))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.start(self._let_in(visit, visitor))
 
     async def _let_in(self, visit: Visit, visitor: socket.socket) -> None:
         with visitor, suppress(ConnectionError):  # it may have given up long ago, while this worker started

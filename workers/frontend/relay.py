@@ -6,7 +6,6 @@ exactly one reply. Does I/O: it waits.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
@@ -23,6 +22,7 @@ from workers.frontend.shared_documents import all_told
 from workers.frontend.versioned_requests import answered
 from workers.sidecar.router import Router
 from workers.sidecar.wire import Routed
+from workers.tasks import Tasks
 
 if TYPE_CHECKING:
     from nodedb_node.rpc.messages import Type
@@ -57,7 +57,7 @@ class Relay:
 
     def __init__(self, host: Host, sessions: Asks, router: Router[EngineCatalog]) -> None:
         self._host, self._sessions, self._router = host, sessions, router
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         sessions.local_admin.defer = self._on_question
 
     def _on_question(self, question: Request | Routed, number: int) -> None:
@@ -67,17 +67,12 @@ class Relay:
             self._sessions.local_admin.engine.settle(number, resp.error(error) if error else resp.bulk(answer))
             self._sessions.flush()
 
-        self._begin(self._said(question), reply)
+        self._tasks.start(self._answer(self._said(question), reply))
 
     def on_lane(self, arrival: Arrival, reply: Callable[[bytes], None]) -> None:
         """Answers the question of a worker on another node."""
         said = self._said(DECODER.decode(arrival.body))
-        self._begin(said, lambda error, answer: reply(msgspec.msgpack.encode((error, answer))))
-
-    def _begin(self, said: Coroutine[Any, Any, Any], reply: Callable[[str, bytes], None]) -> None:
-        task = asyncio.ensure_future(self._answer(said, reply))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.start(self._answer(said, lambda error, answer: reply(msgspec.msgpack.encode((error, answer)))))
 
     async def _answer(self, said: Coroutine[Any, Any, Any], reply: Callable[[str, bytes], None]) -> None:
         error, answer = Kind.INTERNAL.value.format(what="an engine request failed"), b""

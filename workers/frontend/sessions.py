@@ -84,6 +84,7 @@ from workers.shard.turn import Turns
 from workers.sidecar.memory import SidecarMemory
 from workers.sidecar.router import Router
 from workers.sidecar.wire import Routed
+from workers.tasks import Tasks
 
 PART_BYTES = 1 << 20
 OWED_BYTES = 1 << 23  # of a reply that is made while it is sent
@@ -393,7 +394,7 @@ class Sessions:
         self.sql.enter = partial(enter, host.access, clients.protected_mode)
         self._sessions: dict[int, Session] = {}
         self._calls: dict[int, asyncio.Future[bytes]] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self._next_token = 1
 
     def run(self) -> None:
@@ -469,9 +470,7 @@ class Sessions:
     def _start(self, command: PythonCommand) -> None:
         ctx = CommandContext(self, command, self._session(command.conn, command.gen))
         if command.name in ASYNC_HANDLERS:
-            task = self.host.loop.create_task(self._run(command, ctx))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._tasks.start(self._run(command, ctx))
         else:
             self._reply(command, ctx, self._answer_now(command, ctx))
 

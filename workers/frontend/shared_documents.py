@@ -25,6 +25,7 @@ from workers.frontend.requests import AdoptShared, Request, Shared, TellShared
 from workers.shard.backup_barrier import find_places
 from workers.shard.cluster_documents import Documents, newest
 from workers.sidecar.manager import PATIENCE
+from workers.tasks import Tasks
 
 AGAIN_S = 0.1
 REFRESH_S = 1.0  # an unknown name waits no longer for a leader of group 0
@@ -70,7 +71,7 @@ class SharedDocument(Generic[T]):
         self._number, self._kind, self._host, self._sessions = number, kind, host, sessions
         self.holder = holder
         self._told = 0  # the version that worker 0 has told the others
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self._loaded = asyncio.Event()
         self._caught_up = False
         self._catching_up = asyncio.Lock()
@@ -164,9 +165,7 @@ class SharedDocument(Generic[T]):
         if self._host.documents is not None and self._host.documents.copies.version(self._number) > self._told:
             version, data = self.document()
             self._told = version
-            task = asyncio.ensure_future(self.tell(version, data))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._tasks.start(self.tell(version, data))
 
     async def change(self, changed: Callable[[T], T]) -> None:
         """Replace it by what the function makes of it. Raises what that raises, and ReplyError."""

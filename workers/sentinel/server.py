@@ -27,6 +27,7 @@ from workers.engines.sql.pgwire.tls import Certificate
 from workers.sentinel.conversation import Conversation, is_open_to_all
 from workers.sentinel.discovery import Switch, View
 from workers.sentinel.replies import Asker
+from workers.tasks import Tasks
 
 COMMAND_BYTES_MAX = 32 << 10
 UNREAD_BYTES_MAX = 1 << 20  # of a subscriber
@@ -59,7 +60,7 @@ class Server:
         self._clients, self._connections_max, self._access, self._view = clients, connections_max, access, view
         self._certificate = Certificate(clients, "Sentinel")
         self._numbers = itertools.count(1)
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self._connections: set[Connection] = set()
         self._handshakes = asyncio.Semaphore(clients.tls_handshakes_max)
 
@@ -72,9 +73,7 @@ class Server:
                 await asyncio.sleep(ACCEPT_AGAIN_S)
                 continue
             sock.setblocking(False)
-            task = asyncio.create_task(self._serve_client(sock))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._tasks.start(self._serve_client(sock))
 
     def announce(self, switch: Switch) -> None:
         for one in self._connections:

@@ -7,9 +7,8 @@ longer serve first stops naming itself, and then closes the connections of its s
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
@@ -25,6 +24,7 @@ from workers.frontend.requests import Dismiss
 from workers.sentinel import discovery
 from workers.sentinel.discovery import CUT_OFF_MS, Announcer, Condition, Offer, View
 from workers.sentinel.server import Server
+from workers.tasks import Tasks
 
 if TYPE_CHECKING:
     from workers.worker import Worker
@@ -53,7 +53,7 @@ class Sentinel:
         self._polled: set[int] = set()
         self._stopping = False
         self._workers_seen_us = 0  # when all of them last served
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self._dismissing: asyncio.Task[None] | None = None
         clients = boot.config.clients
         spare_files = descriptors.allowed() - worker.engine.config.connections_max
@@ -66,7 +66,7 @@ class Sentinel:
         assert worker.link.lane is not None, "it is made before the worker listens"
         worker.link.lane.answers[Type.SENTINEL] = lambda _: msgspec.msgpack.encode(self._view.own)
         for work in (self._server.serve(listening), self._watch(), self._poll_peers(), self._tidy()):
-            self._start(work)
+            self._tasks.start(work)
 
     def leave(self) -> None:
         """The node is stopping."""
@@ -85,7 +85,7 @@ class Sentinel:
             if self._dismissing is not None and condition is Condition.SERVING:
                 self._dismissing.cancel()
             if discovery.strands_clients(before, condition):
-                self._dismissing = self._start(self._dismiss(condition))
+                self._dismissing = self._tasks.start(self._dismiss(condition))
         return self._view
 
     def _condition(self) -> Condition:
@@ -108,12 +108,6 @@ class Sentinel:
         stays = not nodes or any(node.node_id == boot.node_id and node.intent is Intent.MEMBER for node in nodes)
         return Condition.SERVING if stays else Condition.DRAINING
 
-    def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = self._worker.loop.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
-
     async def _watch(self) -> None:
         while True:
             self.look()
@@ -133,7 +127,7 @@ class Sentinel:
             for node in others:
                 if node.number not in self._polled:
                     self._polled.add(node.number)
-                    self._start(self._poll(node))
+                    self._tasks.start(self._poll(node))
             await asyncio.sleep(max(POLL_S, len(others) / POLLS_PER_SECOND))
 
     async def _poll(self, node: Node) -> None:

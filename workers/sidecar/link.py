@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import struct
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import cache
 from typing import Any, cast
 
@@ -18,6 +18,7 @@ import msgspec
 from nodedb_node import log
 from nodedb_node.errors import Kind
 from workers import resp
+from workers.tasks import Tasks
 
 HEAD = struct.Struct("<IBI")
 RECORDS, CALL, ANSWER, REFUSAL, END = range(5)
@@ -66,7 +67,7 @@ class Link(asyncio.Protocol):
         # Failures are results, not exceptions: an exception that nobody retrieves would stop the worker.
         self._calls: dict[int, tuple[asyncio.Future[Any], Any, Callable[[Any], Any] | None]] = {}
         self._number = 0
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self.full = False  # the other side takes no more now
         self.drained: Callable[[], None] = lambda: None
         self.why = ""  # the other side cannot work: an error for clients
@@ -129,9 +130,7 @@ class Link(asyncio.Protocol):
             self._refuse(number, error)
             return
         if hasattr(answer, "__await__"):
-            task = asyncio.ensure_future(self._reply(number, answer))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._tasks.start(self._reply(number, answer))
         else:
             self._send(ANSWER, number, msgspec.msgpack.encode(answer))
 
@@ -159,7 +158,7 @@ class Link(asyncio.Protocol):
     def send_records(self, records: bytes) -> None:
         self._send(RECORDS, 0, records)
 
-    def call(self, question: Any, answer: Any, then: Callable[[Any], Any] | None = None) -> Awaitable[Any]:
+    def call(self, question: Any, answer: Any, then: Callable[[Any], Any] | None = None) -> Coroutine[Any, Any, Any]:
         """Sends the question at once. Returns the other side's answer, of the type `answer`; raises Refused.
         then: turns the answer into the result as it arrives, before any later frame is processed."""
         self._number = self._number % 0xFFFFFFFF + 1

@@ -169,7 +169,7 @@ async def history(call: Call) -> bytes:
 
 async def _prune(call: Call) -> None:
     """Starts to free space, and waits a while for that."""
-    pruning = call.process.spawn(call.process.prune(call.dataset.name))
+    pruning = call.process.tasks.start(call.process.prune(call.dataset.name))
     await asyncio.wait([pruning], timeout=PRUNE_SHARE * call.process.begin.deadline_ms / 1000)
 
 

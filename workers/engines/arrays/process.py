@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator, Awaitable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
@@ -23,6 +23,7 @@ from workers.engines.arrays.wire import Command, Counts, Prune, Reduce, ToProces
 from workers.sidecar import client, dependencies
 from workers.sidecar.link import Link, Refused
 from workers.sidecar.wire import Begin
+from workers.tasks import Tasks
 
 AT_ONCE = 4  # commands, and again as many requests of other processes; each may hold some decoded tiles
 
@@ -37,14 +38,7 @@ class Process:
         self.link = Link(self._answer, lambda _: None, self.ended.set)
         # Separate limits: commands wait for other processes' reductions, which must not wait for commands.
         self._commands, self._reductions = asyncio.Semaphore(AT_ONCE), asyncio.Semaphore(AT_ONCE)
-        self._tasks = set[asyncio.Task[Any]]()
-
-    def spawn(self, work: Awaitable[Any]) -> asyncio.Task[Any]:
-        """Runs work that outlives the request."""
-        task = asyncio.ensure_future(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
+        self.tasks = Tasks()  # work that outlives its request
 
     async def _answer(self, body: bytes) -> Any:
         try:
@@ -67,7 +61,7 @@ class Process:
         except ArrayError as error:
             raise Refused(str(error)) from None
         finally:
-            self.spawn(self._report())
+            self.tasks.start(self._report())
 
     @asynccontextmanager
     async def _limited(self, room: asyncio.Semaphore, writes: bool) -> AsyncIterator[None]:

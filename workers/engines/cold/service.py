@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from typing import Any, Protocol
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Protocol
 
 from nodedb_node import log
 from nodedb_node.errors import Kind
@@ -25,6 +25,7 @@ from workers.engines.cold.storage import Storage
 from workers.engines.cold.wire import Fetch, Put
 from workers.sidecar import manager
 from workers.sidecar.link import Refused
+from workers.tasks import Tasks
 
 OFF = "ERR these samples are in object storage, and [series] cold_url does not say where: set it as it was"
 DAMAGED = "ERR the object {name} in storage is damaged: restore it"
@@ -67,18 +68,13 @@ class Cold:
         self._storage = Storage(host, self._url)
         self._needed = dict[bytes, float]()  # keys whose samples have come back, and until when they stay
         self._wait_s = DEADLINE_SHARE * host.boot.config.clients.deadline_ms / 1000
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self._reads: dict[tuple[str, int], asyncio.Task[dict[int, bytes]]] = {}  # in flight, by object and offset
 
     def begin(self) -> None:
         """Clients are served from now on."""
         if self._url:
-            self._spawn(self._move())
-
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.ensure_future(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+            self._tasks.start(self._move())
 
     # ---- what commands lack ----
 
@@ -86,7 +82,7 @@ class Cold:
         """Some may wait."""
         wanted = self._engine.wants()
         if wanted.number:
-            self._spawn(self._bring(wanted.number, list(records.wants(wanted.data))))
+            self._tasks.start(self._bring(wanted.number, list(records.wants(wanted.data))))
 
     async def _bring(self, number: int, wants: list[Want]) -> None:
         error = "" if self._url else OFF

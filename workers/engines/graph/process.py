@@ -14,7 +14,7 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
@@ -42,6 +42,7 @@ from workers.engines.graph.storage.writer import Writer
 from workers.sidecar import client
 from workers.sidecar.link import Link, Refused
 from workers.sidecar.wire import Begin
+from workers.tasks import Tasks
 
 READERS, WRITERS, STEPS = 32, 16, 8  # Threads. Steps have their own, since readers wait for other processes' steps.
 STACK_BYTES = 32 << 20  # Enough for Python's recursion limit, also through C.
@@ -71,7 +72,7 @@ class Process:
         self._queues: dict[bytes, deque[Waiting]] = {}
         self._queries: dict[Job, tuple[wire.RunQuery, float]] = {}  # Unanswered ones, with the time of their arrival.
         self._indexing: set[tuple[bytes, str | None, str]] = set()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self._shares = Shares()
         self._commits = self._conflicts = 0
         self.level = self.journal_bytes_max = 0
@@ -178,14 +179,9 @@ class Process:
         future: asyncio.Future[bytes] = self._loop.create_future()
         if name not in self._queues:
             self._queues[name] = deque()
-            self._spawn(self._drain(name))
+            self._tasks.start(self._drain(name))
         self._queues[name].append((job, future))
         return future
-
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        task = self._loop.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
 
     async def _drain(self, name: bytes) -> None:
         queue = self._queues[name]

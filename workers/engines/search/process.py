@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
-from collections.abc import Awaitable
 from typing import Any, cast
 
 import msgspec
@@ -53,6 +52,7 @@ from workers.engines.search.wire import (
 from workers.sidecar.hnsw_files import INDEXES, GraphFiles
 from workers.sidecar.link import Link, Refused, decode
 from workers.sidecar.wire import Begin
+from workers.tasks import Tasks
 
 Contents = list[tuple[list[int], list[list[bytes | None] | str | None]]]  # of documents; a text is an error
 FETCHED_AT_ONCE = 1000  # documents: about a millisecond of the worker's
@@ -79,7 +79,7 @@ class Process:
         self.lexicon = Lexicon()
         self.ended = asyncio.Event()
         self.link = Link(self._answer, self._take, self.ended.set)
-        self._tasks: set[asyncio.Future[None]] = set()
+        self._tasks = Tasks()
         self._takes = 0
         self._tending = False
         self._files = GraphFiles(begin, INDEXES, self.indexes.room_for_graphs, self._begin_tending)
@@ -96,7 +96,7 @@ class Process:
     def _take(self, records: bytes) -> None:
         """Changed rows."""
         if crossings := self.indexes.take(records):
-            self._spawn(self.link.call(Crossed(crossings), None))
+            self._tasks.start(self.link.call(Crossed(crossings), None))
         self._refill()
         self._takes += 1
         self._begin_tending()
@@ -104,17 +104,12 @@ class Process:
     def _begin_tending(self) -> None:
         if self.indexes.graphed and not self._tending:
             self._tending = True
-            self._spawn(self._tend())
+            self._tasks.start(self._tend())
 
     def _refill(self) -> None:
         """Asks for the rows of full indexes, if there is room for them again."""
         if numbers := self.indexes.refillable():
-            self._spawn(self.link.call(Refill(numbers), None))
-
-    def _spawn(self, work: Awaitable[None]) -> None:
-        task = asyncio.ensure_future(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+            self._tasks.start(self.link.call(Refill(numbers), None))
 
     async def _tend(self) -> None:
         """Brings vectors into their graphs, a little at a time."""
