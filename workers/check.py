@@ -6,7 +6,6 @@ committed. Does I/O: a process of its own, which prints the findings.
 """
 
 import sys
-import time
 from contextlib import ExitStack, closing
 
 import click
@@ -20,9 +19,10 @@ from nodedb_node.native.store import Store
 from nodedb_node.partition import worker_of_vshard
 from nodedb_node.rpc.orders import CheckCursor, Checked
 from nodedb_node.storage import check
+from workers.clock import now_us, wall_ms
 from workers.shard.check import slice_end
 from workers.shard.checkpoint import Checkpointer
-from workers.shard.offline import checkpoint_now, engine_for_replay, now_us
+from workers.shard.offline import checkpoint_now, engine_for_replay
 from workers.shard.recovery import HOUSEKEEP_ROWS, checkpointer, open_log, open_store
 
 
@@ -52,7 +52,7 @@ class Directory:
         store = self._stores[worker_of_vshard(cursor.vshard, boot.groups, boot.workers)]
         checked = check.check_slice(store, cursor, slice_end(boot, cursor.vshard))
         for finding in checked.findings if repairs else ():
-            repair(store, finding, time.time_ns() // 1_000_000 << 16)
+            repair(store, finding, wall_ms() << 16)
         store.housekeep(HOUSEKEEP_ROWS)
         return checked
 

@@ -26,8 +26,9 @@ from nodedb_node.native.store import SPLITS_HEADER, GroupCut, GroupHeader, Store
 from nodedb_node.partition import VSHARDS, worker_of_vshard
 from nodedb_node.raft import configuration as configurations
 from nodedb_node.raft.configuration import founding
+from workers.clock import now_us
 from workers.shard.document_copies import read_copies
-from workers.shard.offline import checkpoint_now, engine_for_replay, now_us
+from workers.shard.offline import checkpoint_now, engine_for_replay
 from workers.shard.recovery import checkpointer, open_log, open_store, own_groups, splits_of, write_checkpoint
 
 CARRIED = (documents.USERS, documents.FUNCTIONS, documents.SCHEMAS, documents.MIRRORS)  # a recovery renews the others

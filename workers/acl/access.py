@@ -6,7 +6,6 @@ futures of the event loop.
 """
 
 import asyncio
-import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
@@ -24,6 +23,7 @@ from workers.acl.compile import compiled
 from workers.acl.limiter import Bucket, FailureLimiter
 from workers.acl.passwords import Busy, Passwords, is_argon2
 from workers.acl.user import DEFAULT, User, decode, default_user, encode
+from workers.clock import wall_ms
 from workers.tasks import Tasks
 
 TRIES_MAX = 8
@@ -289,7 +289,7 @@ class Access:
 
     def note_denial(self, reason: str, what: bytes, user: bytes, client: str) -> None:
         """Tell control what an engine refused."""
-        self._note(messages.Denial(reason, "toplevel", what, user, client, time.time_ns() // 1_000_000))
+        self._note(messages.Denial(reason, "toplevel", what, user, client, wall_ms()))
 
     def take_denials(self, describe: Callable[[int, int], "Client"]) -> None:
         """Tell control what C refused; `describe` says who a connection is."""

@@ -23,6 +23,7 @@ from nodedb_node.native.tracking import Tracking, Tracks
 from nodedb_node.rpc.orders import Check, Checked
 from workers import resp
 from workers.acl.access import Access
+from workers.clock import wall_ms
 from workers.frontend import live_settings, requests
 from workers.frontend.context import Session
 from workers.frontend.server_info import Calls, Figures, since
@@ -198,8 +199,8 @@ class LocalAdmin:
     def _change(self, values: dict[str, int]) -> None:
         self.live |= values
         if live_settings.EVENTS in values:
-            self.wanted = time.time_ns() // 1_000_000, values[live_settings.EVENTS]
-        now_ms, (most_ms, most, policy_ms, policy) = time.time_ns() // 1_000_000, self.memory
+            self.wanted = wall_ms(), values[live_settings.EVENTS]
+        now_ms, (most_ms, most, policy_ms, policy) = wall_ms(), self.memory
         if live_settings.MAXMEMORY in values:
             most_ms, most = now_ms, values[live_settings.MAXMEMORY]
         if live_settings.POLICY in values:

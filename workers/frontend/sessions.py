@@ -38,6 +38,7 @@ from nodedb_node.routing import view
 from nodedb_node.routing.table import Route
 from workers import resp
 from workers.acl.access import Access, Client
+from workers.clock import wall_ms
 from workers.engines.arrays.service import Arrays
 from workers.engines.cold.service import Cold
 from workers.engines.graph.service import Graphs
@@ -239,7 +240,7 @@ class CommandContext:
         self.access.forget(self._command.conn, self._command.gen)
 
     def client(self) -> Client:
-        return Client(address(self._info.fd, local=False)[0], self.client_line(), time.time_ns() // 1_000_000)
+        return Client(address(self._info.fd, local=False)[0], self.client_line(), wall_ms())
 
     @property
     def shared_port(self) -> bool:

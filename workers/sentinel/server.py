@@ -23,6 +23,7 @@ from nodedb_node.native.scanner import ProtocolError, Scanner
 from nodedb_node.routing.view import host_for
 from workers import resp
 from workers.acl.access import PROTECTED, Access, Client
+from workers.clock import wall_ms
 from workers.engines.sql.pgwire.tls import Certificate
 from workers.sentinel.conversation import Conversation, is_open_to_all
 from workers.sentinel.discovery import Switch, View
@@ -133,7 +134,7 @@ class Server:
         shown = writer.get_extra_info("ssl_object").getpeercert(binary_form=True) if tls else None
 
         def client() -> Client:
-            return Client(address, f"addr={address}", time.time_ns() // 1_000_000)
+            return Client(address, f"addr={address}", wall_ms())
 
         asker = Asker(self._clients.sentinel_name, tls, local_host)
         conversation = Conversation(next(self._numbers), asker, self._access, self._view, client)

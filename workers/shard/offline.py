@@ -1,13 +1,13 @@
 """What the programs share that open a worker's directory while no node runs. Does I/O: clock and descriptors."""
 
 import select
-import time
 
 from nodedb_node._native import ffi
 from nodedb_node.config import MIB
 from nodedb_node.host.boot import Boot
 from nodedb_node.native.engine import Engine, EngineConfig
 from nodedb_node.native.store import Store
+from workers.clock import now_us
 from workers.commands.table import build_cmdtab
 from workers.shard.checkpoint import Checkpointer
 
@@ -37,7 +37,3 @@ def checkpoint_now(checkpointer: Checkpointer, store: Store) -> None:
         select.select([store.checkpoint_fd()], [], [])
         if checkpointer.on_thread(now_us()) is None and not checkpointer.running:
             raise OSError("no disk space for a checkpoint")
-
-
-def now_us() -> int:
-    return time.monotonic_ns() // 1000

@@ -12,6 +12,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, NamedTuple, cast
 
+from workers.clock import wall_ms
 from workers.engines.graph.model import GraphError
 from workers.engines.graph.storage import layout
 from workers.engines.graph.storage.layout import Anchor, Keys
@@ -48,7 +49,7 @@ class QueryHost:
         return max(0.0, self.deadline - time.monotonic())
 
     def now_ms(self) -> int:
-        return time.time_ns() // 1_000_000
+        return wall_ms()
 
     def random(self) -> float:
         return random.random()

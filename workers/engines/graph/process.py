@@ -24,6 +24,7 @@ import msgspec
 from msgspec.structs import replace
 
 from nodedb_node import log
+from workers.clock import wall_ms
 from workers.engines.graph import jobs, replies, wire
 from workers.engines.graph.algorithms.shares import Shares
 from workers.engines.graph.connection import Connection
@@ -82,7 +83,7 @@ class Process:
         self.link = Link(self._answer, lambda _: None, self.ended.set)
 
     def now_ms(self) -> int:
-        return time.time_ns() // 1_000_000
+        return wall_ms()
 
     def token(self) -> bytes:
         return secrets.token_hex(8).encode()

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import time
 from typing import Any, cast
 
 import msgspec
@@ -18,6 +17,7 @@ from nodedb_node.errors import Kind
 from nodedb_node.membership.levels import SCORERS
 from nodedb_node.native.index import Condition
 from workers import resp
+from workers.clock import now_us, wall_ms
 from workers.engines.search import aggregate, execute, hybrid, profile, spellcheck
 from workers.engines.search.cursors import Cursors, Rows
 from workers.engines.search.explain import explained
@@ -62,19 +62,11 @@ TEND_REST_S = 0.01  # between such work while rows come: taking them is more urg
 PART_MS = 60_000  # the worker that asked has stopped waiting long before
 
 
-def now_ms() -> int:
-    return time.time_ns() // 1_000_000
-
-
-def now_us() -> int:
-    return time.monotonic_ns() // 1000
-
-
 class Process:
     """One index process."""
 
     def __init__(self, begin: Begin) -> None:
-        self.indexes = Indexes(begin.bytes_max, now_ms)
+        self.indexes = Indexes(begin.bytes_max, wall_ms)
         self.cursors = Cursors(begin.worker)
         self.lexicon = Lexicon()
         self.ended = asyncio.Event()
@@ -114,7 +106,7 @@ class Process:
     async def _tend(self) -> None:
         """Brings vectors into their graphs, a little at a time."""
         takes = self._takes
-        while await self._files.idle() and self.indexes.tend(now_ms() + TEND_MS):
+        while await self._files.idle() and self.indexes.tend(wall_ms() + TEND_MS):
             rest, takes = TEND_REST_S * (takes != self._takes), self._takes
             await asyncio.sleep(rest)
         self._tending = False
@@ -136,7 +128,7 @@ class Process:
                 return self.indexes.vectors_by_vshard()
             case Part(question, vshards):
                 wanted = decode(question, PartQuestion)
-                self.cursors.forget(now_ms())  # its worker asks for its figures each second
+                self.cursors.forget(wall_ms())  # its worker asks for its figures each second
                 if isinstance(wanted, ReadCursor):
                     return self._read(wanted)
                 if isinstance(wanted, Judge):
@@ -144,7 +136,7 @@ class Process:
 
                     one(raw(wanted.shape), wanted.earth)
                     return None
-                return self.indexes.answer(wanted, now_ms() + PART_MS, vshards)
+                return self.indexes.answer(wanted, wall_ms() + PART_MS, vshards)
 
     async def _command(self, asked: Ask) -> bytes | Page:
         held = self.indexes.find(asked.index)
@@ -218,12 +210,12 @@ class Process:
         rows = await aggregate.aggregate(others, schema, wanted, self._synonyms(schema))
         if not wanted.cursor:
             return aggregate.reply(rows, asked.resp)
-        return _piece(*self.cursors.keep(schema.number, rows, wanted.cursor, wanted.idle_ms, now_ms()), asked.resp)
+        return _piece(*self.cursors.keep(schema.number, rows, wanted.cursor, wanted.idle_ms, wall_ms()), asked.resp)
 
     def _read(self, asked: ReadCursor) -> bytes:
         try:
             if asked.count >= 0:
-                return _piece(*self.cursors.read(asked.index, asked.number, asked.count, now_ms()), asked.resp)
+                return _piece(*self.cursors.read(asked.index, asked.number, asked.count, wall_ms()), asked.resp)
             self.cursors.drop(asked.index, asked.number)
             return resp.OK
         except SchemaError as error:
@@ -250,10 +242,10 @@ class Node:
     def __init__(self, process: Process, index: int, asked: Ask, timeout_ms: int) -> None:
         """timeout_ms: that the client wants; 0 = as long as is usual."""
         self._process, self._index, self._asked = process, index, asked
-        self._until_ms = now_ms() + min(timeout_ms or asked.usual_ms or asked.timeout_ms, asked.timeout_ms)
+        self._until_ms = wall_ms() + min(timeout_ms or asked.usual_ms or asked.timeout_ms, asked.timeout_ms)
 
     def now_ms(self) -> int:
-        return now_ms()
+        return wall_ms()
 
     async def ask(self, question: Question, answer: Any) -> list[Any]:
         """The others work while this process does."""
@@ -284,7 +276,7 @@ class Node:
         """Some at a time: the worker serves others between them."""
         found = list[list[bytes | None] | None]()
         for at in range(0, len(keys), FETCHED_AT_ONCE):
-            if now_ms() > self._until_ms:
+            if wall_ms() > self._until_ms:
                 raise Refused(LATE)
             some = keys[at : at + FETCHED_AT_ONCE]
             documents = dict[int, list[bytes | None] | None]()

@@ -10,7 +10,6 @@ import asyncio
 import os
 import resource
 import socket
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -19,6 +18,7 @@ from typing import Any
 import pyarrow as pa
 
 from workers import resp
+from workers.clock import wall_ms
 from workers.engines.sql import fragments, paging, reply
 from workers.engines.sql.cancellation import begin_anew
 from workers.engines.sql.connection import Connection
@@ -64,10 +64,6 @@ SPARE_BYTES = 1 << 30
 PICKED = Picked | None
 
 
-def now_ms() -> int:
-    return time.time_ns() // 1_000_000
-
-
 def _with_all_rows(work: Callable[..., Any], *messages: Any) -> Any:
     """Does work that takes in the waiting rows, or ends the process."""
     try:
@@ -83,7 +79,7 @@ class Process:
         db = open_database(begin.bytes_max // 4)
         self.timeout_ms = begin.deadline_ms
         self.connections = Connections(lambda: Connection.over(client.connect(begin)))
-        self.shelf = Tables(begin.bytes_max, os.urandom(16), now_ms)
+        self.shelf = Tables(begin.bytes_max, os.urandom(16), wall_ms)
         self.port: Server | None = None  # for PostgreSQL's clients
         self.ended = asyncio.Event()
         self.link = Link(partial(_with_all_rows, self._answer), self.shelf.take, self.ended.set)

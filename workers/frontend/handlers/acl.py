@@ -5,7 +5,6 @@ Redis 7.0; replies that depend on the command set are built from the command tab
 """
 
 import secrets
-import time
 from collections.abc import Callable
 
 from nodedb_node.metadata.limits import USER_BYTES_MAX, USER_NAME_BYTES_MAX, USERS_MAX
@@ -14,6 +13,7 @@ from workers import resp
 from workers.acl import commandset, rules
 from workers.acl.access import Known
 from workers.acl.user import DEFAULT, Selector, User, encode
+from workers.clock import wall_ms
 from workers.commands import table
 from workers.commands.row import Flag
 from workers.frontend.context import Context
@@ -196,7 +196,7 @@ async def log(ctx: Context, argv: list[bytes]) -> bytes:
     count = resp.integer(argv[2]) if len(argv) == 3 else LOG_COUNT
     if count is None:
         return resp.error("ERR value is not an integer or out of range")
-    now_ms = time.time_ns() // 1_000_000
+    now_ms = wall_ms()
     entries = await ctx.access.denials(max(0, min(count, 1 << 31)))
     parts = [resp.array_head(len(entries))]
     for entry in entries:

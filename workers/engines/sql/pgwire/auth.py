@@ -7,10 +7,9 @@ applies, and a user without a password needs none.
 
 from __future__ import annotations
 
-import time
-
 from workers.acl.access import Access, Client, Denied
 from workers.acl.user import DEFAULT
+from workers.clock import wall_ms
 from workers.engines.sql.lexer import SqlError
 from workers.engines.sql.wire import Enter
 
@@ -34,7 +33,7 @@ async def enter(access: Access, protected: bool, client: Enter) -> str:
         return client.user
     if client.password is None:
         return ""
-    of = Client(client.address, f"addr={client.address}", time.time_ns() // 1_000_000)
+    of = Client(client.address, f"addr={client.address}", wall_ms())
     try:
         await access.check(name, client.password.encode(), "SQL", of)
     except Denied as error:
