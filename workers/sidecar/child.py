@@ -7,23 +7,29 @@ from __future__ import annotations
 import gc
 import os
 import sys
-from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any
+from importlib import import_module
 
 import msgspec
 import uvloop
 
 from nodedb_node import log
+from nodedb_node.errors import Exit
 from nodedb_node.native import pin
 from nodedb_node.native.kernels import use_families
+from workers.sidecar import dependencies, link
 from workers.sidecar.wire import Begin
 
 
-def run(serve: Callable[[int, Begin], Coroutine[Any, Any, None]]) -> int:
-    """Serves until the worker has gone. argv: the stream's descriptor, the worker's pid, and the rest as msgpack in
-    hexadecimal digits."""
+def run(module: str) -> int:
+    """Runs the module's coroutine `serve(fd, begin)`, or tells the worker which package it lacks. argv: the stream's
+    descriptor, the worker's pid, and the rest as msgpack in hexadecimal digits."""
     fd, parent, rest = int(sys.argv[1]), int(sys.argv[2]), bytes.fromhex(sys.argv[3])
+    try:
+        serve = import_module(module).serve
+    except ImportError as error:
+        link.say_why(fd, dependencies.text(error.name or str(error)))
+        return Exit.UNAVAILABLE.value
     begin = msgspec.msgpack.decode(rest, type=Begin)
     use_families(begin.families)
     pin.die_with_parent(parent)

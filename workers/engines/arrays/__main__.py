@@ -3,9 +3,8 @@
 import os
 import sys
 
+from workers.sidecar import child
+
 if __name__ == "__main__":
     os.environ["OPENBLAS_NUM_THREADS"] = "1"  # numpy would start a thread for each core, in each process
-    from workers.engines.arrays.process import serve
-    from workers.sidecar import child
-
-    sys.exit(child.run(serve))
+    sys.exit(child.run("workers.engines.arrays.process"))

@@ -1,15 +1,8 @@
-"""Entry of a graph process, started by its worker, which is told why where the process cannot run."""
+"""The entry point of a graph process, which its worker starts."""
 
 import sys
 
-from nodedb_node.errors import Exit
-from workers.sidecar import dependencies, link
+from workers.sidecar import child
 
 if __name__ == "__main__":
-    try:
-        from workers.engines.graph.process import serve
-        from workers.sidecar import child
-    except ImportError as error:
-        link.say_why(int(sys.argv[1]), dependencies.text(error.name or str(error)))
-        sys.exit(Exit.UNAVAILABLE.value)
-    sys.exit(child.run(serve))
+    sys.exit(child.run("workers.engines.graph.process"))
