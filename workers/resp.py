@@ -71,8 +71,7 @@ def encode(value: Value, resp: int) -> bytes:
         return status_set(value.words, resp)
     if isinstance(value, list):
         return array([encode(item, resp) for item in value])
-    head = b"%%%d\r\n" % len(value) if resp == 3 else b"*%d\r\n" % (2 * len(value))
-    return head + b"".join(encode(key, resp) + encode(item, resp) for key, item in value.items())
+    return map_head(len(value), resp) + b"".join(encode(key, resp) + encode(item, resp) for key, item in value.items())
 
 
 def array(parts: Sequence[bytes]) -> bytes:
@@ -102,8 +101,7 @@ def double(value: float, resp: int) -> bytes:
 
 def status_set(words: list[str], resp: int) -> bytes:
     """Flags as COMMAND INFO gives them: a set of simple strings."""
-    head = b"~%d\r\n" if resp == 3 else b"*%d\r\n"
-    return head % len(words) + b"".join(f"+{word}\r\n".encode() for word in words)
+    return set_head(len(words), resp) + b"".join(f"+{word}\r\n".encode() for word in words)
 
 
 class ReplyError(Exception):

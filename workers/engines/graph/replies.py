@@ -16,7 +16,7 @@ from workers.engines.graph import temporal
 from workers.engines.graph.model import Edge, Entity, GraphError, Node, Path, Result, Statistics, Value, Vector
 from workers.engines.graph.storage.reading import Reading
 from workers.engines.graph.storage.values import Record
-from workers.resp import array
+from workers.resp import array, array_head
 
 ROWS_AT_ONCE = 1024
 CODES = frozenset(
@@ -86,7 +86,7 @@ class _Format:
             self._records = dict(zip(entities, self._graph.shown(list(entities)), strict=True)) if entities else {}
             encoded.append(b"".join(self._joined(some, lambda row: array(list(map(self.value, row))))))
             self._room -= len(encoded[-1])
-        return b"*%d\r\n%b" % (len(rows), b"".join(encoded))
+        return b"".join([array_head(len(rows)), *encoded])
 
 
 class _Compact(_Format):

@@ -301,7 +301,7 @@ def reply(rows: list[dict[str, Value]], version: int) -> bytes:
         pairs = b"".join(resp.bulk(raw(name)) + encoded(value, version) for name, value in found.items())
         parts.append(resp.map_head(len(found), version) + pairs)
     if version == 2:
-        return b"*%d\r\n:%d\r\n" % (len(parts) + 1, len(parts)) + b"".join(parts)
+        return resp.array([b":%d\r\n" % len(parts), *parts])
     results = b"".join(
         resp.map_head(2, 3) + resp.bulk(b"extra_attributes") + part + resp.bulk(b"values") + b"*0\r\n" for part in parts
     )

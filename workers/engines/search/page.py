@@ -90,7 +90,7 @@ def sort_key(order: Value) -> bytes | None:
 def _reply2(page: Page) -> bytes:
     shown = page.shown
     width = 1 + shown.scores + shown.payloads + shown.sortkeys + shown.fields
-    parts = [b"*%d\r\n:%d\r\n" % (1 + len(page.rows) * width, page.total)]
+    parts = [resp.array_head(1 + len(page.rows) * width), b":%d\r\n" % page.total]
     for row in page.rows:
         parts.append(BULK % (len(row.key), row.key))
         if shown.scores:
@@ -110,7 +110,7 @@ def _reply3(page: Page) -> bytes:
     shown = page.shown
     row_head = resp.map_head(2 + shown.scores + shown.payloads + shown.sortkeys + shown.fields, 3) + b"$2\r\nid\r\n"
     parts = [b"%%5\r\n$10\r\nattributes\r\n*0\r\n$13\r\ntotal_results\r\n:%d\r\n" % page.total]
-    parts.append(b"$7\r\nresults\r\n*%d\r\n" % len(page.rows))
+    parts.append(b"$7\r\nresults\r\n" + resp.array_head(len(page.rows)))
     for row in page.rows:
         parts += (row_head, BULK % (len(row.key), row.key))
         if shown.scores:

@@ -17,7 +17,9 @@ BULK, INTEGER, ARRAY, ERROR = b"$:*-"
 
 
 class Replies:
-    """Parses the RESP2 replies to one pipeline from pieces of any size. Pure."""
+    """Parses the RESP2 replies to one pipeline from pieces of any size. Pure.
+
+    The other parsers need a whole reply, and would read a large one again for each piece."""
 
     def __init__(self, count: int) -> None:
         self.values = list[Any]()

@@ -46,8 +46,8 @@ def encoded(answer: Answer, version: int, bytes_max: int) -> bytes:
     if answer.table is None:
         return resp.OK if answer.written is None else b":%d\r\n" % answer.written
     table = answer.table
-    parts = [b"*%d\r\n" % (table.num_rows + 1), resp.encode([*table.column_names], version)]
-    head, size = b"*%d\r\n" % table.num_columns, 0
+    parts = [resp.array_head(table.num_rows + 1), resp.encode([*table.column_names], version)]
+    head, size = resp.array_head(table.num_columns), 0
     for first in range(0, table.num_rows, ROWS):
         some = table.slice(first, ROWS) if table.num_rows > ROWS else table
         for row in zip(*map(listed, some.itercolumns()), strict=True):
