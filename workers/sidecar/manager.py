@@ -34,7 +34,6 @@ BEHIND_MAX = 65_536  # changes that are not told yet: writes wait while there ar
 PATIENCE = 0.8  # of the deadline: so long a question waits for what passes by itself
 MOVED_S = 0.05  # until who leads what is looked at again
 MOVED = "TRYAGAIN some keys have moved to another leader: try again in a moment"
-PASSING = ("TRYAGAIN", "CLUSTERDOWN")
 STUCK_MS = 1_000  # an index process that takes nothing for so long holds up nobody
 AGAIN_S = 0.5  # until an index process that died starts anew
 AGAIN_S_MAX = 30.0  # the same for one that dies again and again before it has answered anything

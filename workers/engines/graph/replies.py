@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 from msgspec.structs import astuple
 
+from nodedb_node.errors import NOT_APPLIED
 from workers.engines.graph import temporal
 from workers.engines.graph.model import Edge, Entity, GraphError, Node, Path, Result, Statistics, Value, Vector
 from workers.engines.graph.storage.reading import Reading
@@ -19,9 +20,7 @@ from workers.engines.graph.storage.values import Record
 from workers.resp import array, array_head
 
 ROWS_AT_ONCE = 1024
-CODES = frozenset(
-    ("ERR", "TRYAGAIN", "UNKNOWN", "WRONGTYPE", "OOM", "NOSPACE", "CLUSTERDOWN", "OVERLOAD", "DEADLINE", "NOPERM")
-) | {"READONLY", "LOADING"}  # at a mirror
+CODES = {*NOT_APPLIED, "ERR", "UNKNOWN", "WRONGTYPE", "OOM", "NOSPACE", "NOPERM", "READONLY", "LOADING"}
 ERROR_CHARACTERS_MAX = 2000
 STATISTICS = [name.replace("_", " ").capitalize() for name in Statistics.__struct_fields__]
 TOO_LONG = "ERR the result exceeds output_bytes_max: return fewer rows or properties"

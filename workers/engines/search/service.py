@@ -42,7 +42,7 @@ from workers.engines.search.wire import (
 )
 from workers.sidecar import hnsw_files
 from workers.sidecar.link import Link, Refused, decode
-from workers.sidecar.manager import MOVED, MOVED_S, PASSING, PATIENCE, Host, Program, Sidecar
+from workers.sidecar.manager import MOVED, MOVED_S, PATIENCE, Host, Program, Sidecar
 from workers.sidecar.metrics import SILENT_S, MetricsPoller, row_of, state_of
 from workers.sidecar.router import Peers
 from workers.sidecar.wire import Share
@@ -50,6 +50,7 @@ from workers.sidecar.wire import Share
 FENCE = "__fence__:"  # before its name: the channel that tells who crosses it
 INDEXES = Program("workers.engines.search", "index", "index", UNKNOWN, base_bytes=24 << 20)
 FILLED_BYTES_MAX = 1 << 17  # of the documents of a page that the worker encodes itself
+RETRIED = ("TRYAGAIN", "CLUSTERDOWN")  # not all of NOT_APPLIED: OVERLOAD and DEADLINE go to the client at once
 REPLY = bytes | Page
 DOCUMENTS = list[Document | str]  # a text is an error
 
@@ -100,7 +101,7 @@ class Search:
             except TimeoutError:
                 raise Refused("DEADLINE the index did not answer in time: narrow the query, or try again") from None
             except resp.ReplyError as error:
-                if not str(error).startswith(PASSING) or self._host.loop.time() > until:
+                if not str(error).startswith(RETRIED) or self._host.loop.time() > until:
                     raise
                 await asyncio.sleep(MOVED_S)
 
