@@ -161,9 +161,8 @@ class Worker:
         self.sessions.local_admin.check = self.checks.own_slice
         self.checkpointer = recovery.checkpointer(boot, self.store, self.log, self.engine)
         self.checkpoint_thread = CheckpointThread(self.checkpointer, self.store, self.place, self.metrics)
-        self._ticker = Ticker(
-            self, Expiry(self.engine, self.turns, self.loop), Reclaimer(self.store, self.checkpointer)
-        )
+        expiry = Expiry(self.engine, self.turns, self.loop)
+        self._ticker = Ticker(self, expiry, Reclaimer(self.store, self.checkpointer))
         watched = {wake.CLIENTS: self.engine.epoll_fd(), wake.BELL: self.rings.bell, wake.DISK: self.log.fd}
         self.loop.add_reader(*self.turns.hand_to_c(watched, self.log.clock.time, self._on_left))
         self.loop.add_reader(self.store.checkpoint_fd(), self.checkpoint_thread.on_readable)

@@ -20,6 +20,7 @@ import re
 from collections.abc import Container
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
+from typing import NoReturn
 
 from msgspec import Struct, structs
 
@@ -190,7 +191,6 @@ class Parser:
             tag = TAG.match(self.text, self.at)
             if not tag:
                 self.fail()
-            assert tag is not None
             self.at = tag.end()
             name = (tag[2] or "").strip()
             if tag[1] is not None:
@@ -346,7 +346,6 @@ class Parser:
         found = pattern.match(self.text, self.at)
         if not found:
             self.fail()
-        assert found is not None
         self.at = found.end()
         return found[0]
 
@@ -356,11 +355,10 @@ class Parser:
         found = re.compile(rf"((?:\\.|[^\\{end}])*){end}", re.DOTALL).match(self.text, self.at)
         if not found:
             self.fail()
-        assert found is not None
         self.at = found.end()
         return found[1]
 
-    def fail(self) -> None:
+    def fail(self) -> NoReturn:
         raise QueryError(f"Syntax error at offset {self.at} near {self.text[self.at : self.at + 12]}")
 
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from workers.engines.sql.lookup_shape import KEYS_MAX
-from workers.engines.sql.syntax_tree import TEXT_MAX, Node, conjuncts, folded, nodes
+from workers.engines.sql.syntax_tree import TEXT_MAX, Node, conjuncts, folded, nodes, string_of
 from workers.engines.sql.table import KEY, Table
 
 MENTION = re.compile(rf"\b{KEY}\b", re.IGNORECASE)
@@ -53,7 +53,7 @@ def fixed_keys(uses: list[Use]) -> list[str] | None:
     found = set[str]()
     for use in uses:
         lists = (compared_with_key(condition, use.source, use.is_only_table) for condition in use.conditions)
-        if (values := next((one for one in lists if one and all(map(_is_string, one))), None)) is None:
+        if (values := next((one for one in lists if one and None not in map(string_of, one)), None)) is None:
             return None
         found.update(value["literal"]["text"] for value in values)
     return sorted(found) if uses and len(found) <= KEYS_MAX else None
@@ -102,7 +102,3 @@ def _uncast(node: Node) -> Node:
     kind = node["type_expr"] if node["class"] == "CAST" else {}
     is_text = kind.get("type_name", "").lower() in ("text", "varchar") and not kind["children"]
     return node["child"] if is_text else node
-
-
-def _is_string(node: Node) -> bool:
-    return bool(node["class"] == "CONSTANT" and node["literal"]["kind"] == "STRING")

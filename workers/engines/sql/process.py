@@ -13,7 +13,7 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar, cast
 
 import pyarrow as pa
 
@@ -62,6 +62,7 @@ from workers.sidecar.wire import Begin
 
 SPARE_BYTES = 1 << 30
 PICKED = Picked | None
+T = TypeVar("T")
 
 
 def _with_all_rows(work: Callable[..., Any], *messages: Any) -> Any:
@@ -134,11 +135,7 @@ class Process:
     # ---- what sessions ask ----
 
     async def visible(self, user: bytes, names: frozenset[str] | None) -> Visible:
-        try:
-            found: Visible = await self.link.call(Look(user, names), Visible)
-        except Refused as error:
-            raise explained(error) from None
-        return found
+        return await self._ask(Look(user, names), Visible)
 
     async def look_up(self, asked: LookUp) -> list[pa.Table] | None:
         found: list[pa.Table] | None = await self.link.call(asked, PICKED, partial(_with_all_rows, self._rows, asked))
@@ -154,21 +151,13 @@ class Process:
         return None if any(one.more for one in pieces) else [decoded(one.rows) for one in pieces if one.rows]
 
     async def may_write(self, asked: MayWrite) -> Visible:
-        try:
-            found: Visible = await self.link.call(asked, Visible)
-            return found
-        except Refused as error:
-            raise explained(error) from None
+        return await self._ask(asked, Visible)
 
     async def note_denial(self, denied: Denied) -> None:
         await self.link.call(denied, None)
 
     async def newest(self, names: frozenset[str] | None) -> list[Table]:
-        try:
-            found: list[Table] = await self.link.call(Newest(names), list[Table])
-        except Refused as error:
-            raise explained(error) from None
-        return found
+        return await self._ask(Newest(names), list[Table])
 
     async def declare(self, user: bytes, text: str) -> None:
         await self._change(Declare(user, text))
@@ -177,12 +166,15 @@ class Process:
         await self._change(asked)
 
     async def _change(self, asked: Declare | Redefine) -> None:
+        if why := await self._ask(asked, list[str]):
+            raise SqlError(*why)
+
+    async def _ask(self, question: Any, answer: type[T]) -> T:
+        """The worker's answer. Raises SqlError."""
         try:
-            why = await self.link.call(asked, list[str])
+            return cast(T, await self.link.call(question, answer))
         except Refused as error:
             raise explained(error) from None
-        if why:
-            raise SqlError(*why)
 
 
 def bound_memory(bytes_max: int) -> None:

@@ -33,7 +33,6 @@ from workers.engines.sql.wire import Dialect, Redefine
 from workers.engines.sql.writes import Scope, Select
 
 VOLATILE = re.compile(r'(?:random|uuid|clock_timestamp)\w*"?\s*(?:\(|/\*|--)', re.IGNORECASE)  # gives new values
-Changes = list[tuple[Table | None, Table]]  # definitions before and after
 
 
 class Catalog(Protocol):

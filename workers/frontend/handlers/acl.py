@@ -127,12 +127,6 @@ def no_file(ctx: Context, argv: list[bytes]) -> bytes:
     return resp.error(NO_FILE)
 
 
-def help_(ctx: Context, argv: list[bytes]) -> bytes:
-    container = table.BY_NAME["acl"]
-    names = [row.name.partition("|")[2].upper() for row in table.subcommands(container)]
-    return resp.encode(["ACL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:", *names], ctx.resp)
-
-
 def _arguments(argv: list[bytes]) -> bytes:
     sent = argv[1].decode("latin-1")
     return resp.error(f"ERR unknown subcommand or wrong number of arguments for '{sent}'. Try ACL HELP.")
@@ -224,6 +218,5 @@ HANDLERS: dict[str, Handler] = {
     "acl|dryrun": dryrun,
     "acl|load": no_file,
     "acl|save": no_file,
-    "acl|help": help_,
 }
 ASYNC_HANDLERS: dict[str, AsyncHandler] = {"acl|setuser": setuser, "acl|deluser": deluser, "acl|log": log}

@@ -353,9 +353,9 @@ def help_(ctx: Context, argv: list[bytes]) -> bytes:
     return resp.encode([first, *children], ctx.resp)
 
 
-HELPERS = ("client", "cluster", "command", "config", "function", "latency", "memory", "pubsub", "script", "slowlog")
+HELPERS = "acl client cluster command config function latency memory pubsub script slowlog"
 HANDLERS: dict[str, Handler] = {
-    **{f"{name}|help": help_ for name in HELPERS},
+    **{f"{name}|help": help_ for name in HELPERS.split()},
     "command": command,
     "command|count": command_count,
     "command|list": command_list,
