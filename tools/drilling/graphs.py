@@ -8,13 +8,12 @@ commits is seen whole or not at all.
 from __future__ import annotations
 
 import random
-import time
 from collections import Counter
 from collections.abc import Sequence
 from functools import partial
 
 from nodedb_node.errors import NOT_APPLIED
-from tools.drilling.histories import RECONNECT_S
+from tools.drilling.histories import RECONNECT_S, insist
 from tools.drilling.threads import ClientThreads
 from tools.support.wire import Connection, ErrorReply, Reply
 
@@ -102,19 +101,11 @@ class Graphs(ClientThreads):
                 self.strange += writer.wrong(reply)
 
     def _insist(self, command: str, query: str) -> Reply:
-        deadline = time.monotonic() + PATIENCE_S
-        while True:
-            try:
-                with Connection(self._ports[0], REPLY_S) as link:
-                    reply = link.call(command, GRAPH, query)
-            except OSError as error:
-                reply = ErrorReply(str(error))
-            if not isinstance(reply, ErrorReply):
-                return reply
-            if time.monotonic() > deadline:
-                self.strange.append(f"{command} fails: {reply}")
-                return None
-            time.sleep(RECONNECT_S)
+        reply = insist(self._ports[:1], (command, GRAPH, query), PATIENCE_S, REPLY_S)
+        if isinstance(reply, ErrorReply):
+            self.strange.append(f"{command} fails: {reply}")
+            return None
+        return reply
 
     def _succeeded(self, kind: str, reply: Reply) -> bool:
         if not isinstance(reply, ErrorReply):

@@ -12,10 +12,10 @@ from __future__ import annotations
 
 import itertools
 import random
-import threading
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 from nodedb_node.errors import RETRYABLE
@@ -23,6 +23,7 @@ from nodedb_node.partition import group_of_vshard
 from nodedb_node.routing.table import vshard_of_slot
 from tests.sim import models
 from tests.sim.linearizability import Operation
+from tools.drilling.threads import ClientThreads
 from tools.support.wire import Connection, ErrorReply, Reply, slot
 
 KINDS = ("register", "counter", "list")
@@ -69,7 +70,29 @@ def answer_of(key: Key, request: tuple[Any, ...], reply: Reply) -> Any:
     return int(reply) if isinstance(reply, bytes) else reply
 
 
-class Clients:
+def insist(
+    ports: Sequence[int],
+    words: Sequence[bytes | str | int],
+    seconds: float,
+    reply_s: float = REPLY_S_MAX,
+    done: str = "",
+) -> Reply:
+    """Asks the ports in turn until a reply is no error, or the time is over. done: an error with it counts as OK."""
+    deadline, next_ports = time.monotonic() + seconds, itertools.cycle(ports)
+    while True:
+        try:
+            with Connection(next(next_ports), reply_s) as link:
+                reply = link.call(*words)
+        except OSError as error:
+            reply = ErrorReply(str(error))
+        if isinstance(reply, ErrorReply) and done and done in str(reply):
+            return b"OK"
+        if not isinstance(reply, ErrorReply) or time.monotonic() > deadline:
+            return reply
+        time.sleep(RECONNECT_S)
+
+
+class Clients(ClientThreads):
     """Threads that run until stop; what they saw is in `histories`."""
 
     def __init__(
@@ -77,23 +100,15 @@ class Clients:
     ) -> None:
         """shared: ports that all workers of a node share; direct: those of single workers."""
         self.histories: dict[Key, list[Operation]] = defaultdict(list)
-        self.strange: list[str] = []  # errors that no client should meet
         self.acknowledged: dict[int, list[int]] = {group: [] for group in range(groups)}  # times of writes, µs
         self._shared, self._direct, self._groups, self._seed = shared, direct, groups, seed
         self._places = itertools.cycle([(kind, i) for i in range(keys) for kind in KINDS])
         self._uses: dict[tuple[str, int], int] = defaultdict(int)
         self._serials = itertools.count(1)
-        self._stopping = threading.Event()
-        self._threads = [threading.Thread(target=self._client, args=(i + 1,), daemon=True) for i in range(count)]
+        super().__init__(partial(self._client, number + 1) for number in range(count))
 
     def start(self) -> None:
-        for thread in self._threads:
-            thread.start()
-
-    def stop(self) -> None:
-        self._stopping.set()
-        for thread in self._threads:
-            thread.join()
+        self._begin()
 
     def read_all(self) -> None:
         """Every key once more, when all nodes serve."""

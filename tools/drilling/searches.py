@@ -8,12 +8,11 @@ may have happened is left alone from then on: it may be as before or as written.
 from __future__ import annotations
 
 import random
-import time
 from collections import Counter
 from collections.abc import Sequence
 from functools import partial
 
-from tools.drilling.histories import RECONNECT_S, REPLY_S_MAX
+from tools.drilling.histories import RECONNECT_S, REPLY_S_MAX, insist
 from tools.drilling.threads import ClientThreads
 from tools.support.wire import Connection, ErrorReply, Reply
 
@@ -42,19 +41,10 @@ class Searches(ClientThreads):
             self._begin()
 
     def _declare(self, *words: str | int) -> bool:
-        deadline = time.monotonic() + FIRST_S_MAX
-        while True:
-            try:
-                with Connection(self._ports[0], REPLY_S_MAX) as link:
-                    made = link.call(*words)
-            except OSError as error:
-                made = ErrorReply(str(error))
-            if not isinstance(made, ErrorReply) or "already exists" in str(made):
-                return True
-            if time.monotonic() > deadline:
-                self.strange.append(f"{words[0]} fails: {made}")
-                return False
-            time.sleep(RECONNECT_S)
+        made = insist(self._ports[:1], words, FIRST_S_MAX, done="already exists")
+        if isinstance(made, ErrorReply):
+            self.strange.append(f"{words[0]} fails: {made}")
+        return not isinstance(made, ErrorReply)
 
     def _client(self, number: int) -> None:
         writer = Writer(number, random.Random(self._seed * 1000 + number))

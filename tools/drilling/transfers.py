@@ -12,7 +12,6 @@ from __future__ import annotations
 import itertools
 import random
 import threading
-import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -22,7 +21,7 @@ from tests.sim import transactions
 from tests.sim.linearizability import Operation
 from tests.sim.programs import REFUSED, Keys, Programs, names, texts
 from tests.sim.world import Violation
-from tools.drilling.histories import RECONNECT_S, REPLY_S_MAX, now_us
+from tools.drilling.histories import RECONNECT_S, REPLY_S_MAX, insist, now_us
 from tools.drilling.threads import ClientThreads
 from tools.support.wire import Connection, ErrorReply, Reply
 
@@ -66,7 +65,7 @@ class Transfers(ClientThreads):
     def start(self) -> None:
         """All accounts are opened by one command."""
         words = [word for account in self.accounts for word in (account, OPENING)]
-        if self._insist(("MSET", *words), ANSWER_S_MAX) is None:
+        if isinstance(insist(self._ports, ("MSET", *words), ANSWER_S_MAX), ErrorReply):
             self.strange.append("no account could be opened")
             return
         self._begin()
@@ -75,8 +74,8 @@ class Transfers(ClientThreads):
         """When all nodes serve and the clients have stopped. Returns how many sets of keys were too tangled."""
         undecided = 0
         for keys, history in self._chapters:
-            values = self._insist(("MGET", *keys.all), ANSWER_S_MAX)
-            if values is None:
+            values = insist(self._ports, ("MGET", *keys.all), ANSWER_S_MAX)
+            if isinstance(values, ErrorReply):
                 self.strange.append(f"{' '.join(keys.all)} cannot be read at the end")
                 continue
             verdict = transactions.judge(history, dict(zip(keys.all, texts(values), strict=True)), keys.lists)
@@ -101,22 +100,6 @@ class Transfers(ClientThreads):
         return transactions.mark_of(next(self._marks))
 
     # ---- clients ----
-
-    def _insist(self, words: Words, seconds: float) -> Reply:
-        """The answer of any node, within that time; else None."""
-        deadline = time.monotonic() + seconds
-        for port in itertools.cycle(self._ports):
-            try:
-                with Connection(port, REPLY_S_MAX) as link:
-                    reply = link.call(*words)
-                if not isinstance(reply, ErrorReply):
-                    return reply
-            except OSError:
-                pass  # it is down just now
-            if time.monotonic() > deadline:
-                return None
-            time.sleep(RECONNECT_S)
-        return None
 
     def _client(self, work: Callable[[Connection, Programs], None], number: int) -> None:
         """One connection after the other, to any node."""
