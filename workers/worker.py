@@ -325,9 +325,6 @@ class Worker:
 
     # ---- what sessions and engines ask ----
 
-    def now_us(self) -> int:
-        return now_us()
-
     def time_ms(self) -> int:
         """That commands judge by; several turns of one millisecond look once."""
         now = now_us()

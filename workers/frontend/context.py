@@ -95,9 +95,6 @@ class Context(Login, Protocol):
     def cache_next(self) -> None:
         """CLIENT CACHING: the next command counts otherwise."""
 
-    def now_us(self) -> int:
-        """CLOCK_BOOTTIME."""
-
     @property
     def user(self) -> bytes: ...
     @property

@@ -26,19 +26,17 @@ from nodedb_node.multiraft.log import RaftLog
 from nodedb_node.native import engine as native
 from nodedb_node.native import shm as native_shm
 from nodedb_node.native.clients import ClientsEngine
-from nodedb_node.native.engine import Engine, PythonCommand
-from nodedb_node.native.page import Page
+from nodedb_node.native.engine import PythonCommand
 from nodedb_node.native.scripts import Scripts
 from nodedb_node.native.sequencer import SequencerEngine
 from nodedb_node.native.shm import SharedMemory
-from nodedb_node.native.store import Store
 from nodedb_node.native.tracking import Receiver, Tracking, Tracks
 from nodedb_node.partition import bounds
 from nodedb_node.routing import view
 from nodedb_node.routing.table import Route
 from workers import resp
 from workers.acl.access import Access, Client
-from workers.clock import wall_ms
+from workers.clock import now_us, wall_ms
 from workers.engines.arrays.service import Arrays
 from workers.engines.cold.service import Cold
 from workers.engines.graph.service import Graphs
@@ -82,7 +80,7 @@ from workers.frontend.versioned_requests import VersionedCalls
 from workers.shard.cluster_documents import Documents
 from workers.shard.series_outbox import Rules
 from workers.shard.turn import Turns
-from workers.sidecar.memory import SidecarMemory
+from workers.sidecar import manager
 from workers.sidecar.router import Router
 from workers.sidecar.wire import Routed
 from workers.tasks import Tasks
@@ -119,30 +117,19 @@ ASYNC_HANDLERS: dict[str, Callable[[Context, list[bytes]], Awaitable[bytes | Non
 }
 
 
-class Host(Protocol):
+class Host(manager.Host, Protocol):
     """The part of the worker that sessions need."""
 
-    boot: Boot
-    engine: Engine
+    access: Access
+    documents: Documents | None
     log: RaftLog
-    turns: Turns
     shm: SharedMemory
-    page: Page
+    turns: Turns
 
     @property
     def reach(self) -> Reach | None: ...
     @property
     def source(self) -> SourceLink | None: ...
-
-    access: Access
-    loop: asyncio.AbstractEventLoop
-    store: Store
-    documents: Documents | None
-    sidecar_memory: SidecarMemory
-    metrics: Any
-
-    def time_ms(self) -> int: ...
-    def now_us(self) -> int: ...
 
 
 def peers_up(boot: Boot) -> set[tuple[str, int]]:
@@ -213,9 +200,6 @@ class CommandContext:
 
     def cache_next(self) -> None:
         self._sessions.local_admin.tracking.cache_next(self._command.conn, self._command.gen)
-
-    def now_us(self) -> int:
-        return self._sessions.host.now_us()
 
     def _set(self, version: int, readonly: bool) -> None:
         self._info = self._info._replace(resp=version, readonly=readonly)
@@ -300,7 +284,7 @@ class CommandContext:
 
     @property
     def is_new(self) -> bool:
-        return self.now_us() - self._sessions.host.boot.spawned_us < NEW_US
+        return now_us() - self._sessions.host.boot.spawned_us < NEW_US
 
     def members(self) -> list[view.Member]:
         host = self._sessions.host
@@ -362,7 +346,7 @@ class Sessions:
             host.access,
             int(host.boot.worker),
             self._session,
-            host.now_us,
+            now_us,
             facts,
             calls,
             {
@@ -415,7 +399,7 @@ class Sessions:
             self.rules.look()
         self.cold.look()
         self.vector_sets.look()
-        self.host.turns.flush(self.host.now_us())
+        self.host.turns.flush(now_us())
 
     def publish(self, channel: bytes, message: bytes) -> None:
         """Sends a message to the channel's subscribers on all nodes."""
@@ -432,7 +416,7 @@ class Sessions:
         self._next_token = token % 0x7FFFFFFF + 1
         future: asyncio.Future[bytes] = self.host.loop.create_future()
         self._calls[token] = future
-        self.host.engine.call(token, worker, vshard, argv, version, self.host.now_us())
+        self.host.engine.call(token, worker, vshard, argv, version, now_us())
         self.host.turns.propose()
         self.host.loop.call_soon(self.flush)
         return await future
@@ -455,7 +439,7 @@ class Sessions:
                 return
 
     def flush(self) -> None:
-        self.host.turns.flush(self.host.now_us())
+        self.host.turns.flush(now_us())
 
     def _describe(self, conn: int, gen: int) -> Client:
         """The client of a connection whose command was refused."""

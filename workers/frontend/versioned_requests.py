@@ -12,11 +12,10 @@ from typing import Any, Protocol, cast
 
 import msgspec
 
-from nodedb_node.host.boot import Boot
 from workers import resp
 from workers.engines.registry import ENGINES, EngineCatalog
 from workers.frontend.requests import DECODER, Versioned
-from workers.frontend.shared_documents import SharedDocument, asks_leader
+from workers.frontend.shared_documents import Host, SharedDocument, asks_leader
 from workers.sidecar.router import Calls
 from workers.sidecar.wire import Routed
 
@@ -24,12 +23,6 @@ CHANGED = "TRYAGAIN the cluster's indexes or tables have changed: try again"
 CHECKED = frozenset(request for engine in ENGINES for request in engine.REQUESTS)
 
 Reply = tuple[int, str, msgspec.Raw]  # the version, an error or "", and the answer
-
-
-class Host(Protocol):
-    """The part of the worker that the check needs."""
-
-    boot: Boot
 
 
 class Sessions(Calls, Protocol):

@@ -20,6 +20,7 @@ from nodedb_node.membership.cluster import Intent, Node
 from nodedb_node.native import shm
 from nodedb_node.rpc.messages import Type
 from workers import resp
+from workers.clock import now_us
 from workers.frontend.requests import Dismiss
 from workers.sentinel import discovery
 from workers.sentinel.discovery import CUT_OFF_MS, Announcer, Condition, Offer, View
@@ -89,9 +90,9 @@ class Sentinel:
         return self._view
 
     def _condition(self) -> Condition:
-        worker, boot, now_us = self._worker, self._worker.boot, self._worker.now_us()
+        worker, boot, now = self._worker, self._worker.boot, now_us()
         if all(worker.shm.info(number + 1).state == shm.READY for number in range(boot.workers)):
-            self._workers_seen_us = now_us
+            self._workers_seen_us = now
         if worker.source is not None:
             return Condition.MIRROR
         if not worker.control.knows_source:
@@ -102,7 +103,7 @@ class Sentinel:
             unreachable = worker.link.members.silent(CUT_OFF_MS * 1000) & {node.number for node in boot.others}
             if discovery.is_cut_off(1 + len(boot.others), unreachable, worker.page.routes()):
                 return Condition.CUT_OFF
-        if not self._workers_seen_us or now_us - self._workers_seen_us > WORKER_DOWN_US:
+        if not self._workers_seen_us or now - self._workers_seen_us > WORKER_DOWN_US:
             return Condition.WORKER_DOWN
         nodes = boot.cluster.nodes if boot.cluster is not None else ()
         stays = not nodes or any(node.node_id == boot.node_id and node.intent is Intent.MEMBER for node in nodes)
@@ -144,7 +145,7 @@ class Sentinel:
 
     async def _dismiss(self, condition: Condition) -> None:
         """Closes the clients' connections. Each gets time for its replies, so that it need not repeat a write."""
-        before_us = self._worker.now_us() + (MIRROR_LATE_US if condition is Condition.MIRROR else LATE_US)
+        before_us = now_us() + (MIRROR_LATE_US if condition is Condition.MIRROR else LATE_US)
         for number, pause_s in enumerate(DISMISS_PAUSES_S, 1):
             await asyncio.sleep(pause_s)
             request = Dismiss(before_us, busy_too=number == len(DISMISS_PAUSES_S))

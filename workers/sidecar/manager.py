@@ -23,6 +23,7 @@ from nodedb_node.native.engine import Adopted, Engine
 from nodedb_node.native.feed import FeedEngine
 from nodedb_node.native.index import PLACES
 from nodedb_node.native.page import Page
+from nodedb_node.native.store import Store
 from workers.sidecar.acceptor import Acceptor
 from workers.sidecar.link import ENDED, Link, Refused
 from workers.sidecar.memory import SidecarMemory
@@ -40,12 +41,14 @@ AGAIN_S_MAX = 30.0  # the same for one that dies again and again before it has a
 
 
 class Host(Protocol):
-    """The part of the worker that such processes need."""
+    """The part of the worker that engines and their processes need."""
 
     boot: Boot
     engine: Engine
     loop: asyncio.AbstractEventLoop
+    metrics: Any
     page: Page
+    store: Store
     sidecar_memory: SidecarMemory
 
     def time_ms(self) -> int: ...

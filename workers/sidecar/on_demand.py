@@ -18,8 +18,6 @@ from workers.sidecar.link import Link, Refused
 from workers.sidecar.manager import Host
 from workers.sidecar.spawn import spawn
 
-__all__ = ["Host", "OnDemand"]
-
 
 def _asks_nothing(_: bytes) -> None:
     raise Refused("ERR this process has nothing to ask its worker")

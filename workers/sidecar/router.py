@@ -11,9 +11,8 @@ from typing import Any, ClassVar, Generic, Protocol, TypeVar
 import msgspec
 
 from nodedb_node.errors import Kind
-from nodedb_node.native.engine import Engine
 from nodedb_node.native.feed import FeedEngine
-from nodedb_node.native.store import FENCE_LOADING, Store
+from nodedb_node.native.store import FENCE_LOADING
 from nodedb_node.partition import VSHARDS, worker_of_vshard
 from nodedb_node.routing.table import Route
 from workers.sidecar.link import Refused
@@ -79,13 +78,6 @@ class Feedless(Protocol):
     def copy_metrics(self, metrics: Any) -> None: ...
 
 
-class RouterHost(Host, Protocol):
-    """The part of the worker that the router needs."""
-
-    store: Store
-    engine: Engine
-
-
 class Calls(Protocol):
     """The worker's calls to other workers and to subscribers."""
 
@@ -97,7 +89,7 @@ class Calls(Protocol):
 class Router(Generic[C]):
     """The services of one worker. It is also their Peers."""
 
-    def __init__(self, host: RouterHost, calls: Calls, engines: Sequence[type[Service[C]]], catalog: type[C]) -> None:
+    def __init__(self, host: Host, calls: Calls, engines: Sequence[type[Service[C]]], catalog: type[C]) -> None:
         assert len({engine.FEED for engine in engines}) == len(engines), "each engine needs its own feed"
         self._host, self._calls, self._catalog = host, calls, catalog
         self._routes: list[Route] = []  # from which _shares was computed

@@ -5,19 +5,19 @@ and has datasets pruned. It imports neither nodedb_node.arrays nor numpy. Does I
 from __future__ import annotations
 
 import asyncio
-from typing import Any, ClassVar, Protocol
+from typing import Any, ClassVar
 
 import msgspec
 
 from nodedb_node import log
 from nodedb_node.membership import levels
-from nodedb_node.native.store import Store
 from nodedb_node.partition import VSHARDS
 from workers import resp
 from workers.engines.arrays.wire import AskArrays, Command, Counts, Hello, Leaders, Prune, ToWorker
 from workers.sidecar import on_demand
 from workers.sidecar.dependencies import ARRAYS, lacking
 from workers.sidecar.link import ENDED, Ended, Refused
+from workers.sidecar.manager import Host
 from workers.sidecar.router import Peers
 from workers.sidecar.wire import Share
 
@@ -27,12 +27,6 @@ PRUNE_S = 60.0
 DATASETS, DATASETS_VSHARD = b"array:datasets", 659  # the set of nodedb_node/arrays/layout.py
 LOST = "UNKNOWN the array process ended or hangs: the write may or may not have been applied"
 HANGS = "TRYAGAIN the array process does not answer: try again in a moment"
-
-
-class Host(on_demand.Host, Protocol):
-    """The part of the worker that arrays need."""
-
-    store: Store
 
 
 class Arrays:

@@ -10,21 +10,19 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Protocol
 
 from nodedb_node import log
 from nodedb_node.errors import Kind
 from nodedb_node.membership import levels
 from nodedb_node.native.cold import ColdEngine
-from nodedb_node.native.engine import Engine
 from workers.engines.cold import records
 from workers.engines.cold.cleanup import tidy
 from workers.engines.cold.inherited import adopt, fetch_inherited
 from workers.engines.cold.records import Due, Want
 from workers.engines.cold.storage import Storage
 from workers.engines.cold.wire import Fetch, Put
-from workers.sidecar import manager
 from workers.sidecar.link import Refused
+from workers.sidecar.manager import Host
 from workers.tasks import Tasks
 
 OFF = "ERR these samples are in object storage, and [series] cold_url does not say where: set it as it was"
@@ -40,12 +38,6 @@ DEADLINE_SHARE = 0.8  # a command waits this long for a fetch, and is then told 
 TIDY_FIRST_S, TIDY_S = 3600.0, 86_400.0  # from the start, and from one look at unneeded objects to the next
 OBJECT_BYTES = 8 << 20  # of parts, from which on an object is full
 CALLS = 100  # at once: other commands find their turn between them
-
-
-class Host(manager.Host, Protocol):
-    """The part of the worker that this needs."""
-
-    engine: Engine
 
 
 class Cold:

@@ -25,7 +25,8 @@ from workers.engines.graph.survey import Survey
 from workers.engines.graph.wire import AskGraphs, Phase, Piece
 from workers.sidecar.dependencies import lacking
 from workers.sidecar.link import Link, Refused
-from workers.sidecar.on_demand import Host, OnDemand
+from workers.sidecar.manager import Host
+from workers.sidecar.on_demand import OnDemand
 from workers.sidecar.router import Peers
 from workers.sidecar.wire import Share
 

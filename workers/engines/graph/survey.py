@@ -17,7 +17,8 @@ from workers.engines.graph import wire
 from workers.engines.graph.storage import layout
 from workers.engines.graph.storage.layout import Anchor, Keys
 from workers.sidecar.link import Link
-from workers.sidecar.on_demand import Host, OnDemand
+from workers.sidecar.manager import Host
+from workers.sidecar.on_demand import OnDemand
 from workers.sidecar.router import Peers
 
 PAUSE_S = 1.0  # Between two surveys, or more if there are many graphs.

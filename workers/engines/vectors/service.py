@@ -9,27 +9,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, Protocol
 
 import msgspec
 
 from nodedb_node import log
 from nodedb_node.native.vector_sets import VectorSetsEngine
+from workers.clock import now_us
 from workers.engines.vectors.wire import Figures
 from workers.sidecar import hnsw_files, on_demand
 from workers.sidecar.link import Link, Refused
+from workers.sidecar.manager import Host
 
 BASE_BYTES = 24 << 20  # of a process without data
 AGAIN_S, AGAIN_S_MAX = 0.5, 60.0  # the pause before a new start doubles, until a process has lived for the longest
 SILENCE_CHECKS = 4  # within half of the deadline
-
-
-class Host(on_demand.Host, Protocol):
-    """The part of the worker that this needs."""
-
-    metrics: Any
-
-    def now_us(self) -> int: ...
 
 
 class VectorSets:
@@ -84,7 +77,7 @@ class VectorSets:
 
     def _answers(self, messages: bytes) -> None:
         self._silent = 0
-        self._engine.answers(messages, self._host.now_us())
+        self._engine.answers(messages, now_us())
         self._flush()
 
     def _watch(self) -> None:
@@ -124,7 +117,7 @@ class VectorSets:
         if self._host.loop.time() - self._started_at > AGAIN_S_MAX:
             self._again_s = AGAIN_S
         self._copy_metrics(Figures(0, 0))
-        self._engine.lost(self._host.now_us())
+        self._engine.lost(now_us())
         self._flush()
 
     def _show(self, body: bytes) -> None:

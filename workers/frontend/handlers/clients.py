@@ -6,6 +6,7 @@ Each sends a request to all workers of the node. Invariant: a client that kills 
 from nodedb_node.errors import Kind
 from nodedb_node.native import clients as native
 from workers import resp
+from workers.clock import now_us
 from workers.engines.sql.wire import Disconnect
 from workers.frontend.context import Context
 from workers.frontend.handlers.auth import AsyncHandler
@@ -114,7 +115,7 @@ async def client_pause(ctx: Context, argv: list[bytes]) -> bytes:
     if timeout_ms < 0:
         return resp.error("ERR timeout is negative")
     what = native.PAUSE_WRITES if len(argv) == 4 and argv[3].lower() == b"write" else native.PAUSE_ALL
-    until_us = min(ctx.now_us() + timeout_ms * 1000, (1 << 63) - 1)
+    until_us = min(now_us() + timeout_ms * 1000, (1 << 63) - 1)
     await ctx.ask_all(Pause(what, until_us), None)
     return resp.OK
 
