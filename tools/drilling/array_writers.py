@@ -29,9 +29,6 @@ class ArrayWriters(ClientThreads):
         self._ports, self._count, self._seed = ports, count, seed
         super().__init__(partial(self._client, row) for row in range(count))
 
-    def start(self) -> None:
-        self._begin()
-
     def _client(self, row: int) -> None:
         writer = _Writer(row, self._count, self.strange)
         rng = random.Random(self._seed * 1000 + row)

@@ -92,7 +92,7 @@ class Graphs(ClientThreads):
 
     def start(self) -> None:
         if self._writers and self._insist("GRAPH.QUERY", SETUP) is not None:
-            self._begin()
+            super().start()
 
     def read_all(self) -> None:
         """After the faults, every client must find the graph as it left it."""

@@ -107,9 +107,6 @@ class Clients(ClientThreads):
         self._serials = itertools.count(1)
         super().__init__(partial(self._client, number + 1) for number in range(count))
 
-    def start(self) -> None:
-        self._begin()
-
     def read_all(self) -> None:
         """Every key once more, when all nodes serve."""
         link = _Link(self._shared, random.Random(self._seed))

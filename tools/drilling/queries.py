@@ -94,7 +94,7 @@ class Queries(ClientThreads):
     def ask_about(self, whole: dict[str, pa.Table]) -> None:
         """Begins to ask about tables that have these rows."""
         self._plain = statements.plain(whole)
-        self._begin()
+        super().start()
 
     def _client(self, number: int) -> None:
         rng, plain = random.Random(self._seed * 1000 + number), self._plain.cursor()

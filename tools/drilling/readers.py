@@ -60,9 +60,6 @@ class Readers(ClientThreads):
         works = (self._block, self._scan, self._read_stale)
         super().__init__(partial(self._client, work, random.Random(seed * 1000 + i)) for i, work in enumerate(works))
 
-    def start(self) -> None:
-        self._begin()
-
     def _client(self, work: Callable[[random.Random], None], rng: random.Random) -> None:
         while not self._stopping.is_set():
             try:

@@ -38,7 +38,7 @@ class Searches(ClientThreads):
         table = f"CREATE TABLE IF NOT EXISTS {INDEX} (owner text, value text) WITH (prefix = '{INDEX}:')"
         has_index = self._declare("FT.CREATE", INDEX, "PREFIX", 1, f"{INDEX}:", "SCHEMA", *fields)
         if has_index and (not self._sql or self._declare("SQL", table)):
-            self._begin()
+            super().start()
 
     def _declare(self, *words: str | int) -> bool:
         made = insist(self._ports[:1], words, FIRST_S_MAX, done="already exists")
@@ -50,23 +50,17 @@ class Searches(ClientThreads):
         writer = Writer(number, random.Random(self._seed * 1000 + number))
         while not self._stopping.is_set():
             try:
-                link = Connection(writer.rng.choice(self._ports), REPLY_S_MAX)
+                with Connection(writer.rng.choice(self._ports), REPLY_S_MAX) as link:
+                    while not self._stopping.is_set():
+                        writer.write(link)
+                        asks_sql = self._sql and writer.rng.random() < SQL_SHARE
+                        answer = link.call(*(writer.statement() if asks_sql else writer.question()))
+                        if not isinstance(answer, ErrorReply):
+                            self.done["SQL statements" if asks_sql else "searches"] += 1
+                            self.strange += writer.wrong(as_search(answer) if asks_sql else answer)
+                        self._stopping.wait(writer.rng.uniform(0, THINK_S_MAX))
             except OSError:
                 self._stopping.wait(RECONNECT_S)
-                continue
-            try:
-                while not self._stopping.is_set():
-                    writer.write(link)
-                    asks_sql = self._sql and writer.rng.random() < SQL_SHARE
-                    answer = link.call(*(writer.statement() if asks_sql else writer.question()))
-                    if not isinstance(answer, ErrorReply):
-                        self.done["SQL statements" if asks_sql else "searches"] += 1
-                        self.strange += writer.wrong(as_search(answer) if asks_sql else answer)
-                    self._stopping.wait(writer.rng.uniform(0, THINK_S_MAX))
-            except OSError:
-                self._stopping.wait(RECONNECT_S)
-            finally:
-                link.close()
 
 
 def as_search(table: Reply) -> Reply:

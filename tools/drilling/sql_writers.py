@@ -254,7 +254,7 @@ class SqlWriters(ClientThreads):
             fill(self._ports[0][0], [("SQL", f"CREATE TABLE IF NOT EXISTS {table}") for table in TABLES])
             for statement in owned_tables.SETUP:
                 fill(self._ports[0][0], [("SQL", statement)])
-            self._begin()
+            super().start()
 
     def check_all(self) -> None:
         """After the drill, compares the owned tables with their constraints and indexes."""

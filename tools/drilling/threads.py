@@ -15,7 +15,7 @@ class ClientThreads:
         self._stopping = threading.Event()
         self._threads = [threading.Thread(target=client, daemon=True) for client in clients]
 
-    def _begin(self) -> None:
+    def start(self) -> None:
         for thread in self._threads:
             thread.start()
 

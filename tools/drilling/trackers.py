@@ -57,9 +57,6 @@ class Trackers(ClientThreads):
         self._ports, self._serials = ports, itertools.count(1)
         super().__init__(partial(self._client, i, random.Random(seed * 1000 + i)) for i in range(count))
 
-    def start(self) -> None:
-        self._begin()
-
     def _client(self, number: int, rng: random.Random) -> None:
         prefix = b"cached-%d-" % number
         while not self._stopping.is_set():

@@ -68,7 +68,7 @@ class Transfers(ClientThreads):
         if isinstance(insist(self._ports, ("MSET", *words), ANSWER_S_MAX), ErrorReply):
             self.strange.append("no account could be opened")
             return
-        self._begin()
+        super().start()
 
     def judge(self) -> int:
         """When all nodes serve and the clients have stopped. Returns how many sets of keys were too tangled."""
