@@ -1,8 +1,6 @@
 """Archives whose objects are whole but do not belong together, and the archive of the previous version."""
 
 import re
-import tarfile
-from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
@@ -11,14 +9,12 @@ from nodedb_node.mirror.archive import integrity, layout, replay
 from nodedb_node.mirror.archive.layout import Base, Damaged, Head, Log, Newest
 from nodedb_node.mirror.archive.shelf import Shelf
 from nodedb_node.mirror.texts import parse_time
-
-GOLDEN = Path(__file__).parents[1] / "golden" / "archive-v1.tar.xz"
+from tests.old_data import unpack
 
 
 def old_archive(directory):
     """One range with three log objects, which name no digests. Returns its URL."""
-    with tarfile.open(GOLDEN) as file:
-        file.extractall(directory, filter="data")
+    unpack("archive-v1", directory)
     return f"file://{directory}/archive"
 
 

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 import redis
 
+from tests.old_data import unpack
 from tests.process.node import Node, wait_for
-from tests.process.test_old_directory import unpack
 
 pytestmark = pytest.mark.process
 

@@ -5,9 +5,9 @@ import time
 import lmdb
 import pytest
 
+from tests.old_data import unpack
 from tests.process.node import Node, wait_for
 from tests.process.test_check import check, named
-from tests.process.test_old_directory import unpack
 from tools.bench.scrape import scrape
 
 pytestmark = pytest.mark.process

@@ -12,11 +12,11 @@ from redis.cluster import RedisCluster
 
 from nodedb_node.families import BUILT_IN
 from tests.clients import reference
+from tests.old_data import unpack
 from tests.process import test_import
 from tests.process.node import wait_for
 from tests.process.test_archive import contents, verb
 from tests.process.test_mirror import at, founded, is_equal, new_node
-from tests.process.test_old_directory import unpack
 from tests.process.test_once import new_token
 from tools.support.cluster import Failed, Local, down, run_verb
 from tools.support.ports import free_ports

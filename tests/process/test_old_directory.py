@@ -5,22 +5,16 @@ kill -9, so that rows are in the store and in the log.
 """
 
 import shutil
-import tarfile
 from pathlib import Path
 
 import pytest
 import redis
 
+from tests.old_data import unpack
 from tests.process.node import Node
 from tools.support.cluster import run_verb
 
 pytestmark = pytest.mark.process
-GOLDEN = Path(__file__).parents[1] / "golden"
-
-
-def unpack(name: str, directory: Path) -> None:
-    with tarfile.open(GOLDEN / f"{name}.tar.xz") as packed:
-        packed.extractall(directory, filter="tar")
 
 
 @pytest.mark.parametrize("workers", [2, 1])
