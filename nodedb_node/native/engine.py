@@ -54,7 +54,7 @@ def texts(deadline_ms: int) -> dict[int, str]:
         lib.ND_TEXT_OOM: Kind.OOM.value,
         lib.ND_TEXT_UNKNOWN: Kind.UNKNOWN.value,
         lib.ND_TEXT_DEADLINE: Kind.DEADLINE.value.format(deadline_ms=deadline_ms),
-        lib.ND_TEXT_TRYAGAIN: Kind.TRYAGAIN.value.format(what="the key's worker restarts"),
+        lib.ND_TEXT_TRYAGAIN: Kind.TRYAGAIN.value.format(what="the key's worker is restarting or busy"),
         lib.ND_TEXT_CROSSSLOT: Kind.CROSSSLOT.value.format(),
         lib.ND_TEXT_GROUPS: Kind.GROUPS.value.format(),
         lib.ND_TEXT_MAXCLIENTS: Kind.MAXCLIENTS.value,
