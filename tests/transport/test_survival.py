@@ -264,7 +264,8 @@ def test_sessions_change_to_a_renewed_certificate_without_losing_an_answer(stage
         stage.run(lambda: up(alice, BOB) and up(bob, ALICE))
         stage.run(lambda: all(len(one.endpoint.connections()) == 1 for one in (alice, bob)))
         assert renewed.endpoint.succeed() == 0
-    assert ends == [Answer(b"%d" % number + bytes(500)) for number in range(600)]
+    wanted = [Answer(b"%d" % number + bytes(500)) for number in range(600)]
+    assert sorted(ends, key=repr) == sorted(wanted, key=repr), "the new session's replies may overtake the old one's"
     assert certificate_shown(bob) == [alice.credentials.certificate.serial_number]
     assert certificate_shown(alice) == [bob.credentials.certificate.serial_number]
 
