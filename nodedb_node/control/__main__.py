@@ -19,6 +19,7 @@ from nodedb_node.host import patience
 from nodedb_node.host.boot import Boot
 from nodedb_node.host.child import enter
 from nodedb_node.ids import CONTROL, Process
+from nodedb_node.imports import without_collection
 from nodedb_node.metadata.catalog import Catalog, Identity
 
 PROCESS = "nodedb_node.control.process"
@@ -71,7 +72,8 @@ def import_process(boot: Boot, done: threading.Event) -> None:
     if boot.joins:
         patience.step_back()
     try:
-        import_module(PROCESS)
+        with without_collection():
+            import_module(PROCESS)
     finally:
         done.set()
         os.eventfd_write(boot.bell_fds[CONTROL], 1)

@@ -9,7 +9,6 @@ its groups' heartbeats carry too.
 from __future__ import annotations
 
 import asyncio
-import gc
 import os
 import secrets
 import socket
@@ -23,6 +22,7 @@ from nodedb_node.clocks.system import wall_s
 from nodedb_node.errors import StartError
 from nodedb_node.host.boot import Boot
 from nodedb_node.ids import CONTROL, ClusterId, NodeId, Process
+from nodedb_node.imports import without_collection
 from nodedb_node.metadata.limits import SESSIONS_RENEWED_S
 
 if TYPE_CHECKING:
@@ -260,23 +260,20 @@ class NodeLane:
 def _imported() -> None:
     """In a thread: the libraries of a lane take as long to import as a worker to start.
 
-    Each time the loop has something to do it waits for this thread's turn to end: turns are short meanwhile. Nothing is
-    collected, and afterwards what was imported is not looked at by collections any more: both take 10 to 20 ms.
+    Each time the loop has something to do it waits for this thread's turn to end: turns are short meanwhile.
     """
     interval = sys.getswitchinterval()
     sys.setswitchinterval(IMPORT_TURN_S)
-    gc.disable()
     try:
-        import nodedb_node.transport.board
-        import nodedb_node.transport.rdma.devices
-        import nodedb_node.transport.rdma.windows
-        import nodedb_node.transport.services  # noqa: F401
-        from nodedb_node.transport.quic import best
+        with without_collection():
+            import nodedb_node.transport.board
+            import nodedb_node.transport.rdma.devices
+            import nodedb_node.transport.rdma.windows
+            import nodedb_node.transport.services  # noqa: F401
+            from nodedb_node.transport.quic import best
 
-        best()
+            best()
     finally:
-        gc.freeze()
-        gc.enable()
         sys.setswitchinterval(interval)
 
 

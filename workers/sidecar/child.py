@@ -4,7 +4,6 @@ event loop.
 
 from __future__ import annotations
 
-import gc
 import os
 import sys
 from contextlib import suppress
@@ -15,6 +14,7 @@ import uvloop
 
 from nodedb_node import log
 from nodedb_node.errors import Exit
+from nodedb_node.imports import without_collection
 from nodedb_node.native import pin
 from nodedb_node.native.kernels import use_families
 from workers.sidecar import dependencies, link
@@ -26,7 +26,8 @@ def run(module: str) -> int:
     descriptor, the worker's pid, and the rest as msgpack in hexadecimal digits."""
     fd, parent, rest = int(sys.argv[1]), int(sys.argv[2]), bytes.fromhex(sys.argv[3])
     try:
-        serve = import_module(module).serve
+        with without_collection():
+            serve = import_module(module).serve
     except ImportError as error:
         link.say_why(fd, dependencies.text(error.name or str(error)))
         return Exit.UNAVAILABLE.value
@@ -37,6 +38,5 @@ def run(module: str) -> int:
     log.setup(begin.name, begin.log_level, begin.log_format)
     with suppress(OSError):  # slower there, not wrong
         os.sched_setaffinity(0, begin.cores)
-    gc.freeze()
     uvloop.run(serve(fd, begin))
     return 0
