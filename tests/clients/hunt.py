@@ -18,8 +18,8 @@ from pathlib import Path
 
 from tests.clients import reference
 from tests.clients.differential import Command, command, equal, key, settled
+from tests.process.cluster import three_nodes
 from tests.process.node import Node
-from tests.process.test_three_nodes import three_nodes
 from tools.support.raw import RawConnection, elements
 
 OPTIONS = ("--proto-max-bulk-len", "16777216")

@@ -17,24 +17,27 @@ from typing import TypeVar
 
 import redis
 
-from tools.support.cluster import SHARED_DISK, alive
+from tools.support.cluster import SHARED_DISK, alive, pause_after
 from tools.support.ports import free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
 READY_S = 30.0
 T = TypeVar("T")
+# Several tests run at once. Zeroing log files of the default size would be most of what they write to disk.
+BUSY_MACHINE = {"NODEDB_WAL_SEGMENT_BYTES": str(20 << 20), "NODEDB_SUPERVISE_STALL_MS": "60000"}
 
 
 def wait_for(condition: Callable[[], T], what: str, seconds: float = 30.0) -> T:
     """The first true value of the condition; AssertionError with what was waited for when there is none in time."""
-    deadline = time.monotonic() + seconds
+    began = time.monotonic()
     while True:
         value = condition()
         if value:
             return value
-        if time.monotonic() > deadline:
+        waited = time.monotonic() - began
+        if waited > seconds:
             raise AssertionError(f"not within {seconds} s: {what}")
-        time.sleep(0.005)
+        time.sleep(pause_after(waited))
 
 
 class Node:
@@ -82,7 +85,8 @@ class Node:
         return [*flags, "--peer-port", "0", "--peer-worker-port", "0"]
 
     def environment(self) -> dict[str, str]:
-        env = {name: value for name, value in os.environ.items() if not name.startswith("NODEDB_")} | SHARED_DISK
+        env = {name: value for name, value in os.environ.items() if not name.startswith("NODEDB_")}
+        env |= SHARED_DISK | BUSY_MACHINE
         env |= {f"NODEDB_{key.replace('.', '_').upper()}": _spelled(value) for key, value in self.settings.items()}
         return env | {"PYTHONPATH": str(ROOT)} | self.extra_env
 

@@ -24,8 +24,8 @@ from nodedb_node.mirror.archive.shelf import Shelf
 from nodedb_node.mirror.texts import time_text
 from nodedb_node.rpc.orders import AskStatus
 from tests.mirror.test_integrity import old_archive
+from tests.process.cluster import three_nodes
 from tests.process.node import Node, wait_for
-from tests.process.test_three_nodes import three_nodes
 from tests.process.test_transactions import ACCOUNTS, transfer
 from tests.seeds import run_seed
 

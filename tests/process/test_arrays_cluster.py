@@ -9,8 +9,8 @@ import pytest
 import xarray
 
 from nodedb_node.arrays import Store
+from tests.process.cluster import three_nodes
 from tests.process.node import wait_for
-from tests.process.test_three_nodes import three_nodes
 from tools.support.cluster import run_verb
 from tools.support.wire import Connection
 

@@ -17,8 +17,8 @@ from pathlib import Path
 import pytest
 import redis
 
+from tests.process.cluster import three_nodes
 from tests.process.node import Node, wait_for
-from tests.process.test_three_nodes import three_nodes
 from tests.process.test_transactions import ACCOUNTS, OPENING, transfer
 from tests.seeds import chosen
 from tools.support.cluster import Local

@@ -6,9 +6,9 @@ import socket
 import pytest
 
 from nodedb_node.client import command
+from tests.process.cluster import three_nodes
 from tests.process.node import Node, wait_for
 from tests.process.test_admin import total, values
-from tests.process.test_three_nodes import three_nodes
 from tools.bench.scrape import scrape
 from tools.support.wire import Connection
 

@@ -9,8 +9,8 @@ import redis
 
 from tests.clients import reference
 from tests.clients.differential import KEYS, Command, command, equal, settled
+from tests.process.cluster import three_nodes
 from tests.process.node import Node, wait_for
-from tests.process.test_three_nodes import three_nodes
 from tests.seeds import chosen
 from tools.support.cluster import run_verb
 from tools.support.raw import RawConnection, elements, encode

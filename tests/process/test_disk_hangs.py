@@ -16,9 +16,9 @@ from pathlib import Path
 import pytest
 import redis
 
+from tests.process.cluster import three_nodes
 from tests.process.loopfs import LoopFilesystem, unavailable
 from tests.process.node import Node, wait_for
-from tests.process.test_three_nodes import three_nodes
 from tools.support.wire import Connection, ErrorReply
 
 FIFREEZE = 0xC0045877

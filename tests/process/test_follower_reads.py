@@ -15,8 +15,8 @@ from redis.backoff import ConstantBackoff
 from redis.cluster import LoadBalancingStrategy, RedisCluster
 from redis.retry import Retry
 
+from tests.process.cluster import DEADLINE_S, three_nodes
 from tests.process.node import wait_for
-from tests.process.test_three_nodes import DEADLINE_S, three_nodes
 from tools.support.cluster import Local
 from tools.support.wire import Connection, Reply
 

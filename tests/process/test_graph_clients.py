@@ -7,8 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.process import installs
+from tests.process.cluster import three_nodes
 from tests.process.node import ROOT, Node
-from tests.process.test_three_nodes import three_nodes
 from tests.process.test_tutorial import session
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]

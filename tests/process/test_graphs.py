@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 import redis
 
+from tests.process.cluster import three_nodes
 from tests.process.node import node, wait_for
 from tests.process.test_sql import children
-from tests.process.test_three_nodes import three_nodes
 from tests.process.test_upgrade import version
 from tests.seeds import run_seed
 from tools.drilling.graphs import GRAPH, Graphs

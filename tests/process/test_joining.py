@@ -8,7 +8,7 @@ import pytest
 import redis
 
 from nodedb_node.admin.status import Document
-from tests.process.node import wait_for
+from tests.process.node import BUSY_MACHINE, wait_for
 from tools.support.cluster import Failed, Local, down, run_verb
 from tools.support.ports import free_ports
 
@@ -27,7 +27,7 @@ def says_that_it_was_removed(cluster: Local, node: int) -> None:
 
 # Proves: M3, M4, M5, M11, M24, M41
 def test_a_node_with_data_becomes_three_one_is_replaced_and_one_drained(tmp_path: Path) -> None:
-    cluster = Local(str(tmp_path), 1, 2, free_ports(600) - 100, "mtls", {})
+    cluster = Local(str(tmp_path), 1, 2, free_ports(600) - 100, "mtls", dict(BUSY_MACHINE))
     first = ["--data-dir", str(cluster.data_dir(1))]
 
     def token(uses: int) -> list[str]:
@@ -92,7 +92,7 @@ def test_a_node_with_data_becomes_three_one_is_replaced_and_one_drained(tmp_path
 
 # Proves: M46, R20
 def test_one_node_is_enough_to_go_on_from_a_backup_or_after_the_loss_of_the_others(tmp_path: Path) -> None:
-    cluster = Local(str(tmp_path), 3, 2, free_ports(600) - 100, "mtls", {})
+    cluster = Local(str(tmp_path), 3, 2, free_ports(600) - 100, "mtls", dict(BUSY_MACHINE))
 
     def holds(node: int) -> None:
         with redis.Redis(port=cluster.port(node), username="reader", password="pw") as one:

@@ -8,8 +8,8 @@ import pytest
 import redis
 from redis.cluster import ClusterNode
 
+from tests.process.cluster import client, three_nodes
 from tests.process.node import wait_for
-from tests.process.test_three_nodes import client, three_nodes
 from tools.support.cluster import Failed, Local, run_verb
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]

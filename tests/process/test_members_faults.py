@@ -10,14 +10,14 @@ import pytest
 import redis
 
 from tests.process.clock import Clock, needs_gcc
+from tests.process.cluster import EQUAL, client, three_nodes
 from tests.process.loopfs import LoopFilesystem, unavailable
 from tests.process.node import wait_for
-from tests.process.test_three_nodes import DISK_MIB, client, three_nodes
 from tools.support.cluster import Local, run_verb
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
-EQUAL = "8 of 8 groups are equal on all replicas\n"
+DISK_MIB = 512
 SKEW_S = 0.4
 
 

@@ -9,9 +9,9 @@ import redis
 
 from tests.clients import reference
 from tests.clients.differential import command, settled
+from tests.process.cluster import three_nodes
 from tests.process.node import Node, wait_for
 from tests.process.test_once import new_token
-from tests.process.test_three_nodes import three_nodes
 from tests.seeds import chosen
 from tools.support.raw import RawConnection, encode
 

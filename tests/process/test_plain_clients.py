@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 import redis
 
+from tests.process.cluster import three_nodes
 from tests.process.node import wait_for
-from tests.process.test_three_nodes import three_nodes
 from tools.support.cluster import Local, run_verb
 
 pytestmark = [pytest.mark.process, pytest.mark.cluster]

@@ -20,7 +20,7 @@ from nodedb_node.rpc.frame import Kind
 from nodedb_node.rpc.messages import Type
 from nodedb_node.transport.credentials.authority import SigningKey
 from nodedb_node.transport.interface import Address, Answer, Message
-from tests.process.node import wait_for
+from tests.process.node import BUSY_MACHINE, wait_for
 from tests.transport.kit import QuicStage
 from tools.support.cluster import HOST, Failed, Local, down, run_verb
 from tools.support.ports import free_ports
@@ -31,7 +31,7 @@ WAIT_S = 90
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    found = Local(str(tmp_path_factory.mktemp("cluster")), 3, 1, free_ports(400) - 100, "mtls", {})
+    found = Local(str(tmp_path_factory.mktemp("cluster")), 3, 1, free_ports(400) - 100, "mtls", dict(BUSY_MACHINE))
     try:
         found.up()
         wait_for(lambda: probe(found, 1, "/stopz")[0] == 200, "a node to be spare", WAIT_S)

@@ -15,9 +15,9 @@ import pytest
 
 from tests.clients.reference import redis_server
 from tests.process import installs
+from tests.process.cluster import three_nodes
 from tests.process.node import ROOT, wait_for
 from tests.process.test_archive import verb
-from tests.process.test_three_nodes import three_nodes
 from tools.support.cluster import SENTINEL_PORT_OFFSET, Failed, Local, down, run_verb
 from tools.support.ports import free_ports
 from tools.support.raw import RawConnection

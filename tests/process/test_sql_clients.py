@@ -10,10 +10,10 @@ import psycopg
 import pytest
 
 from tests.process import installs
+from tests.process.cluster import three_nodes
 from tests.process.node import ROOT, Node, wait_for
 from tests.process.postgresql import programs
 from tests.process.test_postgresql import again
-from tests.process.test_three_nodes import three_nodes
 from tools.support.cluster import SQL_PORT_OFFSET
 
 pytestmark = pytest.mark.process

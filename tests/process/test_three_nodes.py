@@ -7,7 +7,6 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,48 +15,16 @@ from redis.backoff import ConstantBackoff
 from redis.cluster import RedisCluster
 from redis.retry import Retry
 
+from tests.process.cluster import DEADLINE_S, EQUAL, client, three_nodes
 from tests.process.loopfs import MIB, LoopFilesystem, unavailable
 from tests.process.node import wait_for
-from tools.support.cluster import ROOT, Local, down, run_verb
-from tools.support.ports import free_ports
+from tools.support.cluster import ROOT, run_verb
 
 MASTERS = RedisCluster.PRIMARIES
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
-
-DEADLINE_S = 4.0  # of a client's command
 DISK_MIB = 512
 FLOOR_MIB = 64
-
-
-@contextlib.contextmanager
-def three_nodes(
-    directory: Path,
-    workers: int = 1,
-    disk: Path | None = None,
-    kind: type[Local] = Local,
-    nodes: int = 3,
-    **settings: str,
-) -> Iterator[Local]:
-    """A cluster that serves, gone after the block. disk: where node 1 has its data."""
-    base = free_ports(100 * (nodes + 1)) - 100
-    cluster = kind(
-        str(directory), nodes, workers, base, "mtls", {f"NODEDB_{name}": text for name, text in settings.items()}
-    )
-    if disk is not None:
-        (disk / "node-1").mkdir()
-        cluster.data_dir(1).symlink_to(disk / "node-1")
-    try:
-        cluster.up()
-        yield cluster
-    finally:
-        down(cluster)
-
-
-def client(cluster: Local) -> RedisCluster:
-    """It tries again at once where a node refuses it: often enough for an election."""
-    host, port = cluster.clients[0].split(":")
-    return RedisCluster(host=host, port=int(port), retry=Retry(ConstantBackoff(0.2), 5000))
 
 
 # Proves: R18, M4, M21, M29, M31, M42
@@ -115,7 +82,7 @@ def test_a_cluster_client_keeps_its_keys_through_the_loss_of_a_node(tmp_path: Pa
             assert one.get(keys[0]) == b"again"
             wait_for(lambda: cluster.document(2).nodes_to_lose == 1, "any node to be one that may fail", 20)
             equal = run_verb("hash", "compare", "--data-dir", str(cluster.data_dir(lost)))
-            assert equal == "8 of 8 groups are equal on all replicas\n"
+            assert equal == EQUAL
             with redis.Redis(port=cluster.port(left)) as plain:
                 assert plain.flushall() and plain.dbsize() == 0
             assert one.dbsize(target_nodes=MASTERS) == 0
@@ -168,7 +135,7 @@ def test_a_full_disk_of_one_member_stops_nobody(tmp_path: Path) -> None:
             wait_for(lambda: not cluster.missing(), "all to serve", 20)
             wait_for(lambda: cluster.document(2).nodes_to_lose == 1, "any node to be one that may fail", 20)
             equal = run_verb("hash", "compare", "--data-dir", str(cluster.data_dir(2)))
-            assert equal == "8 of 8 groups are equal on all replicas\n"
+            assert equal == EQUAL
     finally:
         disk.close()
 

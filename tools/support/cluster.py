@@ -57,7 +57,6 @@ READY_S = 60.0
 JOIN_S = 5.0  # more for each node
 STOP_S = 20.0
 SPREAD_S = 15.0
-LOOK_S = 0.02
 MIB = 1 << 20
 # Nodes on one machine share a disk: no move relieves it, and other users of the machine decide how full it is.
 SHARED_DISK = {"NODEDB_PLACEMENT_DISK_HIGH_PERCENT": "100", "NODEDB_PLACEMENT_DISK_TARGET_PERCENT": "100"}
@@ -309,10 +308,16 @@ def alive(pid: int) -> bool:
 
 
 def wait_for(condition: Callable[[], bool], what: Callable[[], str], deadline: float) -> None:
+    began = time.monotonic()
     while not condition():
         if time.monotonic() > deadline:
             raise Failed(what())
-        time.sleep(LOOK_S)
+        time.sleep(pause_after(time.monotonic() - began))
+
+
+def pause_after(waited_s: float) -> float:
+    """Returns the pause before a condition is checked again. It grows, because each check takes CPU from the nodes."""
+    return min(0.005 + waited_s / 10, 0.2)
 
 
 def run_verb(*words: str) -> str:

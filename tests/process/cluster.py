@@ -1,0 +1,45 @@
+"""Real clusters as tests use them."""
+
+import contextlib
+from collections.abc import Iterator
+from pathlib import Path
+
+from redis.backoff import ConstantBackoff
+from redis.cluster import RedisCluster
+from redis.retry import Retry
+
+from tests.process.node import BUSY_MACHINE
+from tools.support.cluster import Local, down
+from tools.support.ports import free_ports
+
+DEADLINE_S = 4.0  # the default deadline of a client's command
+EQUAL = "8 of 8 groups are equal on all replicas\n"
+
+
+@contextlib.contextmanager
+def three_nodes(
+    directory: Path,
+    workers: int = 1,
+    disk: Path | None = None,
+    kind: type[Local] = Local,
+    nodes: int = 3,
+    **settings: str,
+) -> Iterator[Local]:
+    """Starts a cluster, and stops it after the block. disk: where node 1 has its data."""
+    base = free_ports(100 * (nodes + 1)) - 100
+    named = {f"NODEDB_{name}": text for name, text in settings.items()}
+    cluster = kind(str(directory), nodes, workers, base, "mtls", BUSY_MACHINE | named)
+    if disk is not None:
+        (disk / "node-1").mkdir()
+        cluster.data_dir(1).symlink_to(disk / "node-1")
+    try:
+        cluster.up()
+        yield cluster
+    finally:
+        down(cluster)
+
+
+def client(cluster: Local) -> RedisCluster:
+    """Returns a cluster client that retries for long enough to outlast an election."""
+    host, port = cluster.clients[0].split(":")
+    return RedisCluster(host=host, port=int(port), retry=Retry(ConstantBackoff(0.2), 5000))
