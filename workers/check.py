@@ -11,6 +11,7 @@ from contextlib import ExitStack, closing
 import click
 from msgspec.structs import replace
 
+from nodedb_node.clocks.system import now_us, wall_ms
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.host import child
 from nodedb_node.host.boot import Boot
@@ -19,7 +20,6 @@ from nodedb_node.native.store import Store
 from nodedb_node.partition import worker_of_vshard
 from nodedb_node.rpc.orders import CheckCursor, Checked
 from nodedb_node.storage import check
-from workers.clock import now_us, wall_ms
 from workers.shard.check import slice_end
 from workers.shard.checkpoint import Checkpointer
 from workers.shard.offline import checkpoint_now, engine_for_replay

@@ -14,6 +14,7 @@ from contextlib import ExitStack, closing
 import msgspec
 
 from nodedb_node import log
+from nodedb_node.clocks.system import now_us
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.host import child
 from nodedb_node.host.boot import Boot
@@ -26,7 +27,6 @@ from nodedb_node.native.store import SPLITS_HEADER, GroupCut, GroupHeader, Store
 from nodedb_node.partition import VSHARDS, worker_of_vshard
 from nodedb_node.raft import configuration as configurations
 from nodedb_node.raft.configuration import founding
-from workers.clock import now_us
 from workers.shard.document_copies import read_copies
 from workers.shard.offline import checkpoint_now, engine_for_replay
 from workers.shard.recovery import checkpointer, open_log, open_store, own_groups, splits_of, write_checkpoint

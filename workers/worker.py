@@ -20,6 +20,7 @@ import uvloop
 
 from nodedb_node import log
 from nodedb_node.clocks.hlc import Hlc
+from nodedb_node.clocks.system import now_us, wall_ms
 from nodedb_node.errors import StartError
 from nodedb_node.host import child, descriptors
 from nodedb_node.host.boot import Boot
@@ -36,7 +37,6 @@ from nodedb_node.native.page import Page
 from nodedb_node.native.ringset import NativeRingSet
 from nodedb_node.native.shm import SharedMemory, ring_all
 from workers.acl.access import Access
-from workers.clock import now_us, wall_ms
 from workers.commands.table import build_cmdtab
 from workers.frontend.http_clients import HttpClients
 from workers.frontend.listeners import Listeners

@@ -26,7 +26,7 @@ from nodedb_node.admin.facts import (
     State,
     Usage,
 )
-from nodedb_node.clocks.system import boottime_us
+from nodedb_node.clocks.system import now_us
 from nodedb_node.host.boot import Boot
 from nodedb_node.ids import CONTROL, Process, process_name
 from nodedb_node.membership.mirrors import Status
@@ -66,11 +66,11 @@ class Sources:
 
     def facts(self, *, usage: bool) -> NodeFacts:
         """Everything now; what processes use only with `usage`."""
-        boot, now_us = self._boot, boottime_us()
+        boot, read_at_us = self._boot, now_us()
         config = boot.config
         mirroring, kept_log_bytes = self.mirroring()
         moves, busiest = self.placement() if usage else ((), ())
-        workers = tuple(self._process(Process(worker + 1), now_us, usage) for worker in range(boot.workers))
+        workers = tuple(self._process(Process(worker + 1), read_at_us, usage) for worker in range(boot.workers))
         splits = {group: row.start for one in workers for group, row in one.counters.groups.items() if row.start}
         splits |= self.cluster.children if self.cluster else {}
         return NodeFacts(
@@ -78,7 +78,7 @@ class Sources:
             node_id=boot.node_id,
             cluster_id=boot.cluster_id,
             generation=boot.node_generation,
-            now_us=now_us,
+            now_us=read_at_us,
             started_us=boot.started_us,
             wall_ms=time.time_ns() // 1_000_000,
             data_dir=boot.data_dir,
@@ -90,7 +90,7 @@ class Sources:
             http_port=boot.ports.http,
             draining=self.draining,
             disk=_disk(boot.data_dir),
-            control=self._process(CONTROL, now_us, usage),
+            control=self._process(CONTROL, read_at_us, usage),
             workers=workers,
             limits=Limits(
                 floor_bytes=config.wal.floor_bytes,
@@ -114,11 +114,11 @@ class Sources:
 
     def sidecars(self) -> tuple[Sidecar, ...]:
         """Finding them reads all of /proc, so a new one may appear some seconds late."""
-        now_us = boottime_us()
-        if now_us > self._children_us + CHILDREN_AGE_US_MAX:
+        read_at_us = now_us()
+        if read_at_us > self._children_us + CHILDREN_AGE_US_MAX:
             parents = {self._lives.life(Process(number)).pid for number in range(self._boot.workers + 1)}
-            self._children, self._children_us = _children(parents - {0}), now_us
-        usages = ((name, pid, self._usage(pid, now_us)) for pid, name in self._children.items())
+            self._children, self._children_us = _children(parents - {0}), read_at_us
+        usages = ((name, pid, self._usage(pid, read_at_us)) for pid, name in self._children.items())
         found = (Sidecar(name, pid, usage.cpu_seconds, usage.pss_bytes) for name, pid, usage in usages if usage)
         return tuple(sorted(found, key=lambda one: one.name))
 

@@ -11,6 +11,6 @@ def wall_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def boottime_us() -> int:
-    """A monotonic clock that also runs while the machine sleeps."""
+def now_us() -> int:
+    """A monotonic clock that all processes share, and that also runs while the machine sleeps."""
     return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1000

@@ -29,7 +29,7 @@ from nodedb_node.admin.loops import LoopRegistry
 from nodedb_node.admin.sources import Sources
 from nodedb_node.admin.status import Document, document, own_report
 from nodedb_node.admin.token import AdminToken
-from nodedb_node.clocks.system import boottime_us, wall_s
+from nodedb_node.clocks.system import now_us, wall_s
 from nodedb_node.control.joinserver import JoinServer
 from nodedb_node.control.leaders import Leaders
 from nodedb_node.control.membership import Membership, places_of
@@ -392,7 +392,7 @@ class Control:
 
     def _refused(self, address: str) -> None:
         self._sources.admin_refusals += 1
-        suppressed = self._lines.take(0, boottime_us())
+        suppressed = self._lines.take(0, now_us())
         if suppressed is not None:
             log.warning("admin request without the token refused", address=address, suppressed=suppressed)
 
@@ -442,7 +442,7 @@ class Control:
         """Records control's heartbeat and does its periodic work every second. Samples the metrics every five seconds,
         so that reported rates average over 5 to 10 seconds."""
         while True:
-            self._memory.beat(boottime_us())
+            self._memory.beat(now_us())
             self._sources.peers = self._peers.tick(wall_s())
             self._lane.tick()
             if self._reports and self._liveness and self._finder:

@@ -17,7 +17,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from nodedb_node import log
-from nodedb_node.clocks.system import boottime_us
+from nodedb_node.clocks.system import now_us
 from nodedb_node.config import Config, CpuSection, clashes
 from nodedb_node.errors import Exit, StartError
 from nodedb_node.families import FIXED, wanted_by
@@ -59,7 +59,7 @@ def run(config: Config, started_us: int) -> int:
         _require_rdma(config)
     descriptors.raise_limit()
     while (code := _run_once(config, started_us)) is None:
-        started_us = boottime_us()
+        started_us = now_us()
     return code
 
 
@@ -162,7 +162,7 @@ def run_offline(program: str, config: Config, data: DataDir, **more: Any) -> int
         generation=1,
         workers=data.layout.workers,
         supervisor_pid=os.getpid(),
-        started_us=boottime_us(),
+        started_us=now_us(),
         node_id=data.node.node_id,
         cluster_id=data.node.cluster_id,
         node_generation=data.node.generation,
@@ -319,7 +319,7 @@ class Supervisor:
                             self._on_signals(os.read(fd, 512))
                         else:
                             self._on_status(os.read(fd, 4096))
-                    self._look(boottime_us())
+                    self._look(now_us())
             finally:
                 self._kill(list(self.pids.values()), "the supervisor ends")
         if self.restarts and not self.watch.give_up:
@@ -349,23 +349,23 @@ class Supervisor:
     def _timeout_ms(self) -> int:
         """Until the next restart, kill or look at the heartbeats."""
         deadline_us = min(self.watch.next_deadline_us() or (1 << 62), self.looked_us + LOOK_US)
-        return max(0, (deadline_us - boottime_us() + 999) // 1000)
+        return max(0, (deadline_us - now_us() + 999) // 1000)
 
     # ---- children ----
 
     def _start_due(self) -> None:
-        for process in self.watch.due(boottime_us()):
+        for process in self.watch.due(now_us()):
             try:
                 pid = self._spawn(process)
             except StartError as error:
                 if not self.watch.was_ready:
                     raise
-                wait_ms = self.watch.on_no_start(process, boottime_us()) // 1000
+                wait_ms = self.watch.on_no_start(process, now_us()) // 1000
                 name = process_name(Process(process))
                 log.error("child cannot be started", child=name, why=error, again_in_ms=wait_ms)
                 continue
             self.shared.started(process, pid)
-            self.watch.started(process, boottime_us())
+            self.watch.started(process, now_us())
             self.pids[pid] = process
 
     def _spawn(self, process: int) -> int:
@@ -383,7 +383,7 @@ class Supervisor:
 
     def _on_exit(self, process: int, code: int) -> None:
         generation = self.shared.died(process)
-        wait_us = self.watch.on_exit(process, code, boottime_us())
+        wait_us = self.watch.on_exit(process, code, now_us())
         assert generation == self.watch.children[process].generation, "the process table counts other lives"
         name = process_name(Process(process))
         if self.watch.stopping:
@@ -430,7 +430,7 @@ class Supervisor:
     def _stop(self) -> None:
         """Children drain at the same time: they stop accepting, answer what is pending, sync, exit."""
         self.notifier.tell("RELOADING=1" if self.restarts else "STOPPING=1")
-        self.watch.stop(boottime_us())
+        self.watch.stop(now_us())
         for pid in self.pids:
             os.kill(pid, signal.SIGTERM)
 
@@ -439,7 +439,7 @@ class Supervisor:
         for line in lines:
             word, process, generation = line.split()
             assert word == b"ready", f"unknown status {line!r}"
-            if self.watch.on_ready(int(process), int(generation), boottime_us()):
+            if self.watch.on_ready(int(process), int(generation), now_us()):
                 self._on_node_ready()
 
     def _on_node_ready(self) -> None:
@@ -458,7 +458,7 @@ class Supervisor:
             data_dir=self.boot.data_dir,
             keys=self.shared.rows(),
             pid=os.getpid(),
-            start_ms=(boottime_us() - self.started_us) // 1000,
+            start_ms=(now_us() - self.started_us) // 1000,
         )
         self.notifier.tell("READY=1")
 
@@ -488,4 +488,4 @@ def placement(plan: pinplan.Plan) -> dict[str, object]:
 
 def replace_boot(boot: Boot, role: str, process: int, generation: int, lane_fd: int) -> Boot:
     """The same node, told to another process or life."""
-    return replace(boot, role=role, process=process, generation=generation, lane_fd=lane_fd, spawned_us=boottime_us())
+    return replace(boot, role=role, process=process, generation=generation, lane_fd=lane_fd, spawned_us=now_us())

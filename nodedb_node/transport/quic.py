@@ -19,7 +19,7 @@ from cryptography import x509
 
 from nodedb_node import __version__, log
 from nodedb_node._native import ffi, lib
-from nodedb_node.clocks.system import boottime_us, wall_ms
+from nodedb_node.clocks.system import now_us, wall_ms
 from nodedb_node.config import MIB
 from nodedb_node.ids import ClusterId, NodeId, Process
 from nodedb_node.lograte import LineRate
@@ -126,7 +126,7 @@ class Endpoint:
         self.table.timer, self.table.armed = lib.nd_timer_open(), NEVER_NS
         udp.watch(self.table.timer)
         self._show()
-        self.hub = Hub(local, self, handlers, boottime_us, random.random, os.urandom, self.soon)
+        self.hub = Hub(local, self, handlers, now_us, random.random, os.urandom, self.soon)
         loop.add_reader(udp.fileno(), self.turn)
 
     def give_watch(self) -> int:
@@ -329,7 +329,7 @@ class Endpoint:
                 if conn.until <= now:
                     self._refuse(conn, Why.CERTIFICATE_CHANGED, "the certificate has ended")
             self._until = min((conn.until for conn in self._conns.values()), default=NEVER)
-        hub, clock_us = self.hub, boottime_us()
+        hub, clock_us = self.hub, now_us()
         due_us = hub.next_deadline_us()
         if due_us is not None and due_us <= clock_us:
             hub.tick()
@@ -410,7 +410,7 @@ class Endpoint:
 
     def _refuse_stranger(self, number: int, known: Conn | None, refusal: Refusal) -> None:
         self.refused += 1
-        unsaid = self._lines.take(REFUSED_LINE, boottime_us())
+        unsaid = self._lines.take(REFUSED_LINE, now_us())
         if unsaid is not None:
             log.warning("peer refused", peer=self._shown_address(number), reason=refusal, others_not_logged=unsaid)
         why = WHY_OF_REASON.get(refusal.reason, Why.IDENTITY)

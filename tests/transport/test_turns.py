@@ -109,7 +109,7 @@ def test_an_earlier_time_of_the_hub_is_armed(stage: QuicStage, monkeypatch: pyte
     """A peer's reset makes it wait for the next dial; the timer that stood before was up to a keepalive later."""
     alice, _ = pair(stage)
     endpoint = alice.endpoint
-    due_us = quic.boottime_us() + 20_000
+    due_us = quic.now_us() + 20_000
     monkeypatch.setattr(endpoint.hub, "next_deadline_us", lambda: due_us)
     endpoint.turn()
     assert endpoint.table.armed <= (time.monotonic() + 0.02) * 1e9

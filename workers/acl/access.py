@@ -14,6 +14,7 @@ import msgspec
 
 from nodedb_node import log
 from nodedb_node.acl import messages
+from nodedb_node.clocks.system import wall_ms
 from nodedb_node.config import ClientsSection
 from nodedb_node.errors import Kind, NodeError, StartError
 from nodedb_node.membership import documents
@@ -23,7 +24,6 @@ from workers.acl.compile import compiled
 from workers.acl.limiter import Bucket, FailureLimiter
 from workers.acl.passwords import Busy, Passwords, is_argon2
 from workers.acl.user import DEFAULT, User, decode, default_user, encode
-from workers.clock import wall_ms
 from workers.tasks import Tasks
 
 TRIES_MAX = 8

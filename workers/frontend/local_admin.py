@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from nodedb_node import log
+from nodedb_node.clocks.system import wall_ms
 from nodedb_node.native.clients import ClientsEngine, Connection, Slow
 from nodedb_node.native.engine import PORT_SHARED
 from nodedb_node.native.metrics import bucket_start
@@ -23,7 +24,6 @@ from nodedb_node.native.tracking import Tracking, Tracks
 from nodedb_node.rpc.orders import Check, Checked
 from workers import resp
 from workers.acl.access import Access
-from workers.clock import wall_ms
 from workers.frontend import live_settings, requests
 from workers.frontend.context import Session
 from workers.frontend.server_info import Calls, Figures, since

@@ -17,6 +17,7 @@ from typing import Any, Protocol
 import msgspec
 
 from nodedb_node import log
+from nodedb_node.clocks.system import now_us, wall_ms
 from nodedb_node.errors import Kind, NodeError
 from nodedb_node.host.boot import Boot
 from nodedb_node.ids import Worker, process_of_worker
@@ -36,7 +37,6 @@ from nodedb_node.routing import view
 from nodedb_node.routing.table import Route
 from workers import resp
 from workers.acl.access import Access, Client
-from workers.clock import now_us, wall_ms
 from workers.engines.arrays.service import Arrays
 from workers.engines.cold.service import Cold
 from workers.engines.graph.service import Graphs

@@ -3,11 +3,11 @@
 from typing import Any
 
 from nodedb_node import log
+from nodedb_node.clocks.system import now_us
 from nodedb_node.host import child
 from nodedb_node.native import engine as native
 from nodedb_node.native.store import Store
 from nodedb_node.native.timer import LatenessTimer
-from workers.clock import now_us
 from workers.shard.checkpoint import Checkpointer
 
 TICK_US = 1_000  # while a checkpoint runs, the loop's lateness is what it must not spoil

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from nodedb_node.clocks.system import now_us
 from nodedb_node.errors import Kind
 from nodedb_node.ids import GroupId
 from nodedb_node.membership.cluster import Cluster
@@ -11,7 +12,6 @@ from nodedb_node.native import engine as native
 from nodedb_node.native.sequencer import SequencerEngine
 from nodedb_node.rpc import hashes
 from nodedb_node.transport.nodelane import NodeLane
-from workers.clock import now_us
 from workers.shard.transaction_drain import TransactionDrain
 
 if TYPE_CHECKING:

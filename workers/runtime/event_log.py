@@ -1,9 +1,9 @@
 """Writes the engine's events to the node's log, at a bounded rate. Does I/O: the clock."""
 
 from nodedb_node import log
+from nodedb_node.clocks.system import now_us
 from nodedb_node.lograte import LineRate
 from nodedb_node.native.engine import EVENT_MESSAGES, Engine
-from workers.clock import now_us
 
 
 class EventLog:

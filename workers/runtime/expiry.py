@@ -2,8 +2,8 @@
 
 import asyncio
 
+from nodedb_node.clocks.system import now_us
 from nodedb_node.native.engine import Engine
-from workers.clock import now_us
 from workers.shard.turn import Turns
 
 ROWS = 1_000  # deleted in one go: a millisecond or two

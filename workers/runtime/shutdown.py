@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from nodedb_node import log
-from workers.clock import now_us
+from nodedb_node.clocks.system import now_us
 
 if TYPE_CHECKING:
     from workers.worker import Worker

@@ -7,8 +7,8 @@ import resource
 from typing import TYPE_CHECKING
 
 from nodedb_node import __version__
+from nodedb_node.clocks.system import now_us
 from nodedb_node.native.metrics import read_commands
-from workers.clock import now_us
 from workers.frontend import live_settings
 from workers.frontend.server_info import Calls, Figures
 from workers.shard.sequencer_load import SequencerLoad

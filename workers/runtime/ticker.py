@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from nodedb_node import log
+from nodedb_node.clocks.system import now_us
 from nodedb_node.multiraft.snapshot.limits import share
 from nodedb_node.native import engine as native
-from workers.clock import now_us
 from workers.runtime.expiry import Expiry
 from workers.shard.reclaim import Reclaimer
 

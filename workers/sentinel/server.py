@@ -17,13 +17,13 @@ from dataclasses import dataclass, field
 from cryptography import x509
 
 from nodedb_node import log
+from nodedb_node.clocks.system import wall_ms
 from nodedb_node.config import ClientsSection
 from nodedb_node.errors import Kind
 from nodedb_node.native.scanner import ProtocolError, Scanner
 from nodedb_node.routing.view import host_for
 from workers import resp
 from workers.acl.access import PROTECTED, Access, Client
-from workers.clock import wall_ms
 from workers.engines.sql.pgwire.tls import Certificate
 from workers.sentinel.conversation import Conversation, is_open_to_all
 from workers.sentinel.discovery import Switch, View

@@ -14,13 +14,13 @@ import msgspec
 from msgspec.structs import replace
 
 from nodedb_node import log
+from nodedb_node.clocks.system import now_us
 from nodedb_node.host import descriptors
 from nodedb_node.host.ports import keep_alive, listener
 from nodedb_node.membership.cluster import Intent, Node
 from nodedb_node.native import shm
 from nodedb_node.rpc.messages import Type
 from workers import resp
-from workers.clock import now_us
 from workers.frontend.requests import Dismiss
 from workers.sentinel import discovery
 from workers.sentinel.discovery import CUT_OFF_MS, Announcer, Condition, Offer, View

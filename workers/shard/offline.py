@@ -3,11 +3,11 @@
 import select
 
 from nodedb_node._native import ffi
+from nodedb_node.clocks.system import now_us
 from nodedb_node.config import MIB
 from nodedb_node.host.boot import Boot
 from nodedb_node.native.engine import Engine, EngineConfig
 from nodedb_node.native.store import Store
-from workers.clock import now_us
 from workers.commands.table import build_cmdtab
 from workers.shard.checkpoint import Checkpointer
 

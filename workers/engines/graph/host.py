@@ -12,7 +12,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, NamedTuple, cast
 
-from workers.clock import wall_ms
+from nodedb_node.clocks.system import wall_ms
 from workers.engines.graph.model import GraphError
 from workers.engines.graph.storage import layout
 from workers.engines.graph.storage.layout import Anchor, Keys

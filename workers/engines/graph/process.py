@@ -24,7 +24,7 @@ import msgspec
 from msgspec.structs import replace
 
 from nodedb_node import log
-from workers.clock import wall_ms
+from nodedb_node.clocks.system import wall_ms
 from workers.engines.graph import jobs, replies, wire
 from workers.engines.graph.algorithms.shares import Shares
 from workers.engines.graph.connection import Connection

@@ -13,11 +13,11 @@ from typing import Any, cast
 import msgspec
 
 from nodedb_node._native import lib
+from nodedb_node.clocks.system import now_us, wall_ms
 from nodedb_node.errors import Kind
 from nodedb_node.membership.levels import SCORERS
 from nodedb_node.native.index import Condition
 from workers import resp
-from workers.clock import now_us, wall_ms
 from workers.engines.search import aggregate, execute, hybrid, profile, spellcheck
 from workers.engines.search.cursors import Cursors, Rows
 from workers.engines.search.explain import explained

@@ -17,8 +17,8 @@ from typing import Any, TypeVar, cast
 
 import pyarrow as pa
 
+from nodedb_node.clocks.system import wall_ms
 from workers import resp
-from workers.clock import wall_ms
 from workers.engines.sql import fragments, paging, reply
 from workers.engines.sql.cancellation import begin_anew
 from workers.engines.sql.connection import Connection

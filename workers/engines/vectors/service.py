@@ -13,8 +13,8 @@ from collections.abc import Callable
 import msgspec
 
 from nodedb_node import log
+from nodedb_node.clocks.system import now_us
 from nodedb_node.native.vector_sets import VectorSetsEngine
-from workers.clock import now_us
 from workers.engines.vectors.wire import Figures
 from workers.sidecar import hnsw_files, on_demand
 from workers.sidecar.link import Link, Refused

@@ -7,13 +7,13 @@ Redis 7.0; replies that depend on the command set are built from the command tab
 import secrets
 from collections.abc import Callable
 
+from nodedb_node.clocks.system import wall_ms
 from nodedb_node.metadata.limits import USER_BYTES_MAX, USER_NAME_BYTES_MAX, USERS_MAX
 from nodedb_node.native import access as native
 from workers import resp
 from workers.acl import commandset, rules
 from workers.acl.access import Known
 from workers.acl.user import DEFAULT, Selector, User, encode
-from workers.clock import wall_ms
 from workers.commands import table
 from workers.commands.row import Flag
 from workers.frontend.context import Context

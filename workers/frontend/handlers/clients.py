@@ -3,10 +3,10 @@
 Each sends a request to all workers of the node. Invariant: a client that kills itself gets its reply first.
 """
 
+from nodedb_node.clocks.system import now_us
 from nodedb_node.errors import Kind
 from nodedb_node.native import clients as native
 from workers import resp
-from workers.clock import now_us
 from workers.engines.sql.wire import Disconnect
 from workers.frontend.context import Context
 from workers.frontend.handlers.auth import AsyncHandler

@@ -7,9 +7,9 @@ applies, and a user without a password needs none.
 
 from __future__ import annotations
 
+from nodedb_node.clocks.system import wall_ms
 from workers.acl.access import Access, Client, Denied
 from workers.acl.user import DEFAULT
-from workers.clock import wall_ms
 from workers.engines.sql.lexer import SqlError
 from workers.engines.sql.wire import Enter
 
