@@ -58,8 +58,7 @@ def test_expiry_follows_a_clock_that_is_set_ahead_and_back(tmp_path: Path) -> No
 
 def expires_by_the_clock(client: redis.Redis) -> None:
     assert 0.25 < lock_lasts(client, "back") < 3 and 0.25 < blpop_waits(client) < 3
-    client.set("swept", 1, px=1)
-    rows = client.dbsize()
+    rows = client.pipeline().set("swept", 1, px=1).dbsize().execute()[1]
     wait_for(lambda: client.dbsize() < rows, "what has expired to be deleted")
 
 

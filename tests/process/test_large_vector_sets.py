@@ -173,18 +173,20 @@ def test_exact_queries_stay_in_the_worker(node: Node) -> None:
 
 
 def test_the_worker_answers_for_a_process_that_dies(node: Node) -> None:
-    with Connection(node.port) as link, Connection(node.port) as waiting:
+    """Each query has its own connection, because a slow command may delay the next one of its client."""
+    with Connection(node.port) as link, Connection(node.port) as same, Connection(node.port) as changed:
         for key in ("{v}same", "{v}changed"):
             fill(link, key, random.Random(1), LARGE + 1)
             copied(node, link, key)
         exact, pids = link.call("VSIM", "{v}same", "ELE", 0, "TRUTH"), vector_processes(node)
         for pid in pids:
             os.kill(pid, signal.SIGSTOP)
-        waiting.send(("VSIM", "{v}same", "ELE", 0), ("VSIM", "{v}changed", "ELE", 0), ("VREM", "{v}changed", 0))
-        wait_for(lambda: link.call("VCARD", "{v}changed") == LARGE, "the write to pass the open queries")
+        same.send(("INCR", "{v}sent"), ("VSIM", "{v}same", "ELE", 0))
+        changed.send(("INCR", "{v}sent"), ("VSIM", "{v}changed", "ELE", 0))
+        assert {same.read(), changed.read()} == {1, 2} and link.call("VREM", "{v}changed", 0) == 1
         for pid in pids:
             os.kill(pid, signal.SIGKILL)
-        assert waiting.read() == exact and str(waiting.read()).startswith("TRYAGAIN") and waiting.read() == 1
+        assert same.read() == exact and str(changed.read()).startswith("TRYAGAIN")
         assert link.call("VSIM", "{v}same", "ELE", 0) == exact
         copied(node, link, "{v}changed", 1)
         assert b"0" not in link.call("VSIM", "{v}changed", "ELE", 1, "COUNT", 100)
