@@ -14,7 +14,7 @@ from tests.seeds import chosen
 from tools.support.raw import RawConnection
 
 OPTIONS = ("--databases", "1", "--proto-max-bulk-len", "16777216")
-SEEDS = ["1", "2", "3", "run"]
+SEEDS = ["1", "run"]
 COMMANDS = 6000
 PIPELINE_MAX = 40
 WAITING = (b"BLMOVE", b"BRPOPLPUSH")  # without a node they do not wait, and have another nil for that

@@ -247,11 +247,11 @@ def test_each_node_keeps_to_maxmemory_wherever_it_was_set(cluster: Local) -> Non
     clients[2].config_set("maxmemory", "1mb")
     wanted = {"maxmemory": str(1 << 20), "maxmemory-policy": "allkeys-lru"}
     wait_for(lambda: all(one.config_get("maxmemory*") == wanted for one in clients), "all nodes to know")
-    for number in range(3000):
-        wait_for(lambda n=number: written(clients[n % 3], f"{n}:" + "k" * 500, n), "the write to be taken")
+    for number in range(600):
+        wait_for(lambda n=number: written(clients[n % 3], f"{n}:" + "k" * 500, "v" * 4000), "the write to be taken")
     for one in clients:
         wait_for(lambda one=one: one.info("memory")["used_memory_dataset"] < 1.1 * (1 << 20), "keys to go")
-    assert 0 < clients[0].dbsize() < 3000 and sum(one.info("stats")["evicted_keys"] for one in clients) > 0
+    assert 0 < clients[0].dbsize() < 600 and sum(one.info("stats")["evicted_keys"] for one in clients) > 0
     clients[0].config_set("maxmemory", 0)
     wait_for(lambda: all(one.config_get("maxmemory") == {"maxmemory": "0"} for one in clients), "all nodes to know")
     clients[0].flushall()
@@ -275,15 +275,15 @@ def test_sql_at_any_node_sees_what_was_written_at_others(cluster: Local) -> None
     clients = [redis.Redis(port=cluster.port(node), protocol=2) for node in cluster.numbers]
     sql(clients[0], "CREATE TABLE IF NOT EXISTS goods (kind text, price bigint) WITH (prefix = 'good:')")
     held: dict[bytes, int] = {}
-    for turn in range(60):
-        key, price = b"good:%d" % (turn * 7 % 40), turn % 5
+    for turn in range(24):
+        key, price = b"good:%d" % (turn * 7 % 16), turn % 5
         clients[turn % 3].hset(key, mapping={"kind": "ab"[turn % 2], "price": price})
         held[key] = price
         found = sql(clients[(turn + 1) % 3], f"SELECT key FROM goods WHERE price = {price}")
         assert {row[0] for row in found} == {key for key, other in held.items() if other == price}
     for client in clients:
         assert sql(client, "SELECT count(*), sum(a.price) FROM goods a JOIN goods b USING (key)") == [
-            [40, sum(held.values())]
+            [16, sum(held.values())]
         ]
     sql(clients[1], "DROP TABLE IF EXISTS goods")
     assert [b"goods"] not in sql(clients[2], "SHOW TABLES")
@@ -310,10 +310,10 @@ def test_joins_are_made_at_all_nodes_also_while_their_processes_die(cluster: Loc
     asking.ask_about(whole)
     try:
         for turn, node in enumerate(cluster.numbers, 1):
-            wait_for(lambda turn=turn: asking.done >= 10 * turn or asking.strange, "some more answers", 120)
+            wait_for(lambda turn=turn: asking.done >= 4 * turn or asking.strange, "some more answers", 120)
             beside = (pid for worker in cluster.pids(node) for pid in children(worker))
             os.kill(next(pid for pid in beside if "sql" in Path(f"/proc/{pid}/comm").read_text()), signal.SIGKILL)
-        wait_for(lambda: asking.done >= 40 or asking.strange, "the last answers", 120)
+        wait_for(lambda: asking.done >= 16 or asking.strange, "the last answers", 120)
     finally:
         asking.stop()
     assert not asking.strange

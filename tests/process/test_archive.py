@@ -248,7 +248,7 @@ def transfers(ports):
     def work(port):
         rng = random.Random(port)
         with redis.Redis(port=port) as client:
-            while not stop.wait(0.005):
+            while not stop.wait(0.03):
                 with suppress(redis.RedisError):  # a changed account, or a node that is down
                     transfer(client, rng)
                     done[0] += 1

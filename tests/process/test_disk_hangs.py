@@ -10,7 +10,7 @@ import threading
 import time
 import urllib.request
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -19,6 +19,7 @@ import redis
 from tests.process.cluster import three_nodes
 from tests.process.loopfs import LoopFilesystem, unavailable
 from tests.process.node import Node, wait_for
+from tools.support.cluster import Local
 from tools.support.wire import Connection, ErrorReply
 
 FIFREEZE = 0xC0045877
@@ -48,11 +49,21 @@ def frozen(path: Path) -> Iterator[None]:
 
 @pytest.fixture
 def disk() -> Iterator[LoopFilesystem]:
-    filesystem = LoopFilesystem(512)
-    try:
+    with closing(LoopFilesystem(512)) as filesystem:
         yield filesystem
-    finally:
-        filesystem.close()
+
+
+@pytest.fixture(scope="module")
+def cluster_disk() -> Iterator[LoopFilesystem]:
+    with closing(LoopFilesystem(512)) as filesystem:
+        yield filesystem
+
+
+@pytest.fixture(scope="module")
+def cluster(cluster_disk: LoopFilesystem, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Local]:
+    """Node 1 has its data on cluster_disk."""
+    with three_nodes(tmp_path_factory.mktemp("cluster"), disk=cluster_disk.path) as running:
+        yield running
 
 
 def stuck_groups(node: Node) -> float:
@@ -172,46 +183,44 @@ def test_a_disk_that_is_slow_but_answers_leaves_no_write_unknown(disk: LoopFiles
         assert len(answers) >= 100 and all(answer is True for answer in answers)
 
 
-def test_clients_of_a_leader_whose_disk_hangs_now_and_then_wait(disk: LoopFilesystem, tmp_path: Path) -> None:
+def test_clients_of_a_leader_whose_disk_hangs_now_and_then_wait(cluster_disk: LoopFilesystem, cluster: Local) -> None:
     """For the disk or for the next leader: none is told of a full queue."""
-    with three_nodes(tmp_path, disk=disk.path) as cluster:
-        wait_for(cluster.is_spread, "each node to lead its share", 30)
-        wrong, done, stop = list[str](), [0] * 12, threading.Event()
+    wait_for(cluster.is_spread, "each node to lead its share", 30)
+    wrong, done, stop = list[str](), [0] * 12, threading.Event()
 
-        def write(number: int) -> None:
-            with redis.Redis(port=cluster.port(number % 3 + 1), retry=None, socket_timeout=20) as plain:
-                while not stop.is_set():
-                    try:
-                        plain.incr(f"count{number}")
-                        done[number] += 1
-                    except redis.ResponseError as error:
-                        wrong.append(str(error))
+    def write(number: int) -> None:
+        with redis.Redis(port=cluster.port(number % 3 + 1), retry=None, socket_timeout=20) as plain:
+            while not stop.is_set():
+                try:
+                    plain.incr(f"count{number}")
+                    done[number] += 1
+                except redis.ResponseError as error:
+                    wrong.append(str(error))
 
-        writers = [threading.Thread(target=write, args=(number,)) for number in range(12)]
-        for writer in writers:
-            writer.start()
-        for seconds in (0.4, 0.8, 1.2, 1.6, 2.0):
-            with frozen(disk.path):
-                stop.wait(seconds)
-            before = tuple(done)
-            # Each of them: a disk that hangs again before it has taken what waited has hung all the time.
-            wait_for(lambda before=before: all(map(int.__gt__, done, before)), "every client to go on", 20)
-        stop.set()
-        for writer in writers:
-            writer.join()
-        assert not wrong, wrong[:3]
+    writers = [threading.Thread(target=write, args=(number,)) for number in range(12)]
+    for writer in writers:
+        writer.start()
+    for seconds in (0.4, 0.8, 1.2, 1.6, 2.0):
+        with frozen(cluster_disk.path):
+            stop.wait(seconds)
+        before = tuple(done)
+        # Each of them: a disk that hangs again before it has taken what waited has hung all the time.
+        wait_for(lambda before=before: all(map(int.__gt__, done, before)), "every client to go on", 20)
+    stop.set()
+    for writer in writers:
+        writer.join()
+    assert not wrong, wrong[:3]
 
 
-def test_a_node_whose_disk_hangs_answers_probes(disk: LoopFilesystem, tmp_path: Path) -> None:
+def test_a_node_whose_disk_hangs_answers_probes(cluster_disk: LoopFilesystem, cluster: Local) -> None:
     """Control needs the disk only to store a change, such as the certificates of a cluster that has just formed."""
 
     def answers_during_a_hang() -> bool:
         end = time.monotonic() + 2.5  # two of control's ticks
-        with frozen(disk.path), suppress(TimeoutError):
+        with frozen(cluster_disk.path), suppress(TimeoutError):
             while time.monotonic() < end:
                 urllib.request.urlopen(f"http://127.0.0.1:{cluster.port(1, 1)}/livez", timeout=1).close()
             return True
         return False
 
-    with three_nodes(tmp_path, disk=disk.path) as cluster:
-        wait_for(answers_during_a_hang, "control to have stored all changes", 90)
+    wait_for(answers_during_a_hang, "control to have stored all changes", 90)

@@ -2,7 +2,7 @@
 
 # Proves: M9
 
-from pathlib import Path
+from collections.abc import Iterator
 
 import pytest
 import redis
@@ -15,13 +15,19 @@ from tools.support.cluster import Failed, Local, run_verb
 pytestmark = [pytest.mark.process, pytest.mark.cluster]
 
 
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Local]:
+    with three_nodes(tmp_path_factory.mktemp("cluster")) as running:
+        yield running
+
+
 def leaders(cluster: Local, node: int) -> dict[int, int]:
     """Group → leader, as the node has it."""
     return {group.group: group.leader for group in cluster.document(node).replicas}
 
 
-def test_a_group_is_led_by_whom_operators_name_until_they_say_otherwise(tmp_path: Path) -> None:
-    with three_nodes(tmp_path) as cluster, client(cluster) as one:
+def test_a_group_is_led_by_whom_operators_name_until_they_say_otherwise(cluster: Local) -> None:
+    with client(cluster) as one:
         wait_for(cluster.is_spread, "each node to lead its share", 30)
         first = ["--data-dir", str(cluster.data_dir(1))]
         before = leaders(cluster, 1)
@@ -43,8 +49,8 @@ def test_a_group_is_led_by_whom_operators_name_until_they_say_otherwise(tmp_path
         wait_for(lambda: leaders(cluster, 2) == before, "the leaders to be spread as they were", 30)
 
 
-def test_a_replica_takes_over_from_its_master(tmp_path: Path) -> None:
-    with three_nodes(tmp_path) as cluster, client(cluster) as one:
+def test_a_replica_takes_over_from_its_master(cluster: Local) -> None:
+    with client(cluster) as one:
         wait_for(cluster.is_spread, "each node to lead its share", 30)
         first = ["--data-dir", str(cluster.data_dir(1))]
         with redis.Redis(port=cluster.port(1, 10)) as master:

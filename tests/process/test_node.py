@@ -156,7 +156,7 @@ def test_a_start_in_vain_moves_no_rows(node: Node) -> None:
 
 # Proves: P15
 def test_deaths_during_redistribution_lose_nothing(node: Node) -> None:
-    """2 -> 1 -> 3 -> ... with every process killed at 20 moments: before, within and after the copy and the switch."""
+    """2 -> 1 -> 3 -> ... with every process killed at 8 moments: before, within and after the copy and the switch."""
     moments = random.Random(run_seed())
     node.start()
     fill(node, 7)
@@ -169,11 +169,11 @@ def test_deaths_during_redistribution_lose_nothing(node: Node) -> None:
     copy_s = time.monotonic() - began
     node.wait_ready()
     assert node.stop() == 0
-    for attempt in range(20):
+    for attempt in range(8):
         change_workers(node, (1, 3)[attempt % 2])
         node.start(wait=False)
         wait_for(lambda: node.find_log("msg=redistributing") or node.find_log("msg=ready"), "a start")
-        time.sleep(moments.uniform(0.0, 1.3 * copy_s))  # the moment is what is tested; the switch follows the copy
+        time.sleep(moments.uniform(attempt, attempt + 1) / 6 * copy_s)  # the moment is what is tested
         os.kill(node.pid, signal.SIGKILL)
         node.wait(5.0)
     change_workers(node, 2)

@@ -1,5 +1,6 @@
 """The package as pip and `python -m build` make it: installed outside this tree, a node starts from it."""
 
+import json
 import shutil
 import subprocess
 import sys
@@ -9,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from nodedb_node import __version__
 from tests.process.node import ROOT, Node
 
 pytestmark = pytest.mark.process
@@ -57,6 +59,8 @@ def test_a_node_starts_from_what_a_source_distribution_installs(source: Path, tm
     assert {"csrc/build_native.py", "csrc/base/nd.h", "nodedb_node/py.typed", "setup.py", "LICENSE"} <= names
     run(*PIP, "wheel", *HERE, "-w", tmp_path / "wheel", built(tmp_path / "sdist"), cwd=tmp_path)
     assert "-cp311-abi3-linux" in built(tmp_path / "wheel").name, "one wheel for all later versions of Python"
+    with zipfile.ZipFile(built(tmp_path / "wheel")) as wheel:
+        assert {"nodedb_node/admin/page.html", "nodedb_node/admin/console_views.js"} <= set(wheel.namelist())
     run(*PIP, "install", *HERE, "--target", tmp_path / "site", built(tmp_path / "wheel"), cwd=tmp_path)
     assert (tmp_path / "site/bin/nodedb-node").exists()
     with Node(tmp_path, env={"PYTHONPATH": str(tmp_path / "site")}) as one:
@@ -66,12 +70,11 @@ def test_a_node_starts_from_what_a_source_distribution_installs(source: Path, tm
         assert f"{tmp_path}/site/nodedb_node/_native" in maps and f"{ROOT}/nodedb_node" not in maps
 
 
-def test_pip_builds_it_from_a_repository(source: Path, tmp_path: Path) -> None:
-    run(*PIP, "wheel", *HERE, "-w", tmp_path, f"git+file://{source}", cwd=tmp_path)
-    with zipfile.ZipFile(built(tmp_path)) as wheel:
-        names = wheel.namelist()
-    assert {"nodedb_node/_native.abi3.so", "nodedb_node/admin/page.html", "workers/worker.py"} <= set(names)
-    assert "nodedb_node/admin/console_views.js" in names
+def test_pip_accepts_the_repository(source: Path, tmp_path: Path) -> None:
+    """The build is not repeated: the source distribution above has only files of this repository."""
+    report = tmp_path / "report.json"
+    run(*PIP, "install", *HERE, "--dry-run", "--report", report, f"git+file://{source}", cwd=tmp_path)
+    assert json.loads(report.read_text())["install"][0]["metadata"]["version"] == __version__
 
 
 def test_a_missing_header_names_the_package_that_has_it(source: Path) -> None:

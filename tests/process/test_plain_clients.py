@@ -44,7 +44,7 @@ def test_nobody_notices_that_leaders_change(tmp_path: Path) -> None:
     def work(cluster: Local, node: int) -> None:
         with redis.Redis(port=cluster.port(node), retry=None, socket_timeout=20) as one:
             count = 0
-            while not over.is_set() and not errors:
+            while not over.wait(0.005) and not errors:
                 key = f"{node}-{count % 50}"
                 try:
                     before = int(one.get(key) or 0)

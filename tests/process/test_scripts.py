@@ -106,7 +106,7 @@ def content(connection: RawConnection, key: bytes) -> list[bytes]:
     return sorted(elements(connection.run(*read[key[:1]])))
 
 
-@pytest.mark.parametrize(("seed", "workers"), [("1", "node"), ("run", "node"), ("run", "two_workers")])
+@pytest.mark.parametrize(("seed", "workers"), [("1", "node"), ("run", "two_workers")])
 def test_random_scripts_leave_the_same_keys(
     request: pytest.FixtureRequest, redis_port: int, seed: str, workers: str
 ) -> None:

@@ -134,7 +134,7 @@ def check_totals_during_transfers(ports: list[int], turns: int, disturb: Callabl
 
     def transfer(keys: list[str], count: int, scripted: bool) -> None:
         writer, rng = redis.Redis(port=ports[-1]), random.Random(run_seed())
-        while not stop.is_set():
+        while not stop.wait(count / 20_000):
             chosen, pipe = rng.sample(keys, count), writer.pipeline()
             for place, key in enumerate(() if scripted else chosen):
                 pipe.hincrby(key, "balance", -1 if place < count / 2 else 1)

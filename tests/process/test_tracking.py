@@ -224,7 +224,7 @@ def test_what_clients_keep_follows_the_keys_of_all_workers(tmp_path: Path) -> No
         assert int(writer.info("stats")["keyspace_hits"]) - hits < 40 * len(keys), "nothing was kept"
 
 
-def written(client: redis.Redis, key: str, value: int) -> bool:
+def written(client: redis.Redis, key: str, value: int | str) -> bool:
     """False: its worker starts anew."""
     try:
         return bool(client.set(key, value))

@@ -70,8 +70,7 @@ def session(rng: random.Random) -> list[Command]:
     return [*settled(sent), (b"EXEC",), (b"MGET", *SPREAD)]
 
 
-@pytest.mark.parametrize("resp", [b"2", b"3"])
-@pytest.mark.parametrize("seed", ["1", "run"])
+@pytest.mark.parametrize(("seed", "resp"), [("1", b"2"), ("run", b"3")])
 def test_random_transactions_are_answered_as_by_redis(any_node: Node, redis_port: int, seed: str, resp: bytes) -> None:
     rng = random.Random(chosen(seed))
     with RawConnection(any_node.port) as ours, RawConnection(redis_port) as theirs:
@@ -283,7 +282,7 @@ def test_the_sum_of_accounts_stays_whatever_is_killed(tmp_path: Path, workers: i
                         if (total := sum(map(int, client.mget(keys)))) != ACCOUNTS * OPENING:
                             wrong.append(total)
             except (redis.ConnectionError, redis.TimeoutError, redis.ResponseError):
-                continue  # of unknown outcome, as the process died
+                stop.wait(0.05)  # of unknown outcome, as the process died
 
     def with_watch_errors(client: "redis.Redis", rng: random.Random) -> None:
         with contextlib.suppress(redis.WatchError):

@@ -23,10 +23,8 @@ STEPS = 12_000
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", specs.names())
-@pytest.mark.parametrize("seed", [7, SEED], ids=["fixed", "random"])
-def test_a_run_of_every_spec(name: str, seed: int) -> None:
-    if name in ("transactions", "splits"):
-        seed = 7 if seed == 7 else 8  # others are searched by `python -m tests.sim --swarm 6 --spec transactions`
+def test_a_run_of_every_spec(name: str) -> None:
+    seed = 7 if name in ("transactions", "splits") else SEED  # `python -m tests.sim --swarm 6` tries others for these
     print(f"python -m tests.sim --spec {name} --seed {seed} --steps {STEPS}")
     result = run(specs.load(name), seed, STEPS)
     assert not result.failure

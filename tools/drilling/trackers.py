@@ -46,7 +46,7 @@ class Cache(Connection):
     def _next_kind(self) -> bytes:
         if not self.pending:
             self.more()
-        return self.pending[:1]
+        return bytes(self.pending[:1])
 
 
 class Trackers(ClientThreads):

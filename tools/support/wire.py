@@ -40,7 +40,7 @@ class Connection:
         self.socket.settimeout(timeout_s)
         self.socket.connect(("127.0.0.1", port))
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.pending = b""
+        self.pending = bytearray()
 
     def __enter__(self) -> Self:
         return self
@@ -84,14 +84,14 @@ class Connection:
         while True:
             end = self.pending.find(b"\r\n")
             if end >= 0:
-                found, self.pending = self.pending[:end], self.pending[end + 2 :]
-                return found
+                return self.exactly(end + 2)[:-2]
             self.more()
 
     def exactly(self, count: int) -> bytes:
         while len(self.pending) < count:
             self.more()
-        found, self.pending = self.pending[:count], self.pending[count:]
+        found = bytes(self.pending[:count])
+        del self.pending[:count]
         return found
 
     def more(self) -> None:
