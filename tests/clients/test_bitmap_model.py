@@ -1,6 +1,5 @@
 """Bitmap and range commands against a small model, integers made of bits: for machines without a redis-server."""
 
-from collections.abc import Iterator
 
 import pytest
 from hypothesis import given, settings
@@ -11,12 +10,6 @@ from tests.clients.command_harness import Harness
 VALUES = st.binary(max_size=40)
 ENDS = st.integers(-50, 50)
 FIELDS = st.tuples(st.booleans(), st.integers(1, 63), st.integers(0, 300), st.integers(-(1 << 62), 1 << 62))
-
-
-@pytest.fixture(scope="module")
-def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harness]:
-    with Harness(tmp_path_factory.mktemp("store")) as opened:
-        yield opened
 
 
 def text(number: int) -> bytes:

@@ -3,7 +3,6 @@
 
 import ast
 import random
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -15,12 +14,6 @@ from tools.support.raw import elements
 REPLIES = Path(__file__).resolve().parents[1] / "golden" / "hash_fields.txt"  # a command, and below it Redis's reply
 NOW = 1_700_000_000_000
 HASHES, STEPS = 20, 150
-
-
-@pytest.fixture(scope="module")
-def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harness]:
-    with Harness(tmp_path_factory.mktemp("store")) as opened:
-        yield opened
 
 
 def test_replies_are_those_of_redis_8(harness: Harness) -> None:

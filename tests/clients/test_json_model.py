@@ -9,19 +9,11 @@ import json
 import random
 from collections.abc import Iterator
 
-import pytest
-
 from tests.clients.command_harness import Harness
 from tests.seeds import chosen
 
 NAMES = ("a", "b", "long name", "é", "x" * 300)
 DOCUMENTS, CHANGES = 150, 12
-
-
-@pytest.fixture(scope="module")
-def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harness]:
-    with Harness(tmp_path_factory.mktemp("store")) as opened:
-        yield opened
 
 
 def text(value: object) -> bytes:

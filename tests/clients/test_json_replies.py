@@ -1,7 +1,6 @@
 """Answers of the JSON commands as RedisJSON's documentation shows them, and what is refused, with which words."""
 
 import json
-from collections.abc import Iterator
 
 import pytest
 
@@ -30,12 +29,6 @@ SESSIONS = r"""
 {"a":1} : JSON.TYPE k $.a -> *1 $7 integer : JSON.TYPE k .b -> $-1 : JSON.TYPE none $ -> $-1
 {"a":1} : JSON.DEL k $.a -> :1 : JSON.DEL k -> :1 : JSON.DEL k -> :0
 """
-
-
-@pytest.fixture(scope="module")
-def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harness]:
-    with Harness(tmp_path_factory.mktemp("store")) as opened:
-        yield opened
 
 
 @pytest.mark.parametrize("session", SESSIONS.strip().splitlines())

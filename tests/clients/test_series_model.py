@@ -41,12 +41,6 @@ POLICIES: dict[str, Callable[[float, float], float]] = {
 }
 
 
-@pytest.fixture(scope="module")
-def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harness]:
-    with Harness(tmp_path_factory.mktemp("store")) as opened:
-        yield opened
-
-
 def decode(lines: Iterator[bytes]) -> object:
     """A reply whose strings have no line ends."""
     line = next(lines)

@@ -2,7 +2,6 @@
 
 import random
 import re
-from collections.abc import Iterator
 
 import pytest
 
@@ -10,12 +9,6 @@ from tests.clients.command_harness import Harness
 from tests.seeds import run_seed
 
 LETTERS = "abcBéß"
-
-
-@pytest.fixture(scope="module")
-def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harness]:
-    with Harness(tmp_path_factory.mktemp("store")) as opened:
-        yield opened
 
 
 def texts(reply: bytes) -> list[str]:

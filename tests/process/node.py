@@ -40,6 +40,10 @@ def wait_for(condition: Callable[[], T], what: str, seconds: float = 30.0) -> T:
         time.sleep(pause_after(waited))
 
 
+def children(pid: int) -> list[int]:
+    return [int(word) for word in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+
+
 class Node:
     """One data directory and the node on it. Settings by `section.key`: Node(dir, {"ring.bytes": 1 << 20})."""
 

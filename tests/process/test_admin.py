@@ -9,8 +9,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import urllib.error
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,6 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from nodedb_node.admin import registry
 from nodedb_node.errors import Exit
+from tests.process.metrics import get, total, values
 from tests.process.node import ROOT, Node, node, wait_for
 
 pytestmark = pytest.mark.process
@@ -30,24 +29,6 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     directory.mkdir()
     with node(directory, workers=2) as one:
         yield one
-
-
-def get(one: Node, path: str) -> tuple[int, str]:
-    try:
-        with urllib.request.urlopen(f"http://127.0.0.1:{one.http_port}{path}", timeout=10) as answer:
-            return answer.status, answer.read().decode()
-    except urllib.error.HTTPError as error:
-        return error.code, error.read().decode()
-
-
-def values(one: Node) -> dict[tuple[str, str], float]:
-    """Samples by name and the one label's value."""
-    families = text_string_to_metric_families(get(one, "/metrics")[1])
-    return {(s.name, next(iter(s.labels.values()), "")): s.value for family in families for s in family.samples}
-
-
-def total(found: dict[tuple[str, str], float], name: str) -> float:
-    return sum(value for (sample, _), value in found.items() if sample == name)
 
 
 def test_ready_with_every_check(running: Node) -> None:

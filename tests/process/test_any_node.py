@@ -14,8 +14,8 @@ import redis
 
 from tests.clients import hunt, reference
 from tests.process.cluster import EQUAL, three_nodes
-from tests.process.node import wait_for
-from tests.process.test_sql import check_totals_during_transfers, children, sql
+from tests.process.node import children, wait_for
+from tests.process.test_sql import check_totals_during_transfers, sql
 from tests.process.test_tracking import cached, seen, written
 from tests.seeds import run_seed
 from tests.sql import statements

@@ -2,7 +2,6 @@
 
 import os
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -18,12 +17,6 @@ HERE = ROOT / "tests/clients/applications"
 @pytest.fixture(scope="module")
 def python() -> Path:
     return installs.python_with(HERE / "requirements.txt")
-
-
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with Node(tmp_path_factory.mktemp("node"), workers=2) as running:
-        yield running.start()
 
 
 APPLICATIONS = ["locks", "flask", "django", "rq", "huey", "arq", "bullmq", "dramatiq", "celery"]

@@ -7,15 +7,13 @@ import shutil
 import signal
 import subprocess
 import sys
-import threading
 import time
 import urllib.request
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
 import pytest
-import redis
 
 from nodedb_node.cli.ask import Asked
 from nodedb_node.membership.mirrors import Status
@@ -24,9 +22,9 @@ from nodedb_node.mirror.archive.shelf import Shelf
 from nodedb_node.mirror.texts import time_text
 from nodedb_node.rpc.orders import AskStatus
 from tests.mirror.test_integrity import old_archive
+from tests.process.accounts import balance, some_more, transfer, transfers
 from tests.process.cluster import three_nodes
 from tests.process.node import Node, wait_for
-from tests.process.test_transactions import ACCOUNTS, transfer
 from tests.seeds import run_seed
 
 pytestmark = [pytest.mark.process]
@@ -238,39 +236,6 @@ def test_kept_segments_bridge_a_pause_a_gap_begins_a_new_range_and_old_ranges_ex
         assert "would delete the moments from" in verb(*shorten, fails=True)
         verb(*shorten, "--discard")
         wait_for(lambda: not history.exists(), "the first range to expire", 60)
-
-
-@contextmanager
-def transfers(ports):
-    """Clients move money between accounts, whose sum is 0, while the block runs. Yields a count of the transfers."""
-    stop, done = threading.Event(), [0]
-
-    def work(port):
-        rng = random.Random(port)
-        with redis.Redis(port=port) as client:
-            while not stop.wait(0.03):
-                with suppress(redis.RedisError):  # a changed account, or a node that is down
-                    transfer(client, rng)
-                    done[0] += 1
-
-    threads = [threading.Thread(target=work, args=(port,)) for port in ports]
-    for thread in threads:
-        thread.start()
-    try:
-        yield lambda: done[0]
-    finally:
-        stop.set()
-        for thread in threads:
-            thread.join()
-
-
-def balance(client):
-    return sum(int(value or 0) for value in client.mget([f"account:{number}" for number in range(ACCOUNTS)]))
-
-
-def some_more(done, count=30):
-    before = done()
-    wait_for(lambda: done() > before + count, "some transfers", 90)
 
 
 @pytest.mark.cluster

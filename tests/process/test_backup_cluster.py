@@ -17,9 +17,9 @@ from pathlib import Path
 import pytest
 import redis
 
+from tests.process.accounts import ACCOUNTS, OPENING, transfer
 from tests.process.cluster import three_nodes
 from tests.process.node import Node, wait_for
-from tests.process.test_transactions import ACCOUNTS, OPENING, transfer
 from tests.seeds import chosen
 from tools.support.cluster import Local
 

@@ -7,7 +7,6 @@ import signal
 import socket
 import threading
 import time
-from collections.abc import Iterator
 from functools import partial
 
 import pytest
@@ -20,12 +19,6 @@ from tools.support.raw import RawConnection, encode
 pytestmark = pytest.mark.process
 
 KEYS = [b"queue:%d" % i for i in range(6)]  # of both workers
-
-
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with Node(tmp_path_factory.mktemp("node"), workers=2) as running:
-        yield running.start()
 
 
 def waiting(node: Node) -> int:

@@ -6,17 +6,13 @@ import lmdb
 import pytest
 
 from tests.old_data import unpack
+from tests.process.metrics import metric
 from tests.process.node import Node, wait_for
 from tests.process.test_check import check, named
-from tools.bench.scrape import scrape
 
 pytestmark = pytest.mark.process
 
 KEYS = 5000
-
-
-def metric(node, name):
-    return scrape(node.http_port).total(name)
 
 
 def stop_with_all_on_disk(node):

@@ -7,8 +7,8 @@ import pytest
 
 from nodedb_node.client import command
 from tests.process.cluster import three_nodes
+from tests.process.metrics import metric, total, values
 from tests.process.node import Node, wait_for
-from tests.process.test_admin import total, values
 from tools.bench.scrape import scrape
 from tools.support.wire import Connection
 
@@ -54,10 +54,6 @@ def node(tmp_path_factory):
                 client.hset(key, mapping={f"field{i}": i for i in range(FIELDS)})
             restart_cold(one, client)
         yield one
-
-
-def metric(one, name):
-    return total(values(one), f"nodedb_{name}")
 
 
 @pytest.fixture

@@ -1,13 +1,11 @@
 """Databases 0 to 15: as in redis-server, with keys of all of them side by side in the vShards of two workers."""
 
 import random
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 import redis
 
-from tests.clients import reference
 from tests.clients.differential import KEYS, Command, command, equal, settled
 from tests.process.cluster import three_nodes
 from tests.process.node import Node, wait_for
@@ -21,18 +19,6 @@ COMMANDS = 6000
 LARGE = (b"1342177", b"1677721")  # offsets that make values of 16 MiB
 NUMBERS = [b"0", b"0", b"1", b"7", b"15"]
 FIFTEEN = b"{t}0123456789ab"  # a name of that length has another prefix
-
-
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with Node(tmp_path_factory.mktemp("node"), workers=2) as running:
-        yield running.start()
-
-
-@pytest.fixture(scope="module")
-def redis_port() -> Iterator[int]:
-    with reference.redis_server("--proto-max-bulk-len", "16777216") as port:
-        yield port
 
 
 def step(rng: random.Random) -> Command:

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 import redis
 
+from tests.process.accounts import ACCOUNTS, OPENING, transfer
 from tests.process.cluster import EQUAL, three_nodes
 from tests.process.cluster import client as cluster_client
 from tests.process.node import wait_for
-from tests.process.test_transactions import ACCOUNTS, OPENING, transfer
 from tests.seeds import chosen
 from tools.support.cluster import Local, run_verb
 

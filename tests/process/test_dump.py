@@ -25,12 +25,6 @@ FORMS = {
 }
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with Node(tmp_path_factory.mktemp("node"), workers=2) as running:
-        yield running.start()
-
-
 @pytest.fixture(scope="module", params=FORMS)
 def redis_port(request: pytest.FixtureRequest) -> Iterator[int]:
     with reference.redis_server(*FORMS[request.param]) as port:

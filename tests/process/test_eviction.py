@@ -15,12 +15,6 @@ MIB = 1 << 20
 VALUE = "x" * 1000
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with Node(tmp_path_factory.mktemp("node"), workers=2) as running:
-        yield running.start()
-
-
 @pytest.fixture
 def client(node: Node) -> Iterator[redis.Redis]:
     """A client of the node, which is empty and has no bound, before and after."""

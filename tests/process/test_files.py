@@ -24,12 +24,6 @@ Id;Full Name;Zip;Since;Balance;Active;Seen
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory):
-    with Node(tmp_path_factory.mktemp("node"), workers=2) as running:
-        yield running.start()
-
-
-@pytest.fixture(scope="module")
 def client(node):
     with redis.Redis(port=node.port, decode_responses=True, protocol=2) as connected:
         yield connected

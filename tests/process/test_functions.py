@@ -9,10 +9,10 @@ import redis
 
 from tests.process.node import Node, wait_for
 from tests.process.test_backup import run
-from tests.process.test_transactions import any_node, node, redis_port, two_workers
+from tests.process.test_transactions import any_node, node, two_workers
 from tools.support.raw import RawConnection
 
-__all__ = ["any_node", "node", "redis_port", "two_workers"]
+__all__ = ["any_node", "node", "two_workers"]
 pytestmark = pytest.mark.process
 
 LIBRARIES = Path(__file__).with_name("functions.lua").read_text().split("\n----\n")[1:]

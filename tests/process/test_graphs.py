@@ -7,7 +7,6 @@ import os
 import signal
 import struct
 import subprocess
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -15,8 +14,8 @@ import pytest
 import redis
 
 from tests.process.cluster import three_nodes
-from tests.process.node import node, wait_for
-from tests.process.test_sql import children
+from tests.process.metrics import metric
+from tests.process.node import children, node, wait_for
 from tests.process.test_upgrade import version
 from tests.seeds import run_seed
 from tools.drilling.graphs import GRAPH, Graphs
@@ -50,12 +49,6 @@ def client(server):
 def query(client, text, *options, name="g"):
     reply = client.execute_command("GRAPH.QUERY", name, text, *options)
     return reply[1] if len(reply) == 3 else reply[0][:-1]
-
-
-def metric(server, name):
-    with urllib.request.urlopen(f"http://127.0.0.1:{server.http_port}/metrics") as page:
-        lines = page.read().decode().splitlines()
-    return sum(float(line.split()[-1]) for line in lines if line.startswith(f"nodedb_{name}{{"))
 
 
 def graph_processes(pids):

@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
+from tests.process.metrics import get
 from tests.process.node import ROOT, Node, wait_for
-from tests.process.test_admin import get
 
 
 @pytest.fixture

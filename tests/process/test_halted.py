@@ -15,8 +15,8 @@ from nodedb_node.native.wal import Record
 from nodedb_node.partition import group_of_vshard
 from nodedb_node.storage import recovery
 from nodedb_node.storage.directory import LogDirectory
+from tests.process.metrics import get, values
 from tests.process.node import Node, wait_for
-from tests.process.test_admin import get, values
 
 pytestmark = pytest.mark.process
 

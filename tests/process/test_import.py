@@ -21,12 +21,6 @@ DATABASES = (0, 3, 15)
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with Node(tmp_path_factory.mktemp("node"), workers=2) as running:
-        yield running.start()
-
-
-@pytest.fixture(scope="module")
 def redis_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     with reference.redis_server("--dir", str(tmp_path_factory.mktemp("redis"))) as port:
         yield port

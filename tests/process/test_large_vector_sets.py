@@ -10,10 +10,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.process.metrics import metric
 from tests.process.node import Node, wait_for
 from tests.process.test_once import new_token
 from tests.seeds import run_seed
-from tools.bench.scrape import scrape
 from tools.support.wire import Connection, ErrorReply
 from workers.engines.vectors import service
 
@@ -35,10 +35,6 @@ def node(running: Node) -> Iterator[Node]:
     yield running
     running.client().flushall()
     wait_for(lambda: metric(running, "vector_set_bytes") == 0, "the copies to be freed")
-
-
-def metric(node: Node, name: str) -> float:
-    return scrape(node.http_port).total(name)
 
 
 def vector_processes(node: Node) -> list[int]:

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 import redis
 
+from tests.process.metrics import total, values
 from tests.process.node import Node, wait_for
-from tests.process.test_admin import total, values
 
 pytestmark = pytest.mark.process
 

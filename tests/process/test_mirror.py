@@ -17,19 +17,10 @@ from nodedb_node.membership.mirrors import Status
 from nodedb_node.mirror.secure import listening_socket
 from nodedb_node.mirror.stream.records import DATA_DOCUMENTS
 from nodedb_node.rpc.orders import AskStatus
+from tests.process.accounts import balance, some_more, transfers
 from tests.process.cluster import three_nodes
 from tests.process.node import Node, wait_for
-from tests.process.test_archive import (
-    LIBRARY,
-    await_archived,
-    balance,
-    contents,
-    restored,
-    some_more,
-    transfers,
-    verb,
-    write_some,
-)
+from tests.process.test_archive import LIBRARY, await_archived, contents, restored, verb, write_some
 from tests.seeds import run_seed
 from tests.storage.rows import checkpoint_now, open_store
 

@@ -7,10 +7,10 @@ import pytest
 import redis
 
 from tests.process.node import Node
-from tests.process.test_transactions import any_node, node, redis_port, two_workers
+from tests.process.test_transactions import any_node, node, two_workers
 from tools.support.raw import RawConnection
 
-__all__ = ["any_node", "node", "redis_port", "two_workers"]
+__all__ = ["any_node", "node", "two_workers"]
 pytestmark = pytest.mark.process
 
 SENT = """SeT a 1 / GET / NONE / AUTH x / AUTH u x / HELLO 3 AUTH default x / HELLO 2 / CONFIG GET a

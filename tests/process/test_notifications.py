@@ -1,7 +1,6 @@
 """Keyspace notifications: subscribers hear of changes what Redis would tell, once, and nothing while it is off."""
 
 import random
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -80,12 +79,6 @@ MULTI | SET k 1 | LPUSH k 1 | HSET {k}h a 1 | EXEC | FLUSHALL
 )
 
 READ_AND_WRITE = ("SET", "GETSET", "GETDEL", "GETEX", "BITOP", "SORT", "PFMERGE")
-
-
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with Node(tmp_path_factory.mktemp("node"), workers=2) as running:
-        yield running.start()
 
 
 class Listener:

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 import redis
 
+from tests.process.metrics import total, values
 from tests.process.node import Node, wait_for
-from tests.process.test_admin import total, values
 from tools.support.raw import RawConnection
 
 pytestmark = pytest.mark.process

@@ -16,12 +16,6 @@ from tools.support.raw import RawConnection, encode
 pytestmark = pytest.mark.process
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with Node(tmp_path_factory.mktemp("node"), workers=2) as running:
-        yield running.start()
-
-
 @pytest.fixture
 def clients(node: Node) -> Iterator[list[redis.Redis]]:
     """One of each worker."""

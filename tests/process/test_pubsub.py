@@ -4,12 +4,10 @@ import os
 import random
 import signal
 import socket
-from collections.abc import Iterator
 
 import pytest
 import redis
 
-from tests.clients import reference
 from tests.process.node import Node, wait_for
 from tests.seeds import chosen
 from tools.support.raw import RawConnection, encode
@@ -18,18 +16,6 @@ pytestmark = pytest.mark.process
 
 NAMES = [b"a", b"ab", b"b", b"news:1"]
 PATTERNS = [b"*", b"a*", b"news:?", b"zz"]
-
-
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with Node(tmp_path_factory.mktemp("node"), workers=2) as running:
-        yield running.start()
-
-
-@pytest.fixture(scope="module")
-def redis_port() -> Iterator[int]:
-    with reference.redis_server() as port:
-        yield port
 
 
 class Listener:

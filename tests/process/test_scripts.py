@@ -14,7 +14,6 @@ import redis
 from redis.exceptions import NoScriptError, ResponseError
 
 from nodedb_node.config import ENTRY_BYTES_MAX
-from tests.clients import reference
 from tests.process.node import Node, wait_for
 from tests.seeds import chosen
 from tools.support.cluster import run_verb
@@ -54,12 +53,6 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 def two_workers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     with Node(tmp_path_factory.mktemp("node"), workers=2) as running:
         yield running.start()
-
-
-@pytest.fixture(scope="module")
-def redis_port() -> Iterator[int]:
-    with reference.redis_server() as port:
-        yield port
 
 
 def test_libraries_and_errors_are_those_of_redis(node: Node, redis_port: int) -> None:

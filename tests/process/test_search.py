@@ -21,7 +21,7 @@ from redis.commands.search.field import GeoField, GeoShapeField, NumericField, T
 from redis.commands.search.index_definition import IndexDefinition, IndexType
 from redis.commands.search.query import Query
 
-from tests.process.node import Node, wait_for
+from tests.process.node import Node, children, wait_for
 from tests.seeds import run_seed
 from tools.support.wire import Connection
 
@@ -30,12 +30,6 @@ pytestmark = pytest.mark.process
 FIELDS = (TextField("title", weight=2), TagField("tag"), NumericField("price", sortable=True))
 PASSING = (redis.ConnectionError, redis.TimeoutError, redis.exceptions.TryAgainError, redis.exceptions.ClusterDownError)
 T = TypeVar("T")
-
-
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with Node(tmp_path_factory.mktemp("node"), workers=2) as running:
-        yield running.start()
 
 
 def index(client: redis.Redis, name: str, prefix: str, *fields: Any, kind: IndexType = IndexType.HASH) -> Any:
@@ -201,10 +195,6 @@ def descriptors(pid: int) -> Iterator[str]:
                 and target != "/dev/null"
             ):
                 yield target
-
-
-def children(pid: int) -> list[int]:
-    return [int(word) for word in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
 
 
 # Proves: M13, M18

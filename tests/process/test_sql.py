@@ -6,7 +6,7 @@ import random
 import signal
 import threading
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -15,19 +15,13 @@ from typing import Any
 import pytest
 import redis
 
-from tests.process.node import Node, wait_for
+from tests.process.node import Node, children, wait_for
 from tests.seeds import run_seed
 
 pytestmark = pytest.mark.process
 
 USERS = "CREATE TABLE IF NOT EXISTS users (name text, plan text, city bigint) WITH (prefix = 'user:')"
 PASSING = (redis.exceptions.TryAgainError, redis.exceptions.ClusterDownError)
-
-
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with Node(tmp_path_factory.mktemp("node"), workers=2) as running:
-        yield running.start()
 
 
 def sql(client: redis.Redis, text: str) -> Any:
@@ -236,7 +230,3 @@ def test_a_table_that_is_too_large_stops_no_other_and_recovers(tmp_path: Path) -
             return False
 
         wait_for(has_recovered, "the table", 90)
-
-
-def children(pid: int) -> list[int]:
-    return [int(word) for word in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]

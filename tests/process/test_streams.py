@@ -3,7 +3,6 @@ takes nothing. What the commands answer is compared with Redis elsewhere (tests/
 
 import random
 import threading
-from collections.abc import Iterator
 
 import pytest
 import redis
@@ -17,12 +16,6 @@ from tools.support.raw import RawConnection
 pytestmark = pytest.mark.process
 
 STREAMS = [f"events:{i}" for i in range(4)]  # of both workers
-
-
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with Node(tmp_path_factory.mktemp("node"), workers=2) as running:
-        yield running.start()
 
 
 def test_all_who_read_hear_of_an_entry(node: Node) -> None:

@@ -1,7 +1,6 @@
 """SYNC: what redis-cli --rdb takes from a node is a file that Redis loads, with all that was there."""
 
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -12,12 +11,6 @@ from tests.process.node import Node
 
 pytestmark = pytest.mark.process
 LIBRARY = "#!lua name=lib\nredis.register_function('f', function() return 7 end)"
-
-
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with Node(tmp_path_factory.mktemp("node"), workers=2) as running:
-        yield running.start()
 
 
 def fill(client: redis.Redis) -> None:

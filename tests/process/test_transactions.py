@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests.clients import reference
 from tests.clients.differential import Command, command, equal, settled
+from tests.process.accounts import ACCOUNTS, OPENING, transfer
 from tests.process.node import Node, wait_for
 from tests.seeds import chosen
 from tools.support.raw import RawConnection, elements
@@ -22,7 +22,6 @@ from tools.support.raw import RawConnection, elements
 pytestmark = pytest.mark.process
 
 SPREAD = [b"key:%d" % i for i in range(12)]  # of different vShards
-ACCOUNTS, OPENING = 40, 100
 
 
 @pytest.fixture(scope="module")
@@ -41,12 +40,6 @@ def two_workers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 def any_node(request: pytest.FixtureRequest) -> Node:
     found: Node = request.getfixturevalue("node" if request.param == "one worker" else "two_workers")
     return found
-
-
-@pytest.fixture(scope="module")
-def redis_port() -> Iterator[int]:
-    with reference.redis_server("--proto-max-bulk-len", "16777216") as port:
-        yield port
 
 
 def over_several_keys(rng: random.Random) -> Command:
@@ -247,21 +240,6 @@ def test_watched_keys_as_in_redis(any_node: Node, redis_port: int, resp: bytes) 
         assert answers[0] == answers[1], (watched, between, after)
     for one in (*watchers, *writers):
         one.close()
-
-
-def transfer(client: "redis.Redis", rng: random.Random) -> None:
-    """Between two accounts of different vShards; every third one watches what it takes from."""
-    source, target = (b"account:%d" % i for i in rng.sample(range(ACCOUNTS), 2))
-    amount = rng.randint(1, 50)
-    with client.pipeline() as pipe:
-        if rng.random() < 0.3:
-            pipe.watch(source, target)
-            balances = [int(pipe.get(key) or 0) for key in (source, target)]
-            pipe.multi()
-            pipe.mset({source: balances[0] - amount, target: balances[1] + amount})
-        else:
-            pipe.decrby(source, amount).incrby(target, amount)
-        pipe.execute()
 
 
 @pytest.mark.parametrize("workers", [1, 2])

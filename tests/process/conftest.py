@@ -1,0 +1,18 @@
+"""Servers that the tests of one file share. A file that needs other settings defines its own."""
+
+import pytest
+
+from tests.clients import reference
+from tests.process.node import Node
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with Node(tmp_path_factory.mktemp("node"), workers=2) as running:
+        yield running.start()
+
+
+@pytest.fixture(scope="module")
+def redis_port():
+    with reference.redis_server("--proto-max-bulk-len", "16777216") as port:  # the node's limit
+        yield port
