@@ -440,7 +440,7 @@ class Endpoint:
 def tool_endpoint(
     credentials: Credentials, cluster_id: ClusterId, node_id: NodeId, peer_host: str, handlers: Handlers
 ) -> Endpoint:
-    """Opens an endpoint with a node's credentials that takes the place of none of its processes."""
+    """Opens an endpoint for a command-line tool. It uses the node's credentials without displacing its sessions."""
     local = Local(
         cluster_id=cluster_id,
         node_id=node_id,

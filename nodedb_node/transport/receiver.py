@@ -184,6 +184,7 @@ class Receiver:
         if session is not None and session.greeted and arrival.id in session.requests:
             session.requests.discard(arrival.id)
             self._answer(session, Frame(arrival.type, flags, arrival.kind, arrival.id, 0, body))
+        # Otherwise the request was cancelled or its session ended, and a retry gets the cached reply.
 
     def _answer(self, session: Session, frame: Frame) -> None:
         """In order with everything else of its class where the session is the one in use."""

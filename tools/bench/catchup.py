@@ -47,7 +47,7 @@ def measure(directory: Path, mib: int) -> Catchup:
         cluster.spawn(LOST)
         cluster.wait_serves(LOST, began + LATE_S)
         start_s = time.monotonic() - began
-        wait_for(lambda: _behind(cluster) == 0, lambda: f"{_behind(cluster)} entries lack", began + LATE_S)
+        wait_for(lambda: _behind(cluster) == 0, lambda: f"{_behind(cluster)} behind", began + LATE_S, pause_s=0.02)
         return Catchup(mib, start_s, time.monotonic() - began)
 
 

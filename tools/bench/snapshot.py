@@ -62,7 +62,7 @@ def measure(directory: Path, mib: int, vshard_mib: float, value_bytes: int) -> S
         cluster.spawn(2, *run_verb("token", "create", "--data-dir", str(cluster.data_dir(1))).split()[2:])
         cluster.wait_serves(2, time.monotonic() + LATE_S)
         began, before = time.time(), _written_bytes(cluster)
-        wait_for(lambda: _installed(cluster), lambda: "the snapshot does not arrive", time.monotonic() + LATE_S)
+        wait_for(lambda: _installed(cluster), lambda: "no snapshot arrives", time.monotonic() + LATE_S, pause_s=0.02)
         ended, written = time.time(), _written_bytes(cluster) - before
         sent = re.search(r'ts=(\S+) .*"sending a snapshot" group=0 to=2 bytes=(\d+)', cluster.log_of(1))
         assert sent, "the group came by its log: write more"

@@ -85,7 +85,7 @@ def graph_seconds(node: NodeServer, members: int) -> float:
             return scrape(node.http_port).total("vector_set_linked") == members
         return False
 
-    wait_for(is_built, lambda: "the node has not built the graph", begun + LATE_S)
+    wait_for(is_built, lambda: "the node has not built the graph", begun + LATE_S, pause_s=0.02)
     return time.monotonic() - begun
 
 

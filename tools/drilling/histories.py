@@ -77,7 +77,7 @@ def insist(
     reply_s: float = REPLY_S_MAX,
     done: str = "",
 ) -> Reply:
-    """Asks the ports in turn until a reply is no error, or the time is over. done: an error with it counts as OK."""
+    """Asks the ports in turn until one succeeds or the time is over. An error containing `done` counts as success."""
     deadline, next_ports = time.monotonic() + seconds, itertools.cycle(ports)
     while True:
         try:

@@ -30,7 +30,7 @@ BALLAST = "x" * 600  # in a column that no statement reads: it makes the tables 
 FIRST_S_MAX = 120.0
 PIPELINE = 500
 LATE_MAX = 20  # times that a statement may miss its deadline: then it is too slow, and not disturbed
-AGAIN = {*NOT_APPLIED, "UNKNOWN"} - {"OVERLOAD"}  # these few clients must not overload a node
+AGAIN = {*NOT_APPLIED, "UNKNOWN"} - {"OVERLOAD"}  # so few clients should never cause OVERLOAD
 TYPES = {"string": "text", "int64": "bigint", "int32": "integer", "double": "double precision", "date32[day]": "date"}
 
 Command = tuple[bytes | str, ...]

@@ -307,12 +307,13 @@ def alive(pid: int) -> bool:
     return state not in ("Z", "X") or threads > 1
 
 
-def wait_for(condition: Callable[[], bool], what: Callable[[], str], deadline: float) -> None:
+def wait_for(condition: Callable[[], bool], what: Callable[[], str], deadline: float, pause_s: float = 0) -> None:
+    """pause_s: a fixed pause between checks, for callers that measure the wait."""
     began = time.monotonic()
     while not condition():
         if time.monotonic() > deadline:
             raise Failed(what())
-        time.sleep(pause_after(time.monotonic() - began))
+        time.sleep(pause_s or pause_after(time.monotonic() - began))
 
 
 def pause_after(waited_s: float) -> float:

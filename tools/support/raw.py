@@ -115,7 +115,8 @@ def ask(port: int, *argv: bytes, timeout_s: float) -> bytes:
 def set_all(port: int, keys: Iterable[bytes], value: bytes, timeout_s: float = 60.0) -> None:
     """Gives every key the value, a thousand in each round trip."""
     commands = ((b"SET", key, value) for key in keys)
-    with RawConnection(port, timeout_s=timeout_s) as link:
+    with RawConnection(port, timeout_s=timeout_s) as link, link.socket.makefile("rb") as replies:
         while batch := list(islice(commands, 1000)):
-            if refusals := set(link.pipeline(batch)) - {b"+OK\r\n"}:
-                raise ConnectionError(f"the server refused a write while filling: {min(refusals)[:200]!r}")
+            link.send(map(encode, batch))
+            if (read := replies.read(5 * len(batch))) != b"+OK\r\n" * len(batch):
+                raise ConnectionError(f"the server refused a write while filling: {read[read.find(b'-') :][:200]!r}")

@@ -10,7 +10,7 @@ from nodedb_node.native.store import Store
 from nodedb_node.native.timer import LatenessTimer
 from workers.shard.checkpoint import Checkpointer
 
-TICK_US = 1_000  # while a checkpoint runs, the loop's lateness is what it must not spoil
+TICK_US = 1_000  # how often the loop's latency is sampled during a checkpoint
 TICK_ROWS = 500  # what a checkpoint left is cleared before the next one
 
 

@@ -57,7 +57,7 @@ class Shutdown:
             self._lane_until_us = now_us() + LANE_DRAIN_US
             self._close_clients()  # without the lane they could only be refused
             lane.drain()
-        if lane is None or lane.drained or now_us() >= self._lane_until_us:  # a peer that hangs keeps nobody
+        if lane is None or lane.drained or now_us() >= self._lane_until_us:  # a hung peer must not delay the exit
             self._close_clients()
             worker.loop.stop()
 

@@ -25,17 +25,18 @@ def run(module: str) -> int:
     """Runs the module's coroutine `serve(fd, begin)`, or tells the worker which package it lacks. argv: the stream's
     descriptor, the worker's pid, and the rest as msgpack in hexadecimal digits."""
     fd, parent, rest = int(sys.argv[1]), int(sys.argv[2]), bytes.fromhex(sys.argv[3])
+    begin = msgspec.msgpack.decode(rest, type=Begin)
+    log.setup(begin.name, begin.log_level, begin.log_format)
     try:
         with without_collection():
             serve = import_module(module).serve
     except ImportError as error:
+        log.error("an import failed", error=error)
         link.say_why(fd, dependencies.text(error.name or str(error)))
         return Exit.UNAVAILABLE.value
-    begin = msgspec.msgpack.decode(rest, type=Begin)
     use_families(begin.families)
     pin.die_with_parent(parent)
     pin.set_name(f"nodedb-{begin.name}")
-    log.setup(begin.name, begin.log_level, begin.log_format)
     with suppress(OSError):  # slower there, not wrong
         os.sched_setaffinity(0, begin.cores)
     uvloop.run(serve(fd, begin))

@@ -71,7 +71,7 @@ WORDS = {  # by SQLSTATE; all others are ERR
     "40003": "UNKNOWN",
     "57P03": "CLUSTERDOWN",
 }
-PASSING = ("40001", "57P03")  # asked again in a moment; unlike in NOT_APPLIED, overload and timeouts are not
+PASSING = ("40001", "57P03")  # SQLSTATEs that are retried; overload and timeouts go to the client
 
 
 def open_database(bytes_max: int) -> duckdb.DuckDBPyConnection:
