@@ -1,7 +1,6 @@
 """Makes the imports of a starting process cheaper."""
 
 import gc
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -18,14 +17,3 @@ def without_collection() -> Iterator[None]:
     finally:
         gc.freeze()
         gc.enable()
-
-
-def hide(package: str) -> None:
-    """Makes imports of the package fail in this process, as if it were not installed."""
-
-    class Finder:
-        def find_spec(self, name: str, path: object, target: object = None) -> None:
-            if name == package:
-                raise ModuleNotFoundError(f"No module named {name!r}", name=name)
-
-    sys.meta_path.insert(0, Finder())
