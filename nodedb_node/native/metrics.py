@@ -143,6 +143,11 @@ class IndexRow(Struct, frozen=True):
     def scanned_percent(self) -> float:
         return 100 * (1 - self.left / self.parts) if self.parts else 0.0
 
+    @property
+    def ready(self) -> bool:
+        """The metric index_ready reads this by name."""
+        return self.state is IndexState.READY
+
 
 class GraphRow(Struct, frozen=True):
     """A graph whose home the worker leads."""
