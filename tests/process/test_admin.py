@@ -27,7 +27,7 @@ pytestmark = pytest.mark.process
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     directory = tmp_path_factory.mktemp("admin") / "<b id=markup>"  # the status document tells it
     directory.mkdir()
-    with node(directory, workers=2) as one:
+    with node(directory, {"supervise.stall_ms": 10_000}, workers=2) as one:  # unready after half of it
         yield one
 
 

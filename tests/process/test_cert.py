@@ -91,8 +91,8 @@ def test_a_revoked_certificate_is_replaced_by_the_running_node(tmp_path: Path) -
 LATER = """
 import sys, nodedb_node.cli.cert as cert
 from nodedb_node.cli.main import main
-today = cert.now_s
-cert.now_s = lambda: today() + 660
+today = cert.wall_s
+cert.wall_s = lambda: today() + 660
 sys.exit(main())
 """
 
