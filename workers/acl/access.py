@@ -168,7 +168,7 @@ class Access:
     # ---- asking control ----
 
     def send(self, kind: int, request: int, data: bytes) -> bool:
-        """A message to control, which is about something else than users."""
+        """Sends a message to control without waiting for the next turn."""
         self._loop.call_soon(self._flush)
         return self._engine.send(kind, request, data)
 
@@ -285,7 +285,7 @@ class Access:
 
     def _note(self, denial: messages.Denial) -> None:
         if self._notes.take(self._now_us()):
-            self._engine.send(messages.DENIED, 0, messages.encode(denial))
+            self.send(messages.DENIED, 0, messages.encode(denial))
 
     def note_denial(self, reason: str, what: bytes, user: bytes, client: str) -> None:
         """Tell control what an engine refused."""
