@@ -1,5 +1,7 @@
 """Servers that the tests of one file share. A file that needs other settings defines its own."""
 
+import gc
+
 import pytest
 
 from tests.clients import reference
@@ -16,3 +18,10 @@ def node(tmp_path_factory):
 def redis_port():
     with reference.redis_server("--proto-max-bulk-len", "16777216") as port:  # the node's limit
         yield port
+
+
+@pytest.fixture(autouse=True)
+def close_forgotten_clients():
+    """A redis-py client that is not closed keeps its connection until it is collected."""
+    yield
+    gc.collect()

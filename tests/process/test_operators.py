@@ -213,9 +213,11 @@ def test_info_is_of_the_whole_node(node: Node, clients: list[redis.Redis]) -> No
     clients[1].flushall()
     for worker, client in enumerate(clients):
         client.set(key_of(node, worker), "x")
-    whole, parts = node.client().info(), [client.info() for client in clients]
+    anywhere = node.client()
+    whole, parts = anywhere.info(), [client.info() for client in clients]
     assert whole["db0"]["keys"] == 2 and [part["db0"]["keys"] for part in parts] == [1, 1]
-    assert whole["connected_clients"] == 3 and whole["used_memory_rss"] > whole["used_memory"] > 0
+    assert whole["used_memory_rss"] > whole["used_memory"] > 0
+    wait_for(lambda: anywhere.info()["connected_clients"] == 3, "the clients of earlier tests to be gone")
 
 
 def test_info_tells_the_hit_rate_and_the_calls_of_each_command(node: Node, clients: list[redis.Redis]) -> None:
