@@ -69,7 +69,20 @@ harness *harness_open(const char *path)
     return h;
 }
 
-nd_cmdtab *harness_table(harness *h) { return h->table; }
+/* keys: first, last, step, word_at, streams, count_at and count_step of the command's row. */
+int harness_add(harness *h, const char *name, int id, int arity, uint32_t flags, const char *function, const int *keys)
+{
+    int rc = nd_cmdtab_add(h->table, name, id, arity, flags, keys[0], keys[1], keys[2], function);
+    if (rc != 0)
+        return rc;
+    nd_cmdtab_key_word(h->table, id, keys[3]);
+    if (keys[4])
+        nd_cmdtab_keys_streams(h->table, id);
+    nd_cmdtab_keys_counted(h->table, id, keys[5], keys[6]);
+    return 0;
+}
+
+uint32_t harness_slot(const uint8_t *key, uint32_t len) { return nd_slot_of(key, len); }
 
 /* The state hash of all rows beside the key. */
 uint64_t harness_hash(harness *h, const uint8_t *key, uint32_t len)

@@ -1,6 +1,6 @@
 """Runs commands through the C command layer on a store in a directory, without a node around it.
 
-The shared library is built incrementally in build/harness. Commands that Python answers raise here.
+The shared library is linked from the extension's objects. Commands that Python answers raise here.
 """
 
 import ctypes
@@ -11,15 +11,15 @@ from pathlib import Path
 from csrc import build_objects
 from workers.commands.table import ROWS
 
-FLAGS = ("-std=gnu11", "-O0", *build_objects.machine_flags(), "-fPIC")  # optimising takes longer than the tests
+FLAGS = ("-std=gnu11", "-O1", "-g", *build_objects.machine_flags(), "-fPIC", "-Wall", "-Wno-unused-parameter")
 
 
 @cache
 def build_library() -> Path:
     """The path of the library, brought up to date once per process."""
     directory = build_objects.BUILD / "harness"
-    sources = [Path(__file__).resolve().with_name("command_harness.c"), *build_objects.core_files()]
-    objects = build_objects.compile_all(sources, ["gcc", *FLAGS], directory)
+    objects = build_objects.compile_all([Path(__file__).resolve().with_suffix(".c")], ["gcc", *FLAGS], directory)
+    objects += [build_objects.object_path(path, build_objects.EXTENSION_OBJECTS) for path in build_objects.core_files()]
     return build_objects.link(["gcc", "-shared"], objects, build_objects.LIBRARIES, directory / "harness.so")
 
 
@@ -29,7 +29,6 @@ class Harness:
     def __init__(self, directory: Path) -> None:
         self._lib = ctypes.CDLL(str(build_library()))
         self._lib.harness_open.restype = ctypes.c_void_p
-        self._lib.harness_table.restype = ctypes.c_void_p
         self._lib.harness_run.restype = ctypes.c_int64
         self._lib.harness_hash.restype = self._lib.harness_blocking_reads.restype = ctypes.c_uint64
         self._lib.harness_due.restype = self._lib.harness_wants.restype = ctypes.c_int64
@@ -40,24 +39,10 @@ class Harness:
         self._fill_table()
 
     def _fill_table(self) -> None:
-        table = ctypes.c_void_p(self._lib.harness_table(self._handle))
         for row in ROWS:
-            numbers = [ctypes.c_int16(n) for n in row.keys]
-            rc = self._lib.nd_cmdtab_add(
-                table,
-                row.name.encode(),
-                ctypes.c_uint16(row.id),
-                ctypes.c_int16(row.arity),
-                ctypes.c_uint32(int(row.flags)),
-                *numbers,
-                row.function.encode(),
-            )
-            assert rc == 0, (row.name, rc)
-            self._lib.nd_cmdtab_key_word(table, ctypes.c_uint16(row.id), ctypes.c_uint8(row.word_at))
-            if row.streams:
-                self._lib.nd_cmdtab_keys_streams(table, ctypes.c_uint16(row.id))
-            counted = ctypes.c_uint8(row.count_at), ctypes.c_uint8(row.count_step)
-            self._lib.nd_cmdtab_keys_counted(table, ctypes.c_uint16(row.id), *counted)
+            keys = (ctypes.c_int * 7)(*row.keys, row.word_at, bool(row.streams), row.count_at, row.count_step)
+            name, flags, function = row.name.encode(), ctypes.c_uint32(int(row.flags)), row.function.encode()
+            assert self._lib.harness_add(self._handle, name, row.id, row.arity, flags, function, keys) == 0, row.name
 
     def run(self, *argv: bytes, now_ms: int = 1_000_000, seed: int = 1, resp: int = 2) -> bytes:
         """The RESP bytes of one command's reply."""
@@ -123,7 +108,7 @@ class Harness:
 
     def slot_of(self, key: bytes) -> int:
         """The key's slot."""
-        return int(self._lib.nd_slot_of(key, ctypes.c_uint32(len(key))))
+        return int(self._lib.harness_slot(key, ctypes.c_uint32(len(key))))
 
     def hash_of(self, key: bytes) -> int:
         """The state hash of the rows in the key's vShard."""

@@ -69,7 +69,7 @@ class Link(Connection):
         self.socket = socket.socket(socket.AF_UNIX)
         self.socket.connect(address)
         self.socket.setblocking(False)
-        self.pending = b""
+        self.pending = bytearray()
 
     def fill(self) -> None:
         """Takes what has come."""
@@ -87,7 +87,7 @@ class Link(Connection):
 
     def take(self, count: int) -> list[Reply] | None:
         """So many replies; None: they are not all there."""
-        before = self.pending
+        before = self.pending.copy()
         try:
             return [self.read() for _ in range(count)]
         except BlockingIOError:
