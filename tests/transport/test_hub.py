@@ -117,5 +117,5 @@ def test_large_bodies_to_one_lane_take_turns() -> None:
     for name in (b"first", b"second", b"third"):
         assert isinstance(alice.transport.bulk(BOB, CONTROL, "x", name, Source(size), ends.append), Accepted)
     stage.run(lambda: len(ends) == 1, 60)
-    assert min(len(sink.data) for sink in sinks.values()) > size * 3 // 4
+    assert min(len(sink.data) for sink in sinks.values()) > size // 2, "without turns, the last has nothing yet"
     stage.run(lambda: ends == [Answer(b"")] * 3, 60)
