@@ -2,6 +2,7 @@
 
 import fcntl
 import hashlib
+import os
 import shutil
 import subprocess
 import sys
@@ -65,6 +66,7 @@ def go_program(source: Path) -> Path:
     """The program that this file is, built with the go.mod beside it."""
 
     def install(home: Path) -> None:
-        subprocess.run(["go", "build", "-o", home / "program", source.name], cwd=source.parent, check=True, timeout=900)
+        argv = ["go", "build", "-gcflags=all=-N -l", "-ldflags=-w", "-o", home / "program", source.name]  # unoptimised
+        subprocess.run(argv, cwd=source.parent, env=os.environ | {"CGO_ENABLED": "0"}, check=True, timeout=900)
 
     return _kept(source, install, source.with_name("go.sum")) / "program"
