@@ -14,7 +14,7 @@ uint64_t nd_clock_ns(clockid_t clock)
     return (uint64_t)t.tv_sec * 1000000000 + (uint64_t)t.tv_nsec;
 }
 
-int64_t nd_time_read(nd_time *t, int64_t wall_ms, int64_t boot_ms)
+int64_t nd_cluster_time_read(nd_time *t, int64_t wall_ms, int64_t boot_ms)
 {
     const int64_t own = wall_ms - boot_ms, time_ms = boot_ms + t->judged;
     if (own < t->own - 1 || own > t->own + 1)

@@ -1,4 +1,4 @@
-/* clock.h: the machine's clocks, or the one that a simulator tells. */
+/* clock.h: the machine's clocks, which a simulator can override. */
 #ifndef ND_CLOCK_H
 #define ND_CLOCK_H
 #include <time.h>
@@ -6,21 +6,21 @@
 #include "base/nd.h"
 
 /* cffi:begin */
-/* From now on all clocks here show this time, until they are told another; 0: they are the machine's again. */
+/* Fixes all clocks at this time until the next call. 0 restores the machine's clocks. */
 void nd_clock_set(uint64_t us);
 
-/* The time in ms that commands are judged by, as nodedb_node/clocks/cluster.py judged the clocks last. */
+/* The time in ms that commands use, as last determined by nodedb_node/clocks/cluster.py. */
 typedef struct nd_time {
-    int64_t own, judged; /* this machine's wall clock, and the time: their distance from the boot clock */
-    int64_t latest;      /* the newest that was given out: it stands still rather than to go back a little */
-    int64_t skew_ms_max; /* "a little" */
+    int64_t own, judged; /* offsets from the boot clock: of the local wall clock, and of cluster time */
+    int64_t latest;      /* the newest time returned; time stands still instead of taking a small step back */
+    int64_t skew_ms_max; /* the largest step that counts as small */
 } nd_time;
-/* -1: the wall clock was set, and the clocks are to be judged anew. */
-int64_t nd_time_read(nd_time *t, int64_t wall_ms, int64_t boot_ms);
+/* Returns the time, or -1 if the wall clock was stepped and cluster time must be determined again. */
+int64_t nd_cluster_time_read(nd_time *t, int64_t wall_ms, int64_t boot_ms);
 /* cffi:end */
 
 uint64_t nd_clock_ns(clockid_t clock);
 
-/* Leases and the age of copies are told by it: it goes on while the machine sleeps, and nobody sets it. */
+/* The clock for leases and replica staleness. It runs during suspend, and cannot be set. */
 static inline uint64_t nd_clock_us(void) { return nd_clock_ns(CLOCK_BOOTTIME) / 1000; }
 #endif

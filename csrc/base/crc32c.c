@@ -3,6 +3,8 @@
 
 #include <string.h>
 
+#include "base/hash.h"
+
 static const uint32_t TABLE[256] = {
     0x00000000, 0xf26b8303, 0xe13b70f7, 0x1350f3f4, 0xc79a971f, 0x35f1141c, 0x26a1e7e8, 0xd4ca64eb, 0x8ad958cf,
     0x78b2dbcc, 0x6be22838, 0x9989ab3b, 0x4d43cfd0, 0xbf284cd3, 0xac78bf27, 0x5e133c24, 0x105ec76f, 0xe235446c,
@@ -35,7 +37,7 @@ static const uint32_t TABLE[256] = {
     0xbe2da0a5, 0x4c4623a6, 0x5f16d052, 0xad7d5351,
 };
 
-uint32_t nd_crc32c_table(uint32_t crc, const void *data, size_t bytes)
+uint32_t nd_crc32c_software(uint32_t crc, const void *data, size_t bytes)
 {
     const uint8_t *p = data;
     crc = ~crc;
@@ -45,6 +47,11 @@ uint32_t nd_crc32c_table(uint32_t crc, const void *data, size_t bytes)
 }
 
 #if defined(__x86_64__)
+#include <wmmintrin.h>
+
+#define STREAM_BYTES 128
+#define BLOCK_BYTES (3 * STREAM_BYTES)
+
 __attribute__((target("sse4.2"))) static uint32_t crc_sse42(uint32_t crc, const uint8_t *p, size_t bytes)
 {
     uint64_t c = (uint32_t)~crc;
@@ -58,9 +65,31 @@ __attribute__((target("sse4.2"))) static uint32_t crc_sse42(uint32_t crc, const 
     return ~(uint32_t)c;
 }
 
+/* The CRC instruction takes three cycles, but one can start in each cycle. So each block is summed as three streams. A
+ * carry-less multiplication by x^(8n - 33) then advances a stream's CRC over the n bytes that follow it. */
+__attribute__((target("sse4.2,pclmul"))) static uint32_t crc_interleaved(uint32_t crc, const uint8_t *p, size_t bytes)
+{
+    const __m128i factors = _mm_set_epi64x(0xd3b6092, 0xb9e02b86); /* for n = 128 and n = 256 */
+    for (; bytes >= BLOCK_BYTES; bytes -= BLOCK_BYTES, p += BLOCK_BYTES) {
+        uint64_t first = (uint32_t)~crc, second = 0, third = 0;
+        for (size_t at = 0; at < STREAM_BYTES; at += 8) {
+            first = __builtin_ia32_crc32di(first, nd_load64(p + at));
+            second = __builtin_ia32_crc32di(second, nd_load64(p + STREAM_BYTES + at));
+            third = __builtin_ia32_crc32di(third, nd_load64(p + 2 * STREAM_BYTES + at));
+        }
+        const __m128i both = _mm_set_epi64x((int64_t)second, (int64_t)first);
+        const __m128i sum =
+            _mm_xor_si128(_mm_clmulepi64_si128(both, factors, 0x00), _mm_clmulepi64_si128(both, factors, 0x11));
+        crc = ~(uint32_t)(third ^ __builtin_ia32_crc32di(0, (uint64_t)_mm_cvtsi128_si64(sum)));
+    }
+    return crc_sse42(crc, p, bytes);
+}
+
 uint32_t nd_crc32c(uint32_t crc, const void *data, size_t bytes)
 {
-    return __builtin_cpu_supports("sse4.2") ? crc_sse42(crc, data, bytes) : nd_crc32c_table(crc, data, bytes);
+    if (bytes >= BLOCK_BYTES && __builtin_cpu_supports("sse4.2") && __builtin_cpu_supports("pclmul"))
+        return crc_interleaved(crc, data, bytes);
+    return __builtin_cpu_supports("sse4.2") ? crc_sse42(crc, data, bytes) : nd_crc32c_software(crc, data, bytes);
 }
 #elif defined(__aarch64__)
 #include <arm_acle.h>
@@ -81,8 +110,8 @@ __attribute__((target("+crc"))) static uint32_t crc_arm(uint32_t crc, const uint
 
 uint32_t nd_crc32c(uint32_t crc, const void *data, size_t bytes)
 {
-    return getauxval(AT_HWCAP) & HWCAP_CRC32 ? crc_arm(crc, data, bytes) : nd_crc32c_table(crc, data, bytes);
+    return getauxval(AT_HWCAP) & HWCAP_CRC32 ? crc_arm(crc, data, bytes) : nd_crc32c_software(crc, data, bytes);
 }
 #else
-uint32_t nd_crc32c(uint32_t crc, const void *data, size_t bytes) { return nd_crc32c_table(crc, data, bytes); }
+uint32_t nd_crc32c(uint32_t crc, const void *data, size_t bytes) { return nd_crc32c_software(crc, data, bytes); }
 #endif

@@ -11,5 +11,5 @@ uint32_t nd_crc32c(uint32_t crc, const void *data, size_t bytes);
 /* cffi:end */
 
 /* The table version, for machines without the instruction and for the test that compares both. */
-uint32_t nd_crc32c_table(uint32_t crc, const void *data, size_t bytes);
+uint32_t nd_crc32c_software(uint32_t crc, const void *data, size_t bytes);
 #endif

@@ -9,7 +9,7 @@
 static uint64_t table[8][256];
 static pthread_once_t made = PTHREAD_ONCE_INIT;
 
-static void make(void)
+static void build_tables(void)
 {
     for (uint32_t i = 0; i < 256; i++) {
         uint64_t crc = i;
@@ -24,7 +24,7 @@ static void make(void)
 
 uint64_t nd_crc64(uint64_t crc, const uint8_t *p, uint64_t n)
 {
-    pthread_once(&made, make);
+    pthread_once(&made, build_tables);
     for (; n >= 8; p += 8, n -= 8) {
         uint64_t word;
         memcpy(&word, p, 8);

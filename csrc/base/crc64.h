@@ -4,7 +4,7 @@
 #include "base/nd.h"
 
 /* cffi:begin */
-/* Goes on from the checksum of what stands before; 0 begins. */
+/* Extends the checksum of the preceding bytes. Start with 0. */
 uint64_t nd_crc64(uint64_t crc, const uint8_t *p, uint64_t n);
 /* cffi:end */
 #endif

@@ -35,9 +35,9 @@ void nd_families_add(uint32_t kind, const uint8_t *prefix, uint32_t prefix_len, 
     rules_n++;
 }
 
-uint32_t nd_families_count(void) { return rules_n; }
+uint32_t nd_family_rule_count(void) { return rules_n; }
 
-static bool apply_rule(const rule *r, nd_arg *key)
+static bool match_family_rule(const rule *r, nd_arg *key)
 {
     if (key->len < r->prefix_len || memcmp(key->ptr, r->prefix, r->prefix_len) != 0)
         return false;
@@ -54,10 +54,10 @@ static bool apply_rule(const rule *r, nd_arg *key)
     return true;
 }
 
-bool nd_family_among(uint64_t candidates, nd_arg *key)
+bool nd_family_match_rules(uint64_t candidates, nd_arg *key)
 {
     for (; candidates; candidates &= candidates - 1)
-        if (apply_rule(&rules[__builtin_ctzll(candidates)], key))
+        if (match_family_rule(&rules[__builtin_ctzll(candidates)], key))
             return true;
     return false;
 }

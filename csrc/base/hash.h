@@ -21,8 +21,9 @@ static inline uint64_t nd_load64(const uint8_t *p)
     return x;
 }
 
-/* The last n < 8 bytes as a little-endian word, zero-padded. Bytes that are loaded twice land on themselves. */
-static inline uint64_t nd_load_tail(const uint8_t *p, size_t n)
+/* Loads the last n < 8 bytes as a zero-padded little-endian word. Overlapping loads put the same bytes in the same
+ * positions. */
+static inline uint64_t nd_load_partial_word(const uint8_t *p, size_t n)
 {
     uint32_t low, high;
     if (n >= 4) {
@@ -61,7 +62,7 @@ static inline __attribute__((always_inline)) uint64_t nd_siphash(const nd_sip *k
         nd_sip_rounds(v, c);
         v[0] ^= m;
     }
-    last |= nd_load_tail(p, n);
+    last |= nd_load_partial_word(p, n);
     v[3] ^= last;
     nd_sip_rounds(v, c);
     v[0] ^= last;

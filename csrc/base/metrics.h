@@ -1,9 +1,9 @@
 /* metrics.h: the counters of one process, in shared memory.
  *
- * Written by one process (started_ms by the supervisor) with plain 64-bit stores, read by control at any time: each word is
- * whole, a set of words is not.
- * Histograms have four buckets per power of two, so a bucket's bounds are at most 25 % apart: values 0 to 3 have one each, then
- * v with 2^e <= v < 2^(e+1) is counted in bucket 4 (e - 1) + the two bits behind v's highest. The last is open.
+ * Written by one process (started_ms by the supervisor) with plain 64-bit stores, read by control at any time: each
+ * word is atomic, a set of words is not. Histograms have four buckets per power of two, so a bucket's bounds are at
+ * most 25 % apart: values 0 to 3 have one each, then v with 2^e <= v < 2^(e+1) is counted in bucket 4 (e - 1) + the two
+ * bits below v's highest. The last bucket is unbounded.
  */
 #ifndef ND_METRICS_H
 #define ND_METRICS_H
@@ -16,42 +16,42 @@ typedef struct nd_hist {
     uint64_t bucket[128];
 } nd_hist;
 
-/* One Raft group as the process that holds a replica of it sees it; words of nodedb_node/multiraft/messages.py. */
+/* A replica's view of its Raft group. The values are defined in nodedb_node/multiraft/messages.py. */
 typedef struct nd_group_row {
-    uint64_t held; /* 1 = a replica is here */
+    uint64_t held; /* 1 = this process has a replica */
     uint64_t role, term, leader, commit, applied, last, reason;
-    uint64_t commands; /* for its keys, done by this process */
-    uint64_t spare;    /* led here: 1 + how many more members may fail; 0 = others know */
-    uint64_t start;    /* its first vShard if a split made it, else 0 */
+    uint64_t commands; /* commands that this process has run on the group's keys */
+    uint64_t spare;    /* at the leader: 1 + how many more members may fail; elsewhere 0 */
+    uint64_t start;    /* the group's first vShard if a split made it, else 0 */
 } nd_group_row;
 
-/* Another member of groups that this process leads. */
+/* A remote member of the groups that this process leads. */
 #define ND_MEMBERS_MAX 256
 typedef struct nd_member_row {
-    uint64_t member; /* 0 = the row says nothing */
-    uint64_t groups; /* how many of them it is in */
-    uint64_t behind; /* entries that it has not acknowledged, of the group where these are most */
+    uint64_t member; /* 0 = unused row */
+    uint64_t groups; /* number of groups led here that have this member */
+    uint64_t behind; /* the member's largest number of unacknowledged entries in any group */
 } nd_member_row;
 
 /* Why a group is halted, in words. */
 #define ND_HALTS_MAX 16
 typedef struct nd_halt_row {
-    uint64_t held; /* 1 = the row says something */
+    uint64_t held; /* 1 = the row is in use */
     uint64_t group;
     char why[240];
 } nd_halt_row;
 
-/* A search index or a table as the process beside this one has it; states of nodedb_node/native/metrics.py. */
+/* The status of a search index or table in this worker's sidecar. States: nodedb_node/native/metrics.py. */
 #define ND_INDEX_ROWS 1000
 typedef struct nd_index_row {
     uint64_t state; /* 0 = this row and all later ones are unused */
     uint64_t held, refused, bytes;
-    uint64_t left, parts; /* vShards still to be scanned, of how many */
+    uint64_t left, parts; /* vShards still to be scanned, and their total */
     char name[64];
-    char why[160]; /* it does not answer */
+    char why[160]; /* why the index cannot answer queries */
 } nd_index_row;
 
-/* A graph whose home this worker leads. */
+/* The statistics of a graph whose home vShard this worker leads. */
 #define ND_GRAPH_ROWS 50
 typedef struct nd_graph_row {
     uint64_t held; /* 0 = this row and all later ones are unused */
@@ -59,54 +59,61 @@ typedef struct nd_graph_row {
     char name[64];
 } nd_graph_row;
 
-/* A command as clients of this process sent it; `timed` of its runs took timed_ns together. */
+/* Statistics of one command from this process's clients. `timed` of its runs took timed_ns in total. */
 #define ND_COMMAND_ROWS 1024 /* one for each possible command id */
 typedef struct nd_command_row {
     uint64_t calls, runs, timed, timed_ns;
-    char name[32]; /* "" = it was never sent */
+    char name[32]; /* "" = the command was never used */
 } nd_command_row;
 
 typedef struct nd_metrics {
-    uint64_t started_ms; /* wall clock; the supervisor's, who knows it (state, pid, generation: process table, shm.h) */
+    uint64_t started_ms;   /* wall clock, written by the supervisor (see also the process table in shm.h) */
     uint64_t heartbeat_us; /* CLOCK_BOOTTIME of the last loop turn */
     uint64_t commands, commands_write, commands_noop, commands_read, commands_stale, commands_python,
         commands_forwarded, commands_served_for_peers;
     uint64_t errors, overload_refusals, halted_refusals, deadline_refusals, protocol_errors;
-    uint64_t clients_blocked; /* that wait in BLPOP and its kin */
+    uint64_t clients_blocked; /* clients in BLPOP and similar commands */
     uint64_t connections, connections_accepted, connections_closed, output_limit_closed;
     uint64_t tls_handshakes, tls_handshake_failures, tls_refusals, tls_not_after, tls_lists_end;
     uint64_t commands_denied, auth_failures, auth_refusals, protected_refusals, auth_timeouts;
+    uint64_t acl_denied_commands, acl_denied_keys, acl_denied_channels, query_limit_closed, fields_expired;
     uint64_t bytes_in, bytes_out;
     uint64_t turns, batches, batch_bytes;
     uint64_t wal_appends, wal_bytes, wal_backend, wal_segments, wal_segment_bytes;
     uint64_t store_rows, store_answers, store_resident_rows, store_dirty_rows, store_dirty_bytes, store_memory_bytes;
     uint64_t store_checkpoints;
+    uint64_t store_damaged_vshards, store_file_damaged, store_lacks_checksums, scrub_bytes, scrubs, scrub_age_s;
     uint64_t commands_parked, commands_parked_now, store_fetches, store_fetches_outstanding, store_blocking_reads;
     uint64_t store_cold_reads, store_evictions, store_expired, store_data_bytes, keys_evicted;
     uint64_t maxmemory_counted_bytes;        /* store_data_bytes without learners' rows; 0 without a maxmemory */
-    uint64_t keyspace_hits, keyspace_misses; /* keys that commands which only read have found, or not */
-    uint64_t index_behind;                   /* changes that the index process has not been told */
+    uint64_t keyspace_hits, keyspace_misses; /* key lookups by read-only commands */
+    uint64_t index_behind;                   /* changes not yet sent to the index process */
     uint64_t index_starts;
-    uint64_t tables_behind; /* the same of the SQL process */
+    uint64_t tables_behind; /* changes not yet sent to the SQL process */
     uint64_t tables_starts;
     uint64_t store_hidden_rows;
     uint64_t store_filter_bytes, store_filter_builds, store_filter_skips, store_absent_reads;
-    uint64_t graphs, graph_nodes, graph_edges; /* of the graphs whose home this worker leads */
+    uint64_t graphs, graph_nodes, graph_edges; /* totals of the graphs whose home this worker leads */
     uint64_t graph_requests, graph_errors, graph_commits, graph_conflicts, graph_cache_bytes, graph_starts;
     uint64_t vector_sets, vector_set_bytes, vector_set_linked, vector_set_queries, vector_set_refusals, vector_starts;
     uint64_t ring_tx_full;
     uint64_t arrays_running, arrays_starts, arrays_tiles_read, arrays_tiles_written;
     uint64_t arrays_pruned_bytes, arrays_prune_errors;
-    uint64_t core_moves;                      /* of a pinned worker that stepped aside, or went home */
+    uint64_t core_moves;                      /* times that a pinned worker left its core or returned to it */
     uint64_t nospace;                         /* 1 while writes are refused for lack of disk space */
-    uint64_t clock_ahead_ms, clock_behind_ms; /* of the median of the nodes' clocks; one of them is 0 */
+    uint64_t clock_ahead_ms, clock_behind_ms; /* relative to the median of the nodes' clocks; one of them is 0 */
+    /* Whether the node counts as slow; set in worker 0 (workers/shard/health_monitor.py). */
+    uint64_t slow_disk, slow_links;
+    uint64_t wal_append_age_us, write_copies, replicas_discarded;
     uint64_t lane_sessions, lane_sessions_begun, lane_sessions_lost, lane_dials, lane_refused_peers,
         lane_refused_by_peers;
     uint64_t lane_frames_in, lane_frames_out, lane_bytes_in, lane_bytes_out, lane_datagrams_in, lane_datagrams_out;
     uint64_t lane_packets_lost, lane_calls, lane_calls_unknown, lane_calls_late, lane_full, lane_requests_repeated;
     uint64_t lane_bulk_bytes_in, lane_bulk_bytes_out;
-    uint64_t orders_steps, orders_busy_permille; /* of the sequencer: workers/shard/sequencer_load.py */
+    uint64_t orders_steps, orders_busy_permille; /* the sequencer's load (workers/shard/sequencer_load.py) */
+    uint64_t transactions_staged_bytes;          /* bytes of large values sent to their new vShards */
     uint64_t transactions_damaged;
+    uint64_t transactions_copied_bytes, transactions_page_requests;
     uint64_t snapshots_sending, rdma_bytes, rdma_fallbacks;
     nd_hist command_us; /* from parsed to reply written, sampled once per turn and batch */
     nd_hist wal_sync_us;
@@ -114,17 +121,17 @@ typedef struct nd_metrics {
     nd_hist loop_stall_us; /* lateness of a timer, see timer.h */
     nd_hist checkpoint_ms;
     nd_hist ring_depth_bytes;
-    nd_halt_row halts[ND_HALTS_MAX]; /* the first halted groups; the reason of more is in the log */
+    nd_halt_row halts[ND_HALTS_MAX]; /* the first halted groups; the others are only in the log */
     nd_member_row members[ND_MEMBERS_MAX];
     nd_group_row groups[ND_GROUPS_MAX];
     nd_index_row indexes[ND_INDEX_ROWS];
     nd_index_row tables[ND_INDEX_ROWS];
     nd_graph_row largest_graphs[ND_GRAPH_ROWS];
-    nd_command_row by_command[ND_COMMAND_ROWS]; /* last: those who look often leave it out */
+    nd_command_row by_command[ND_COMMAND_ROWS]; /* last, so that frequent readers can skip it */
 } nd_metrics;
 /* cffi:end */
 
-#ifdef ND_CFFI_ONLY /* what cffi is told of the inline function below */
+#ifdef ND_CFFI_ONLY /* cffi's declaration of the function below */
 /* cffi:begin */
 void nd_hist_add(nd_hist *h, uint64_t v);
 /* cffi:end */

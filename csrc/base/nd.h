@@ -1,4 +1,4 @@
-/* nd.h: the words every C file shares: limits, the argument view, production assertions.
+/* nd.h: the definitions that every C file shares: limits, the argument view, production assertions.
  *
  * Errors are 0 or a count on success and -errno (or one of the ND_E codes below) on failure.
  * Nothing here allocates, and no file keeps global mutable state.
@@ -44,16 +44,16 @@ typedef struct nd_arg {
 } nd_arg;
 /* cffi:end */
 
-/* Whether both have the same bytes. */
-static inline bool nd_same(const nd_arg *a, const nd_arg *b)
+/* Whether two byte strings are equal. */
+static inline bool nd_bytes_equal(const nd_arg *a, const nd_arg *b)
 {
     return a->len == b->len && (a->len == 0 || memcmp(a->ptr, b->ptr, a->len) == 0);
 }
 
 #define ND_RESP_ARGS_MAX (ND_ENTRY_BYTES_MAX / 6) /* as many as a command can hold: "$0\r\n\r\n" each */
 
-/* The capacity of a buffer that has to hold `need` bytes: small ones double, large ones leave little of theirs unused. */
-static inline size_t nd_capacity_for(size_t cap, size_t need)
+/* Returns a capacity for `need` bytes. Small buffers double, and large ones grow with little slack. */
+static inline size_t nd_grown_capacity(size_t cap, size_t need)
 {
     const size_t large = 1 << 20;
     for (cap = cap < 512 ? 512 : cap; cap < need && cap < large;)

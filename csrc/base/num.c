@@ -8,7 +8,7 @@
 #include <locale.h>
 #include <math.h>
 
-/* Digits of [p, end): first one not zero. false on another byte or beyond 2^64-1. */
+/* Parses the digits in [p, end). Returns false for a leading zero, a non-digit, or a value above 2^64-1. */
 static bool parse_digits(const uint8_t *p, const uint8_t *end, uint64_t *out)
 {
     if (p == end || end - p > 20 || *p < '1' || *p > '9')
@@ -66,7 +66,7 @@ long double nd_add_long_double(long double a, long double b) { return a + b; }
 #else
 /* Rounds to the 80-bit format, ties to even. `excess` has the sign of the exact value minus v: it decides apparent ties,
  * so the result is that of a single rounding. Subnormal numbers lose the same bits, and a carry may reach infinity. */
-static long double narrowed(long double v, long double excess)
+static long double round_to_80_bits(long double v, long double excess)
 {
     const unsigned __int128 unit = (unsigned __int128)1 << (LDBL_MANT_DIG - 64);
     unsigned __int128 bits;
@@ -90,7 +90,8 @@ static long double read_float(const char *text, char **end, locale_t locale)
     fesetround(FE_UPWARD);
     const long double above = strtold_l(text, end, locale);
     fesetround(FE_TONEAREST);
-    const long double v = above > 0 ? narrowed(below, above != below) : narrowed(above, -(above != below));
+    const long double v =
+        above > 0 ? round_to_80_bits(below, above != below) : round_to_80_bits(above, -(above != below));
     if (v != below || v != above)
         errno = ERANGE;
     return v;
@@ -100,7 +101,7 @@ long double nd_add_long_double(long double a, long double b)
 {
     const long double large = fabsl(a) < fabsl(b) ? b : a, small = fabsl(a) < fabsl(b) ? a : b;
     const long double sum = large + small;
-    return narrowed(sum, small - (sum - large));
+    return round_to_80_bits(sum, small - (sum - large));
 }
 #endif
 

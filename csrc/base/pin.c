@@ -16,11 +16,11 @@ int nd_pin_die_with_parent(int parent_pid)
 {
     if (prctl(PR_SET_PDEATHSIG, SIGKILL) != 0)
         return -errno;
-    /* A parent that died before prctl sends nothing: look after asking, not before. */
+    /* A parent that died before prctl sends no signal, so check afterwards. */
     return getppid() == parent_pid ? 0 : -ESRCH;
 }
 
-int nd_pin_name(const char *name) { return prctl(PR_SET_NAME, name) == 0 ? 0 : -errno; }
+int nd_pin_set_process_name(const char *name) { return prctl(PR_SET_NAME, name) == 0 ? 0 : -errno; }
 
 int nd_pin_memory(unsigned node)
 {

@@ -22,7 +22,7 @@
 /* cffi:end */
 
 #define ND_RING_FIRST 1 /* first or only record of a message */
-#define ND_RING_MORE 2  /* the message goes on in the next record */
+#define ND_RING_MORE 2  /* the message continues in the next record */
 
 typedef struct nd_ring_mem {
     uint64_t head;  /* written by the producer: records before it are whole */
@@ -30,7 +30,7 @@ typedef struct nd_ring_mem {
     uint64_t start; /* written by the producer: where this epoch begins */
     uint8_t pad_producer[104];
     uint64_t tail;      /* written by the consumer: bytes before it may be overwritten */
-    uint32_t want_room; /* set by the producer that waits for tail, cleared by who wakes it */
+    uint32_t want_room; /* set by a producer that waits for tail, and cleared when it is woken */
     uint8_t pad_consumer[116];
 } nd_ring_mem;
 _Static_assert(sizeof(nd_ring_mem) == 256, "shared layout; the ring's bytes follow");
@@ -70,20 +70,21 @@ typedef struct nd_ring_rx { /* the consumer's end */
 } nd_ring_rx;
 
 void nd_ring_tx_attach(nd_ring_tx *tx, nd_ring_mem *mem, uint64_t size, uint32_t src, uint32_t dst);
-/* The consumer is another process now: forget what is unpublished, begin an epoch. */
-void nd_ring_tx_epoch(nd_ring_tx *tx, uint32_t dst);
-/* 1 = pushed, not yet visible; 0 = no room and nothing written. type > 0; the payload is iov[0..n) joined. */
+/* Starts an epoch for a restarted consumer, and discards unpublished records. */
+void nd_ring_tx_begin_epoch(nd_ring_tx *tx, uint32_t dst);
+/* Appends a record of the concatenated iov[0..n), which is invisible until published. type > 0. Returns 1, or 0 if
+ * there is no room. */
 int nd_ring_push(nd_ring_tx *tx, uint8_t type, uint8_t flags, uint64_t request_id, const nd_arg *iov, uint32_t n);
-int nd_ring_publish(nd_ring_tx *tx); /* 1 = something became visible, 0 = there was nothing */
-/* Say that this end waits for room; 1 = room has appeared meanwhile. */
-int nd_ring_want_room(nd_ring_tx *tx);
+int nd_ring_publish(nd_ring_tx *tx); /* returns 1 if any record became visible */
+/* Announces that the producer waits for space. Returns 1 if some was freed meanwhile. */
+int nd_ring_request_space(nd_ring_tx *tx);
 
 void nd_ring_rx_attach(nd_ring_rx *rx, nd_ring_mem *mem, uint64_t size, uint32_t self, uint32_t peer);
-void nd_ring_rx_peer(nd_ring_rx *rx, uint32_t peer); /* the producer is of this generation now */
-/* 1 = *rec and *payload point into the ring, valid until nd_ring_release; 0 = nothing to read; 2 = a new epoch was
- * entered (forget half a message, call again); -EBADMSG = the ring is corrupt and was fenced just now. */
+void nd_ring_rx_set_peer(nd_ring_rx *rx, uint32_t peer); /* sets the producer's generation */
+/* Reads the next record. Returns 1 with *rec and *payload, valid until nd_ring_release_consumed; 0 if there is none; 2 at a new
+ * epoch (drop any partial message, and call again); or -EBADMSG after fencing a corrupt ring. */
 int nd_ring_next(nd_ring_rx *rx, const nd_ring_rec **rec, const uint8_t **payload);
-void nd_ring_fence(nd_ring_rx *rx);        /* a message made no sense: read nothing more of this epoch */
-int nd_ring_pending(const nd_ring_rx *rx); /* 1 = nd_ring_next has something to do */
-int nd_ring_release(nd_ring_rx *rx);       /* give back what was read; 1 = the producer waits for that: wake it */
+void nd_ring_ignore_rest_of_epoch(nd_ring_rx *rx); /* after a malformed message: ignores the rest of this epoch */
+int nd_ring_has_unread(const nd_ring_rx *rx);      /* 1 = nd_ring_next has something to do */
+int nd_ring_release_consumed(nd_ring_rx *rx);      /* frees what was read; 1 = the producer must be woken */
 #endif

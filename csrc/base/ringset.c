@@ -16,7 +16,7 @@
 #include <errno.h>
 #include <string.h>
 
-#define BURST_MESSAGES 64           /* from one peer before the next one's turn */
+#define BURST_MESSAGES 64           /* messages read from one peer before the next one's turn */
 #define CALL_RECORDS_MAX 64         /* parts of large messages taken in by one call */
 #define ASSEMBLY_KEEP_BYTES 1048576 /* a larger reassembly buffer is freed after use */
 #define PUBLISH_TRIES 4
@@ -72,13 +72,13 @@ static int wake_peer(peer *p)
     uint32_t ticket = __atomic_load_n(&p->proc->sleeping, __ATOMIC_SEQ_CST);
     if (ticket == 0)
         return 0;
-    nd_bell_ring(p->bell);
-    /* Fails when it slept anew meanwhile: that sleep looked at the rings after its own ticket was set. */
+    nd_eventfd_signal(p->bell);
+    /* Fails if the peer has begun another sleep, which is safe: it checked the rings after setting its new ticket. */
     __atomic_compare_exchange_n(&p->proc->sleeping, &ticket, 0, false, __ATOMIC_SEQ_CST, __ATOMIC_RELAXED);
     return 1;
 }
 
-/* ---- life ---- */
+/* ---- opening and closing ---- */
 
 static void peer_attach(nd_ringset *set, uint32_t number)
 {
@@ -86,7 +86,7 @@ static void peer_attach(nd_ringset *set, uint32_t number)
     uint64_t size = nd_shm_ring_bytes(set->shm);
     nd_proc_info info;
     nd_shm_proc_get(set->shm, number, &info);
-    p->proc = nd_shm_proc(set->shm, number);
+    p->proc = nd_shm_process_entry(set->shm, number);
     p->generation = info.generation;
     p->state = info.state;
     nd_ring_tx_attach(&p->tx, nd_shm_ring(set->shm, set->self, number), size, (uint32_t)set->generation,
@@ -98,7 +98,7 @@ static void peer_attach(nd_ringset *set, uint32_t number)
 
 int nd_ringset_open(nd_shm *shm, uint32_t self, const int *bells, uint64_t overflow_bytes_max, nd_ringset **out)
 {
-    uint32_t n = nd_shm_processes(shm);
+    uint32_t n = nd_shm_process_count(shm);
     if (self >= n)
         return -EINVAL;
     nd_ringset *set = calloc(1, sizeof *set);
@@ -122,8 +122,8 @@ int nd_ringset_open(nd_shm *shm, uint32_t self, const int *bells, uint64_t overf
     set->ticket = (uint32_t)info.generation * TICKET_STRIDE;
     set->overflow_bytes_max = overflow_bytes_max;
     set->scan = n;
-    /* Before the entries are read: a change in between is then met once more as an event. */
-    set->table_version = nd_shm_table_version(shm);
+    /* Read before the entries, so that a change in between is reported again as an event. */
+    set->table_version = nd_shm_process_table_version(shm);
     for (uint32_t i = 0; i < n; i++) {
         set->peers[i].bell = bells[i];
         if (i != self)
@@ -145,7 +145,7 @@ static void overflow_drop(peer *p)
     p->waiting_bytes = 0;
 }
 
-static void assembly_drop(assembly *in)
+static void reassembly_reset(assembly *in)
 {
     if (in->cap > ASSEMBLY_KEEP_BYTES) {
         free(in->buf);
@@ -170,7 +170,7 @@ void nd_ringset_close(nd_ringset *set)
 
 uint64_t nd_ringset_generation(const nd_ringset *set) { return set->generation; }
 
-int nd_ringset_bell(const nd_ringset *set) { return set->peers[set->self].bell; }
+int nd_ringset_wakeup_fd(const nd_ringset *set) { return set->peers[set->self].bell; }
 
 static peer *peer_of(const nd_ringset *set, uint32_t number)
 {
@@ -180,11 +180,11 @@ static peer *peer_of(const nd_ringset *set, uint32_t number)
 
 uint32_t nd_ringset_peer_state(const nd_ringset *set, uint32_t number) { return peer_of(set, number)->state; }
 
-uint64_t nd_ringset_queued(const nd_ringset *set, uint32_t number) { return peer_of(set, number)->waiting_bytes; }
+uint64_t nd_ringset_queued_bytes(const nd_ringset *set, uint32_t number) { return peer_of(set, number)->waiting_bytes; }
 
 /* ---- sending ---- */
 
-static void mark_dirty(nd_ringset *set, uint32_t number)
+static void mark_peer_for_publish(nd_ringset *set, uint32_t number)
 {
     if (set->peers[number].dirty)
         return;
@@ -232,12 +232,12 @@ int nd_ringset_push(nd_ringset *set, uint32_t number, uint8_t type, uint64_t req
     if (!direct || !nd_ring_push(&p->tx, type, ND_RING_FIRST, request_id, iov, n))
         if (!overflow_add(set, p, type, request_id, iov, n, len))
             return 0;
-    mark_dirty(set, number);
+    mark_peer_for_publish(set, number);
     return 1;
 }
 
-/* The next record of a waiting message; 1 = pushed, 0 = no room. */
-static int push_part(nd_ring_tx *tx, waiting *w)
+/* Pushes the next record of a queued message. Returns 1, or 0 if the ring is full. */
+static int push_next_fragment(nd_ring_tx *tx, waiting *w)
 {
     uint64_t total = w->len;
     nd_arg parts[2] = {{.ptr = (const uint8_t *)&total, .len = 0}, {.ptr = w->data + w->sent, .len = w->len - w->sent}};
@@ -259,7 +259,7 @@ static void overflow_drain(peer *p)
     while (p->first != NULL) {
         waiting *w = p->first;
         do {
-            if (!push_part(&p->tx, w))
+            if (!push_next_fragment(&p->tx, w))
                 return;
         } while (w->sent < w->len);
         p->waiting_bytes -= sizeof *w + w->len;
@@ -270,14 +270,14 @@ static void overflow_drain(peer *p)
     }
 }
 
-/* 1 = something became visible. The peer stays dirty while its queue is not empty. */
-static int publish_peer(nd_ringset *set, peer *p)
+/* Returns 1 if any record became visible. The peer stays dirty while its queue is not empty. */
+static int publish_records_to_peer(nd_ringset *set, peer *p)
 {
     int visible = 0;
     for (int i = 0; i < PUBLISH_TRIES; i++) {
         overflow_drain(p);
         visible |= nd_ring_publish(&p->tx);
-        if (p->first == NULL || !nd_ring_want_room(&p->tx))
+        if (p->first == NULL || !nd_ring_request_space(&p->tx))
             break;
     }
     if (visible)
@@ -285,22 +285,22 @@ static int publish_peer(nd_ringset *set, peer *p)
     return visible;
 }
 
-static int release_all(nd_ringset *set)
+static int release_all_receive_rings(nd_ringset *set)
 {
     int rung = 0;
     for (uint32_t i = 0; i < set->n; i++)
-        if (i != set->self && nd_ring_release(&set->peers[i].rx))
+        if (i != set->self && nd_ring_release_consumed(&set->peers[i].rx))
             rung += wake_peer(&set->peers[i]);
     return rung;
 }
 
 int nd_ringset_publish_all(nd_ringset *set)
 {
-    int rung = release_all(set);
+    int rung = release_all_receive_rings(set);
     uint32_t kept = 0;
     for (uint32_t i = 0; i < set->dirty_count; i++) {
         peer *p = &set->peers[set->dirty[i]];
-        if (publish_peer(set, p))
+        if (publish_records_to_peer(set, p))
             rung += wake_peer(p);
         p->dirty = p->first != NULL;
         if (p->dirty)
@@ -312,7 +312,7 @@ int nd_ringset_publish_all(nd_ringset *set)
 
 /* ---- receiving ---- */
 
-static int assembly_begin(assembly *in, const nd_ring_rec *rec, const uint8_t *payload)
+static int reassembly_begin(assembly *in, const nd_ring_rec *rec, const uint8_t *payload)
 {
     uint64_t total;
     if (rec->len < PART_HEADER_BYTES)
@@ -335,7 +335,7 @@ static int assembly_begin(assembly *in, const nd_ring_rec *rec, const uint8_t *p
     return 0;
 }
 
-static int assembly_add(assembly *in, const nd_ring_rec *rec, const uint8_t *payload)
+static int reassembly_add(assembly *in, const nd_ring_rec *rec, const uint8_t *payload)
 {
     if (!in->active || rec->request_id != in->request_id || rec->type != in->type || rec->len > in->total - in->len)
         return -EBADMSG;
@@ -347,8 +347,8 @@ static int assembly_add(assembly *in, const nd_ring_rec *rec, const uint8_t *pay
     return in->len == in->total ? 1 : -EBADMSG;
 }
 
-/* 1 = *msg is whole, 0 = more records must come, -EBADMSG = it makes no sense. */
-static int take_record(peer *p, const nd_ring_rec *rec, const uint8_t *payload, nd_ring_msg *msg)
+/* Returns 1 if *msg is complete, 0 if more records must follow, or -EBADMSG if the record is malformed. */
+static int assemble_record(peer *p, const nd_ring_rec *rec, const uint8_t *payload, nd_ring_msg *msg)
 {
     int rc = 1;
     *msg = (nd_ring_msg){
@@ -356,37 +356,37 @@ static int take_record(peer *p, const nd_ring_rec *rec, const uint8_t *payload, 
     if (rec->flags == ND_RING_FIRST)
         return p->in.active ? -EBADMSG : 1;
     if (rec->flags == (ND_RING_FIRST | ND_RING_MORE))
-        return p->in.active ? -EBADMSG : assembly_begin(&p->in, rec, payload);
-    rc = assembly_add(&p->in, rec, payload);
+        return p->in.active ? -EBADMSG : reassembly_begin(&p->in, rec, payload);
+    rc = reassembly_add(&p->in, rec, payload);
     msg->data = p->in.buf;
     msg->len = (uint32_t)p->in.len;
     return rc;
 }
 
-static void give_back(peer *p)
+static void release_consumed_space(peer *p)
 {
-    if (p->rx.pos - p->rx.released >= p->rx.size / 4 && nd_ring_release(&p->rx))
+    if (p->rx.pos - p->rx.released >= p->rx.size / 4 && nd_ring_release_consumed(&p->rx))
         wake_peer(p);
 }
 
-static int next_of_peer(peer *p, nd_ring_msg *msg)
+static int next_message_from(peer *p, nd_ring_msg *msg)
 {
     const nd_ring_rec *rec;
     const uint8_t *payload;
     if (!p->in.active && p->in.total != 0)
-        assembly_drop(&p->in);
+        reassembly_reset(&p->in);
     for (int i = 0; i < CALL_RECORDS_MAX; i++) {
-        give_back(p);
+        release_consumed_space(p);
         int rc = nd_ring_next(&p->rx, &rec, &payload);
-        if (rc == 2) /* half a message of the epoch before was dropped with the event that announced this one */
+        if (rc == 2) /* the old epoch's partial message was dropped with the event that announced the new one */
             continue;
         if (rc == 1)
-            rc = take_record(p, rec, payload, msg);
+            rc = assemble_record(p, rec, payload, msg);
         else if (rc == 0)
             return 0;
         if (rc < 0) {
-            nd_ring_fence(&p->rx);
-            assembly_drop(&p->in);
+            nd_ring_ignore_rest_of_epoch(&p->rx);
+            reassembly_reset(&p->in);
         }
         if (rc != 0)
             return rc;
@@ -405,13 +405,13 @@ int nd_ringset_next(nd_ringset *set, uint32_t *number, nd_ring_msg *msg)
     for (uint32_t visited = 0; visited <= set->n; visited++) {
         peer *p = &set->peers[set->cursor];
         *number = set->cursor;
-        int rc = set->cursor == set->self ? 0 : next_of_peer(p, msg);
+        int rc = set->cursor == set->self ? 0 : next_message_from(p, msg);
         if (rc != 0) {
             if (++set->burst == BURST_MESSAGES)
                 next_peer(set);
             return rc;
         }
-        if (set->cursor != set->self && nd_ring_release(&p->rx))
+        if (set->cursor != set->self && nd_ring_release_consumed(&p->rx))
             wake_peer(p);
         next_peer(set);
     }
@@ -420,13 +420,13 @@ int nd_ringset_next(nd_ringset *set, uint32_t *number, nd_ring_msg *msg)
 
 /* ---- sleeping and waking ---- */
 
-static int something_to_do(nd_ringset *set)
+static int has_pending_work(nd_ringset *set)
 {
-    if (set->scan < set->n || nd_shm_table_version(set->shm) != set->table_version)
+    if (set->scan < set->n || nd_shm_process_table_version(set->shm) != set->table_version)
         return 1;
     for (uint32_t i = 0; i < set->n; i++) {
         peer *p = &set->peers[i];
-        if (i != set->self && (nd_ring_pending(&p->rx) || (p->first != NULL && nd_ring_want_room(&p->tx))))
+        if (i != set->self && (nd_ring_has_unread(&p->rx) || (p->first != NULL && nd_ring_request_space(&p->tx))))
             return 1;
     }
     return 0;
@@ -434,11 +434,11 @@ static int something_to_do(nd_ringset *set)
 
 int nd_ringset_sleep(nd_ringset *set)
 {
-    release_all(set);
+    release_all_receive_rings(set);
     set->ticket = set->ticket + 1 == 0 ? 1 : set->ticket + 1;
-    /* Sequentially consistent: from here on producers ring, and the look that follows finds what came before. */
-    __atomic_store_n(&nd_shm_proc(set->shm, set->self)->sleeping, set->ticket, __ATOMIC_SEQ_CST);
-    if (!something_to_do(set))
+    /* Sequentially consistent: from here on producers signal, and the following check finds all earlier messages. */
+    __atomic_store_n(&nd_shm_process_entry(set->shm, set->self)->sleeping, set->ticket, __ATOMIC_SEQ_CST);
+    if (!has_pending_work(set))
         return 1;
     nd_ringset_wake(set, 0);
     return 0;
@@ -447,13 +447,13 @@ int nd_ringset_sleep(nd_ringset *set)
 void nd_ringset_wake(nd_ringset *set, int rung)
 {
     if (rung)
-        nd_bell_clear(nd_ringset_bell(set));
-    __atomic_store_n(&nd_shm_proc(set->shm, set->self)->sleeping, 0, __ATOMIC_SEQ_CST);
+        nd_eventfd_clear(nd_ringset_wakeup_fd(set));
+    __atomic_store_n(&nd_shm_process_entry(set->shm, set->self)->sleeping, 0, __ATOMIC_SEQ_CST);
 }
 
 /* ---- peers that died or started ---- */
 
-static int compare_peer(nd_ringset *set, uint32_t number, nd_peer_event *ev)
+static int detect_peer_change(nd_ringset *set, uint32_t number, nd_peer_event *ev)
 {
     nd_proc_info info;
     nd_shm_proc_get(set->shm, number, &info);
@@ -469,9 +469,9 @@ static int compare_peer(nd_ringset *set, uint32_t number, nd_peer_event *ev)
         return 1;
     p->generation = info.generation;
     overflow_drop(p);
-    assembly_drop(&p->in);
-    nd_ring_tx_epoch(&p->tx, (uint32_t)info.generation);
-    nd_ring_rx_peer(&p->rx, (uint32_t)info.generation);
+    reassembly_reset(&p->in);
+    nd_ring_tx_begin_epoch(&p->tx, (uint32_t)info.generation);
+    nd_ring_rx_set_peer(&p->rx, (uint32_t)info.generation);
     wake_peer(p);
     return 1;
 }
@@ -479,13 +479,13 @@ static int compare_peer(nd_ringset *set, uint32_t number, nd_peer_event *ev)
 int nd_ringset_peer_event(nd_ringset *set, nd_peer_event *ev)
 {
     if (set->scan == set->n) {
-        set->scan_version = nd_shm_table_version(set->shm);
+        set->scan_version = nd_shm_process_table_version(set->shm);
         if (set->scan_version == set->table_version)
             return 0;
         set->scan = 0;
     }
     while (set->scan < set->n) {
-        int rc = compare_peer(set, set->scan++, ev);
+        int rc = detect_peer_change(set, set->scan++, ev);
         if (rc != 0)
             return rc;
     }

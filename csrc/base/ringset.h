@@ -1,5 +1,5 @@
-/* ringset.h: all ring ends of one process: messages of any size, fair reading, bells, and what happens when a peer
- * dies.
+/* ringset.h: all ring ends of one process: messages of any size, fair reading, wake-ups by eventfd ("bells"), and what
+ * happens when a peer dies.
  *
  * One loop turn: nd_ringset_wake; nd_ringset_peer_event until 0 (fail what was in flight to a changed generation);
  * nd_ringset_next until 0 or until the turn's share is used up, pushing answers; nd_ringset_publish_all once;
@@ -24,8 +24,8 @@
 typedef struct nd_ringset nd_ringset;
 
 typedef struct nd_ring_msg {
-    uint8_t type;        /* 1..255, the sender's word */
-    uint32_t generation; /* the sender's */
+    uint8_t type;        /* 1..255, chosen by the sender */
+    uint32_t generation; /* the sender's generation */
     uint32_t len;
     uint64_t request_id;
     const uint8_t *data; /* valid until the next call of next, publish_all, sleep or peer_event */
@@ -33,34 +33,38 @@ typedef struct nd_ring_msg {
 
 typedef struct nd_peer_event {
     uint32_t peer;
-    uint32_t state;             /* ND_PROC_… now */
-    uint64_t generation;        /* now */
-    uint64_t generation_before; /* differs = that process died: what was in flight to it has no answer */
+    uint32_t state;             /* the current ND_PROC_… */
+    uint64_t generation;        /* the current generation */
+    uint64_t generation_before; /* if it differs, the process died and requests in flight get no reply */
 } nd_peer_event;
 
 /* bells[i] = eventfd of process i (copied, not owned). overflow_bytes_max: per peer; one message is always taken into an
  * empty queue, however large. 0, -EINVAL or -ENOMEM. The mapping must outlive the set. */
 int nd_ringset_open(nd_shm *shm, uint32_t self, const int *bells, uint64_t overflow_bytes_max, nd_ringset **out);
 void nd_ringset_close(nd_ringset *set);
-uint64_t nd_ringset_generation(const nd_ringset *set); /* of this process */
-int nd_ringset_bell(const nd_ringset *set);            /* the descriptor to wait for */
+uint64_t nd_ringset_generation(const nd_ringset *set); /* returns this process's generation */
+int nd_ringset_wakeup_fd(const nd_ringset *set);       /* the descriptor to wait for */
 
-/* 1 = accepted; 0 = ring and overflow are full (answer -OVERLOAD); -EHOSTDOWN = the peer is down; -EMSGSIZE.
- * Copies. type > 0. The payload is iov[0..n) joined. */
+/* Sends a copy of the concatenated iov[0..n); type > 0. Returns 1, 0 if the ring and its overflow queue are full (reply
+ * -OVERLOAD), -EHOSTDOWN if the peer is down, or -EMSGSIZE. */
 int nd_ringset_push(nd_ringset *set, uint32_t peer, uint8_t type, uint64_t request_id, const nd_arg *iov, uint32_t n);
-/* Once per turn: move overflow into rings, make all that was pushed visible, ring sleepers. Returns bells rung. */
+/* Call once per turn. Moves overflow into the rings, publishes all pushed messages and wakes sleeping peers. Returns
+ * how many were woken. */
 int nd_ringset_publish_all(nd_ringset *set);
-/* 1 = *peer and *msg filled; 0 = nothing left to read now; -EBADMSG = corrupt ring from *peer, fenced until that
- * process or this one starts anew: the caller should exit, requests in flight on it have no other end. */
+/* Reads the next message. 1 = *peer and *msg filled; 0 = nothing left to read now; -EBADMSG = corrupt ring from *peer,
+ * fenced until that process or this one restarts. The caller should exit, since nothing else would end the requests in
+ * flight. */
 int nd_ringset_next(nd_ringset *set, uint32_t *peer, nd_ring_msg *msg);
-/* 1 = nothing to do, peers will ring; 0 = something arrived, changed or found room meanwhile. */
+/* Prepares to sleep. Returns 1 if the caller may wait for its eventfd, or 0 if there is new work. */
 int nd_ringset_sleep(nd_ringset *set);
-/* After waiting, before looking: peers need not ring any more. rung: the bell was readable and is to be cleared. */
+/* Call after waiting and before reading, so that peers stop signalling. `rung`: the eventfd was readable, and is
+ * cleared. */
 void nd_ringset_wake(nd_ringset *set, int rung);
-/* 1 = *ev filled; 0 = no (more) changes; -ESTALE = this process itself was declared dead: exit. */
+/* Gets the next change of a peer's state. 1 = *ev filled; 0 = no (more) changes; -ESTALE = this process itself was
+ * declared dead: exit. */
 int nd_ringset_peer_event(nd_ringset *set, nd_peer_event *ev);
-/* The peer's state as this process last saw it, and the bytes in its overflow queue: while there are any, room is told of. */
+/* The peer's last seen state, and the bytes in its overflow queue. While there are any, the peer signals free space. */
 uint32_t nd_ringset_peer_state(const nd_ringset *set, uint32_t peer);
-uint64_t nd_ringset_queued(const nd_ringset *set, uint32_t peer);
+uint64_t nd_ringset_queued_bytes(const nd_ringset *set, uint32_t peer);
 /* cffi:end */
 #endif

@@ -24,7 +24,7 @@ typedef struct nd_shm_header {
     uint32_t metrics_bytes; /* distance from one process's metrics to the next */
     uint64_t bytes;
     uint8_t pad[96];
-    uint64_t table_version; /* on its own line: read once per turn by everyone */
+    uint64_t table_version; /* on its own cache line: read once per turn by everyone */
     uint8_t pad_table[120];
 } nd_shm_header;
 _Static_assert(sizeof(nd_shm_header) == 256 && offsetof(nd_shm_header, table_version) == 128, "shared layout");
@@ -51,11 +51,14 @@ static uint64_t metrics_offset(uint32_t processes)
     return round_up(sizeof(nd_shm_header) + (uint64_t)processes * sizeof(nd_proc_mem), ND_SHM_PAGE);
 }
 
-static uint64_t page_offset(uint32_t processes) { return metrics_offset(processes) + processes * metrics_stride(); }
+static uint64_t routing_table_offset(uint32_t processes)
+{
+    return metrics_offset(processes) + processes * metrics_stride();
+}
 
 static uint64_t rings_offset(uint32_t processes)
 {
-    return page_offset(processes) + round_up(sizeof(nd_page_mem), ND_SHM_PAGE);
+    return routing_table_offset(processes) + round_up(sizeof(nd_routing_table_mem), ND_SHM_PAGE);
 }
 
 uint64_t nd_shm_bytes(uint32_t processes, uint32_t ring_bytes)
@@ -77,7 +80,7 @@ static void header_init(nd_shm_header *h, uint32_t processes, uint32_t ring_byte
     h->bytes = nd_shm_bytes(processes, ring_bytes);
     for (uint32_t i = 0; i < processes; i++)
         table[i].generation = 1;
-    /* Last, so that a block whose creator died half-way is never taken for a whole one. */
+    /* Written last, so that a block whose creator died half-way is never seen as valid. */
     __atomic_store_n(&h->magic, ND_SHM_MAGIC, __ATOMIC_RELEASE);
 }
 
@@ -142,7 +145,7 @@ void nd_shm_unmap(nd_shm *shm)
     free(shm);
 }
 
-uint32_t nd_shm_processes(const nd_shm *shm) { return shm->processes; }
+uint32_t nd_shm_process_count(const nd_shm *shm) { return shm->processes; }
 
 uint32_t nd_shm_ring_bytes(const nd_shm *shm) { return shm->ring_bytes; }
 
@@ -152,7 +155,7 @@ nd_metrics *nd_shm_metrics(nd_shm *shm, uint32_t process)
     return (nd_metrics *)(shm->base + metrics_offset(shm->processes) + process * metrics_stride());
 }
 
-nd_proc_mem *nd_shm_proc(nd_shm *shm, uint32_t process)
+nd_proc_mem *nd_shm_process_entry(nd_shm *shm, uint32_t process)
 {
     ND_ASSERT(process < shm->processes);
     return (nd_proc_mem *)(shm->base + sizeof(nd_shm_header)) + process;
@@ -165,23 +168,29 @@ nd_ring_mem *nd_shm_ring(nd_shm *shm, uint32_t from, uint32_t to)
     return (nd_ring_mem *)(shm->base + rings_offset(shm->processes) + number * ring_stride(shm->ring_bytes));
 }
 
-nd_page_mem *nd_shm_page(nd_shm *shm) { return (nd_page_mem *)(shm->base + page_offset(shm->processes)); }
+nd_routing_table_mem *nd_shm_routing_table(nd_shm *shm)
+{
+    return (nd_routing_table_mem *)(shm->base + routing_table_offset(shm->processes));
+}
 
-uint64_t nd_shm_table_version(const nd_shm *shm)
+uint64_t nd_shm_process_table_version(const nd_shm *shm)
 {
     /* Acquire: whoever sees the new version sees the entry that changed. Sequentially consistent, because a sleeper
      * stores its ticket first and looks here next, while the writer changes the version first and rings next. */
     return __atomic_load_n(&shm->header->table_version, __ATOMIC_SEQ_CST);
 }
 
-static void table_changed(nd_shm *shm) { __atomic_fetch_add(&shm->header->table_version, 1, __ATOMIC_SEQ_CST); }
+static void bump_process_table_version(nd_shm *shm)
+{
+    __atomic_fetch_add(&shm->header->table_version, 1, __ATOMIC_SEQ_CST);
+}
 
 void nd_shm_proc_get(const nd_shm *shm, uint32_t process, nd_proc_info *out)
 {
-    const nd_proc_mem *p = nd_shm_proc((nd_shm *)shm, process);
+    const nd_proc_mem *p = nd_shm_process_entry((nd_shm *)shm, process);
     do {
-        /* Acquire, so that the words read next are not older than the generation; the second look tells whether they
-         * are of that generation. Generations change only when a process dies: this ends. */
+        /* Acquire, so that the words read next are not older than the generation; the second load shows whether they
+         * are of that generation. Generations change only when a process dies, so the loop ends. */
         out->generation = __atomic_load_n(&p->generation, __ATOMIC_ACQUIRE);
         out->state = __atomic_load_n(&p->state, __ATOMIC_ACQUIRE);
         out->pid = __atomic_load_n(&p->pid, __ATOMIC_ACQUIRE);
@@ -192,48 +201,48 @@ void nd_shm_proc_get(const nd_shm *shm, uint32_t process, nd_proc_info *out)
 
 void nd_shm_proc_started(nd_shm *shm, uint32_t process, uint32_t pid)
 {
-    nd_proc_mem *p = nd_shm_proc(shm, process);
+    nd_proc_mem *p = nd_shm_process_entry(shm, process);
     uint32_t before = __atomic_load_n(&p->state, __ATOMIC_ACQUIRE);
     __atomic_store_n(&p->pid, pid, __ATOMIC_RELEASE);
-    /* The child runs already and may have called itself ready: only a state from before its birth is replaced. */
+    /* The child is already running and may have set READY, which must not be overwritten. */
     if (before != ND_PROC_READY)
         __atomic_compare_exchange_n(&p->state, &before, ND_PROC_STARTING, false, __ATOMIC_RELEASE, __ATOMIC_RELAXED);
-    table_changed(shm);
+    bump_process_table_version(shm);
 }
 
 void nd_shm_proc_ready(nd_shm *shm, uint32_t process, const uint16_t *ports)
 {
-    nd_proc_mem *p = nd_shm_proc(shm, process);
+    nd_proc_mem *p = nd_shm_process_entry(shm, process);
     for (uint32_t i = 0; i < ND_PORTS; i++)
         __atomic_store_n(&p->ports[i], ports[i], __ATOMIC_RELAXED);
     /* Release: a reader that sees READY also sees the ports. */
     __atomic_store_n(&p->state, ND_PROC_READY, __ATOMIC_RELEASE);
-    table_changed(shm);
+    bump_process_table_version(shm);
 }
 
 uint64_t nd_shm_proc_died(nd_shm *shm, uint32_t process)
 {
-    nd_proc_mem *p = nd_shm_proc(shm, process);
+    nd_proc_mem *p = nd_shm_process_entry(shm, process);
     __atomic_store_n(&p->state, ND_PROC_DOWN, __ATOMIC_RELAXED);
     /* Release: a reader of the new generation does not see the dead one's state. */
     uint64_t generation = __atomic_add_fetch(&p->generation, 1, __ATOMIC_ACQ_REL);
-    table_changed(shm);
+    bump_process_table_version(shm);
     return generation;
 }
 
-int nd_bell_ring(int fd)
+int nd_eventfd_signal(int fd)
 {
     uint64_t one = 1;
     while (write(fd, &one, sizeof one) < 0) {
         if (errno == EAGAIN)
-            return 0; /* the counter is full: as rung as can be */
+            return 0; /* the counter is full, so the eventfd is already signalled */
         if (errno != EINTR)
             return -errno;
     }
     return 0;
 }
 
-void nd_bell_clear(int fd)
+void nd_eventfd_clear(int fd)
 {
     uint64_t count;
     while (read(fd, &count, sizeof count) < 0 && errno == EINTR) {

@@ -1,7 +1,7 @@
 /* shm.h: the one block of memory that all processes of a node share, and who may write which part of it.
  *
  * The supervisor creates it before it starts anything (nd_shm_create: a memfd sealed against a change of size), every
- * process inherits the descriptor over exec and maps it (nd_shm_map). Layout, byte by byte: docs/internals/formats/shm.md. In
+ * process inherits the descriptor over exec and maps it (nd_shm_map). Layout: docs/internals/formats/shm.md. In
  * short: header, process table, nd_metrics per process, routing page (page.h), one ring for each ordered pair of
  * processes (ring.h).
  *
@@ -25,7 +25,7 @@
 #define ND_RING_BYTES_MIN 262144 /* four records of the largest size always fit */
 #define ND_RING_BYTES_MAX 67108864
 #define ND_PROC_NONE 0     /* never started */
-#define ND_PROC_STARTING 1 /* its rings take messages; it reads them once it has attached */
+#define ND_PROC_STARTING 1 /* the process is starting; messages wait in its rings until it attaches */
 #define ND_PROC_READY 2
 #define ND_PROC_DOWN 3 /* reaped; its generation has moved on already */
 #define ND_PORT_SHARED 0
@@ -43,14 +43,15 @@ typedef struct nd_proc_info {
     uint16_t ports[4]; /* by ND_PORT_…, 0 = none; as bound, so right for ephemeral ports too */
 } nd_proc_info;
 
-/* 0 when the arguments are out of range. ring_bytes: a power of two. */
+/* Returns the block's size, or 0 if the arguments are out of range. ring_bytes must be a power of two. */
 uint64_t nd_shm_bytes(uint32_t processes, uint32_t ring_bytes);
-/* A new, initialised memfd (close-on-exec) or -errno (-EINVAL: arguments out of range). */
+/* Returns a new, initialised memfd (close-on-exec) or -errno (-EINVAL: arguments out of range). */
 int nd_shm_create(uint32_t processes, uint32_t ring_bytes);
-/* The descriptor stays the caller's and may be closed afterwards. -EPROTO: not such a block, or of another version. */
+/* Maps the block. The caller may close the descriptor afterwards. Returns -EPROTO for a wrong magic number or
+ * version. */
 int nd_shm_map(int fd, nd_shm **out);
 void nd_shm_unmap(nd_shm *shm);
-uint32_t nd_shm_processes(const nd_shm *shm);
+uint32_t nd_shm_process_count(const nd_shm *shm);
 uint32_t nd_shm_ring_bytes(const nd_shm *shm);
 nd_metrics *nd_shm_metrics(nd_shm *shm, uint32_t process);
 
@@ -59,21 +60,21 @@ void nd_shm_proc_started(nd_shm *shm, uint32_t process, uint32_t pid);
 void nd_shm_proc_ready(nd_shm *shm, uint32_t process, const uint16_t *ports); /* ND_PORTS numbers */
 uint64_t nd_shm_proc_died(nd_shm *shm, uint32_t process);                     /* the new generation */
 
-/* One eventfd per process, created (non-blocking) by the supervisor. 0 or -errno. */
-int nd_bell_ring(int fd);
-/* Consume what was rung. Clear first, look for data afterwards: the other order loses wakeups. */
-void nd_bell_clear(int fd);
+/* Wakes a process by signalling its eventfd, which the supervisor created. Returns 0 or -errno. */
+int nd_eventfd_signal(int fd);
+/* Resets the eventfd. Clear first and check for data afterwards: the other order loses wakeups. */
+void nd_eventfd_clear(int fd);
 /* cffi:end */
 
 /* ---- for ring.c, ringset.c and page.c ---- */
 typedef struct nd_ring_mem nd_ring_mem;
-typedef struct nd_page_mem nd_page_mem;
+typedef struct nd_routing_table_mem nd_routing_table_mem;
 
-/* What a worker tells the others while maxmemory is set (groups/evict.h). Each word is whole, a set of words is not. */
+/* A worker's memory report to the others while maxmemory is set (groups/evict.h). Only single words are atomic. */
 typedef struct nd_memory_report {
-    uint64_t bytes;      /* of its rows, without those that it is evicting */
+    uint64_t bytes;      /* size of the worker's rows, without those being evicted */
     uint64_t cutoff;     /* the lowest score among the keys that it would evict next; 0 = it found none */
-    uint64_t sampled_us; /* when it determined the cutoff; 0 = never */
+    uint64_t sampled_us; /* when the worker determined the cutoff; 0 = never */
 } nd_memory_report;
 
 typedef struct nd_proc_mem {
@@ -89,8 +90,8 @@ typedef struct nd_proc_mem {
 } nd_proc_mem;
 _Static_assert(sizeof(nd_proc_mem) == 256 && offsetof(nd_proc_mem, sleeping) == 128, "shared layout");
 
-nd_proc_mem *nd_shm_proc(nd_shm *shm, uint32_t process);
+nd_proc_mem *nd_shm_process_entry(nd_shm *shm, uint32_t process);
 nd_ring_mem *nd_shm_ring(nd_shm *shm, uint32_t from, uint32_t to);
-nd_page_mem *nd_shm_page(nd_shm *shm);
-uint64_t nd_shm_table_version(const nd_shm *shm); /* changes with every change of the process table */
+nd_routing_table_mem *nd_shm_routing_table(nd_shm *shm);
+uint64_t nd_shm_process_table_version(const nd_shm *shm); /* changes with every change of the process table */
 #endif

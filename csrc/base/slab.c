@@ -8,7 +8,8 @@
 #include <string.h>
 #include <sys/mman.h>
 
-/* Checkers of memory are told what is free (POISON), what the slab may touch (UNPOISON), and what is new and unwritten (FRESH). */
+/* Annotations for memory checkers: what is free (POISON), what the slab may touch (UNPOISON), and what is new and
+ * unwritten (FRESH). */
 #if defined(__SANITIZE_ADDRESS__)
 #include <sanitizer/asan_interface.h>
 #define POISON(p, n) __asan_poison_memory_region(p, n)
@@ -47,8 +48,8 @@ static uint8_t *chunk_base(const nd_chunk *c)
     return (uint8_t *)region + (c - (nd_chunk *)region) * CHUNK_BYTES;
 }
 
-/* The class of objects of this size, and what each of them takes; 0 = they are large. */
-static inline unsigned class_of(size_t bytes, size_t *size)
+/* Returns the size class, or 0 for a large object. *size is the space that the object takes. */
+static inline unsigned size_class(size_t bytes, size_t *size)
 {
     *size = (bytes + 15) & ~(size_t)15;
     if (__builtin_expect(bytes <= ND_SLAB_MAX, 1))
@@ -65,13 +66,13 @@ static inline unsigned class_of(size_t bytes, size_t *size)
 uint64_t nd_slab_capacity(const void *p, size_t bytes)
 {
     size_t size;
-    return class_of(bytes, &size) ? size : ((const nd_large *)p)[-1].capacity;
+    return size_class(bytes, &size) ? size : ((const nd_large *)p)[-1].capacity;
 }
 
-bool nd_slab_alike(size_t bytes, size_t other)
+bool nd_slab_same_class(size_t bytes, size_t other)
 {
     size_t unused;
-    return class_of(bytes, &unused) == class_of(other, &unused);
+    return size_class(bytes, &unused) == size_class(other, &unused);
 }
 
 void nd_slab_init(nd_slab *s)
@@ -83,7 +84,7 @@ void nd_slab_init(nd_slab *s)
     s->huge.next = s->huge.prev = &s->huge;
 }
 
-static void ring_free(nd_large *ring)
+static void large_object_list_free(nd_large *ring)
 {
     for (nd_large *l = ring->next, *next; l != ring; l = next) {
         next = l->next;
@@ -93,8 +94,8 @@ static void ring_free(nd_large *ring)
 
 void nd_slab_destroy(nd_slab *s)
 {
-    ring_free(&s->large);
-    ring_free(&s->huge);
+    large_object_list_free(&s->large);
+    large_object_list_free(&s->huge);
     while (s->regions) {
         void *region = s->regions;
         s->regions = *(void **)region;
@@ -104,7 +105,7 @@ void nd_slab_destroy(nd_slab *s)
     nd_slab_init(s);
 }
 
-/* One more region, all its chunks empty. mmap aligns to pages only: take twice as much and give the rest back. */
+/* Adds a region of empty chunks. mmap aligns only to pages, so map twice the size and unmap the excess. */
 static int region_add(nd_slab *s)
 {
     uint8_t *raw =
@@ -128,8 +129,8 @@ static int region_add(nd_slab *s)
     return 0;
 }
 
-/* One that still has its memory, if there is any: the system zeroes each page that it gives anew. */
-static nd_chunk *chunk_take(nd_slab *s, unsigned class_no, size_t size)
+/* Takes an empty chunk, preferably one that still has its memory, because the kernel must zero each new page. */
+static nd_chunk *chunk_acquire(nd_slab *s, unsigned class_no, size_t size)
 {
     if (!s->kept && !s->given && region_add(s) < 0)
         return NULL;
@@ -147,7 +148,7 @@ static nd_chunk *chunk_take(nd_slab *s, unsigned class_no, size_t size)
     return c;
 }
 
-static void chunk_unlist(nd_slab *s, nd_chunk *c)
+static void unlink_from_available_chunks(nd_slab *s, nd_chunk *c)
 {
     if (c->prev)
         c->prev->next = c->next;
@@ -162,7 +163,7 @@ static void chunk_unlist(nd_slab *s, nd_chunk *c)
 static void chunk_release(nd_slab *s, nd_chunk *c)
 {
     nd_chunk **to = &s->kept;
-    chunk_unlist(s, c);
+    unlink_from_available_chunks(s, c);
     if (s->kept_n < KEPT_MAX) {
         s->kept_n++;
     } else {
@@ -176,21 +177,21 @@ static void chunk_release(nd_slab *s, nd_chunk *c)
     *to = c;
 }
 
-static void ring_add(nd_large *ring, nd_large *l)
+static void large_object_list_add(nd_large *ring, nd_large *l)
 {
     l->next = ring->next;
     l->prev = ring;
     l->next->prev = ring->next = l;
 }
 
-nd_large *nd_slab_huge_next(nd_slab *s)
+nd_large *nd_slab_next_huge_object(nd_slab *s)
 {
     nd_large *l = s->huge.prev;
     if (l == &s->huge)
         return NULL;
     l->prev->next = l->next;
     l->next->prev = l->prev;
-    ring_add(&s->huge, l);
+    large_object_list_add(&s->huge, l);
     return l;
 }
 
@@ -200,7 +201,7 @@ static void *large_alloc(nd_slab *s, size_t bytes)
     if (!l)
         return NULL;
     *l = (nd_large){.capacity = bytes};
-    ring_add(bytes < ND_SLAB_HUGE ? &s->large : &s->huge, l);
+    large_object_list_add(bytes < ND_SLAB_HUGE ? &s->large : &s->huge, l);
     s->huge_n += bytes >= ND_SLAB_HUGE;
     s->bytes_used += bytes;
     s->bytes_allocated += bytes + sizeof *l;
@@ -218,7 +219,8 @@ static void large_free(nd_slab *s, void *p)
     free(l);
 }
 
-/* Each byte gets some of the junk byte's bits. A uniform filling could not pass for a header, and so would hide a read of one. */
+/* Fills a fresh object with junk. Each byte gets some of the junk byte's bits. A uniform filling could not pass for a
+ * header, and so would hide a read of one. */
 static __attribute__((noinline, cold)) void *fill_fresh(const nd_slab *s, void *p, size_t size)
 {
     uint64_t state = (uintptr_t)p + s->bytes_used;
@@ -233,12 +235,12 @@ static __attribute__((noinline, cold)) void *fill_fresh(const nd_slab *s, void *
 void *nd_slab_alloc(nd_slab *s, size_t bytes)
 {
     size_t size;
-    unsigned class_no = class_of(bytes, &size);
+    unsigned class_no = size_class(bytes, &size);
     if (!class_no)
         return large_alloc(s, bytes);
     nd_chunk *c = s->room[class_no];
     if (!c) {
-        c = chunk_take(s, class_no, size);
+        c = chunk_acquire(s, class_no, size);
         if (!c)
             return NULL;
     }
@@ -254,7 +256,7 @@ void *nd_slab_alloc(nd_slab *s, size_t bytes)
     c->live++;
     s->bytes_used += size;
     if (!c->free && c->bump + size > CHUNK_BYTES)
-        chunk_unlist(s, c);
+        unlink_from_available_chunks(s, c);
     ND_ASSERT((uintptr_t)p >> 47 == 0);
     FRESH(p, size);
     return __builtin_expect(s->junk, 0) ? fill_fresh(s, p, size) : p;
@@ -263,7 +265,7 @@ void *nd_slab_alloc(nd_slab *s, size_t bytes)
 void nd_slab_free(nd_slab *s, void *p, size_t bytes)
 {
     size_t size;
-    if (!class_of(bytes, &size)) {
+    if (!size_class(bytes, &size)) {
         large_free(s, p);
         return;
     }

@@ -106,9 +106,9 @@ uint16_t nd_crc16(const uint8_t *p, uint32_t len)
 }
 
 /* Removes the database's prefix. If the key has a hash tag, replaces the key by it and returns true. */
-static inline bool take_tag(nd_arg *key)
+static inline bool extract_hash_tag(nd_arg *key)
 {
-    *key = nd_db_name(key);
+    *key = nd_db_strip_prefix(key);
     const uint8_t *open = key->len > 0 ? memchr(key->ptr, '{', key->len) : NULL;
     if (open == NULL)
         return false;
@@ -123,21 +123,21 @@ static inline bool take_tag(nd_arg *key)
 uint32_t nd_hash_slot(const uint8_t *key, uint32_t len)
 {
     nd_arg hashed = {key, len};
-    take_tag(&hashed);
+    extract_hash_tag(&hashed);
     return nd_crc16(hashed.ptr, hashed.len) % ND_SLOTS;
 }
 
 uint32_t nd_slot_of(const uint8_t *key, uint32_t len)
 {
     nd_arg hashed = {key, len};
-    if (!take_tag(&hashed))
+    if (!extract_hash_tag(&hashed))
         nd_family_match(&hashed);
     return nd_crc16(hashed.ptr, hashed.len) % ND_SLOTS;
 }
 
-bool nd_family_of(const uint8_t *key, uint32_t len, nd_arg *name)
+bool nd_key_family_of(const uint8_t *key, uint32_t len, nd_arg *name)
 {
     nd_arg tagged = {key, len};
-    *name = nd_db_name(&tagged);
-    return nd_family_match(name) && !take_tag(&tagged);
+    *name = nd_db_strip_prefix(&tagged);
+    return nd_family_match(name) && !extract_hash_tag(&tagged);
 }

@@ -5,12 +5,12 @@
 #include <sys/timerfd.h>
 #include <unistd.h>
 
-static struct timespec span(uint64_t us)
+static struct timespec us_to_timespec(uint64_t us)
 {
     return (struct timespec){.tv_sec = (time_t)(us / 1000000), .tv_nsec = (long)(us % 1000000) * 1000};
 }
 
-static uint64_t us_of(struct timespec t) { return (uint64_t)t.tv_sec * 1000000 + (uint64_t)t.tv_nsec / 1000; }
+static uint64_t timespec_to_us(struct timespec t) { return (uint64_t)t.tv_sec * 1000000 + (uint64_t)t.tv_nsec / 1000; }
 
 int nd_timer_open(void)
 {
@@ -20,13 +20,13 @@ int nd_timer_open(void)
 
 int nd_timer_set(int fd, uint64_t period_us)
 {
-    struct itimerspec every = {.it_interval = span(period_us), .it_value = span(period_us)};
+    struct itimerspec every = {.it_interval = us_to_timespec(period_us), .it_value = us_to_timespec(period_us)};
     return timerfd_settime(fd, 0, &every, NULL) < 0 ? -errno : 0;
 }
 
-void nd_timer_at(int fd, uint64_t ns)
+void nd_timer_set_deadline(int fd, uint64_t ns)
 {
-    struct itimerspec at = {0}; /* all 0 stops it */
+    struct itimerspec at = {0}; /* a zero value disarms the timer */
     if (ns != UINT64_MAX)
         at.it_value = (struct timespec){.tv_sec = (time_t)(ns / 1000000000), .tv_nsec = (long)(ns % 1000000000)};
     if (ns == 0)
@@ -40,11 +40,12 @@ uint64_t nd_timer_observe(int fd, nd_hist *late)
     uint64_t n;
     struct itimerspec now;
     if (read(fd, &n, sizeof n) != sizeof n)
-        return 0; /* stopped or set anew since it became readable */
+        return 0; /* stopped or reset since it became readable */
     int rc = timerfd_gettime(fd, &now);
     ND_ASSERT(rc == 0);
-    /* The last of the n expired one period before the next one will. One that fell between the two calls is the next read's. */
-    uint64_t period = us_of(now.it_interval), since_last = period - us_of(now.it_value);
+    /* The latest expiration was one period before the next. An expiration between the two system calls is left for the
+     * next read. */
+    uint64_t period = timespec_to_us(now.it_interval), since_last = period - timespec_to_us(now.it_value);
     for (uint64_t i = 0; i < n && i < ND_TIMER_OBSERVED_MAX; i++)
         nd_hist_add(late, since_last + i * period);
     return n;

@@ -15,7 +15,7 @@ void list_push(list *l, uint32_t v)
     l->v[l->n++] = v;
 }
 
-void list_drop(list *l, uint32_t v)
+void list_remove_value(list *l, uint32_t v)
 {
     for (uint32_t i = 0; i < l->n; i++)
         if (l->v[i] == v) {
@@ -24,11 +24,11 @@ void list_drop(list *l, uint32_t v)
         }
 }
 
-/* Room for `more` bytes behind b->len; returns where they go. */
-uint8_t *bytes_room(bytes *b, size_t more)
+/* Reserves `more` bytes after b->len, and returns their address. */
+uint8_t *bytes_reserve(bytes *b, size_t more)
 {
     if (b->cap - b->len < more) {
-        size_t cap = nd_capacity_for(b->cap, b->len + more);
+        size_t cap = nd_grown_capacity(b->cap, b->len + more);
         b->p = realloc(b->p, cap);
         ND_ASSERT(b->p);
         b->cap = cap;
@@ -38,7 +38,7 @@ uint8_t *bytes_room(bytes *b, size_t more)
 
 void bytes_add(bytes *b, const void *p, size_t n)
 {
-    uint8_t *to = bytes_room(b, n + 1);
+    uint8_t *to = bytes_reserve(b, n + 1);
     if (n)
         memcpy(to, p, n);
     b->len += n;

@@ -1,4 +1,5 @@
-/* buffers.h: the two containers that the engine's layers share: bytes, and a list of numbers. Both grow and are freed by their owner. */
+/* buffers.h: two growable containers that the engine's layers share: a byte buffer and a list of numbers. Their owner
+ * frees them. */
 #ifndef ND_BUFFERS_H
 #define ND_BUFFERS_H
 #include "base/nd.h"
@@ -8,14 +9,14 @@ typedef struct bytes {
     size_t len, cap;
 } bytes;
 
-typedef struct list { /* of connection or group numbers */
+typedef struct list { /* connection or group numbers */
     uint32_t *v;
     uint32_t n, cap;
 } list;
 
 void list_push(list *l, uint32_t v);
-void list_drop(list *l, uint32_t v);               /* if it is there; the last one takes its place */
-uint8_t *bytes_room(bytes *b, size_t more);        /* for `more` bytes behind b->len; returns where they go */
+void list_remove_value(list *l, uint32_t v);       /* removes v, if present; the last item takes its place */
+uint8_t *bytes_reserve(bytes *b, size_t more);     /* returns space for `more` bytes after b->len */
 void bytes_add(bytes *b, const void *p, size_t n); /* b->p is not NULL afterwards, even if n is 0 */
 static inline nd_arg bytes_view(const bytes *b)
 {

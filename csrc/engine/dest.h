@@ -1,10 +1,10 @@
-/* dest.h: where a command came from: whom its reply goes to, and whose earlier writes it waits for. */
+/* dest.h: the source of a command: where its reply goes, and which earlier writes it must wait for. */
 #ifndef ND_DEST_H
 #define ND_DEST_H
 #include "engine/buffers.h"
 
 #define SRC_LOCAL 0       /* a connection of this worker; 1..workers: a connection of worker src - 1 */
-#define SRC_REMOTE 0x8000 /* in dest.src, with the number of its remote: another node's worker sent it */
+#define SRC_REMOTE 0x8000 /* flag in dest.src for a command from another node; the low bits index e->remotes */
 #define CONN_CALL \
     0x80000000u /* in place of a connection: a call, made by Python if seq is 0; the low bits are its token */
 
@@ -16,18 +16,18 @@ typedef struct dest {
     uint16_t src;
     uint8_t resp;
     bool tls;     /* the client's connection speaks TLS */
-    bool patient; /* it cannot follow MOVED: its commands are taken to whoever leads the key's group */
+    bool patient; /* the client cannot follow MOVED, so its commands are forwarded to the leader */
     union {
-        uint16_t stale; /* what it reads may be so many STALE_UNIT_MS old; 0 = it is the newest */
-        uint16_t end;   /* of a command about a whole group: where its sender believes the group ends; 0 = anywhere */
+        uint16_t stale; /* allowed staleness of reads, in STALE_UNIT_MS; 0 = none */
+        uint16_t end;   /* for a command on a whole group: the group's end as the sender knows it; 0 = any */
     };
 } dest;
 
 /* How long a command has been waiting for rows from disk (groups/parking.h). */
 typedef struct fetch_progress {
-    bool waits;                  /* a fetch for it is under way */
+    bool waits;                  /* a disk fetch for the command is in progress */
     uint32_t rounds;             /* fetches so far */
-    uint64_t stamp;              /* at which its trial runs take place */
+    uint64_t stamp;              /* timestamp of the command's trial runs */
     uint64_t began_ns, spent_ns; /* start of the current probe, and time of the earlier ones */
 } fetch_progress;
 
@@ -35,15 +35,15 @@ typedef struct fetch_progress {
 typedef struct origin {
     uint32_t gen;
     uint32_t pending;    /* writes not yet applied */
-    uint32_t waiting;    /* commands of a peer's that are kept until there is room */
-    uint64_t vshards;    /* bit vShard % 64 of each of the writes; cleared when pending falls to 0 */
-    uint64_t promised;   /* bytes of replies that its pending commands may make; cleared likewise (window.c) */
-    uint32_t largest;    /* of its pending writes, in bytes; cleared likewise */
-    uint64_t planned_ns; /* estimated time of its pending commands; cleared likewise (turn_time.h) */
+    uint32_t waiting;    /* a peer's commands that wait for room */
+    uint64_t vshards;    /* bitmap of the pending writes' vShards, modulo 64; cleared when `pending` reaches 0 */
+    uint64_t promised;   /* upper bound on the pending commands' reply bytes (window.c); cleared with `vshards` */
+    uint32_t largest;    /* bytes of the largest pending write; cleared with `vshards` */
+    uint64_t planned_ns; /* estimated time of the pending commands (turn_time.h); cleared with `vshards` */
     uint64_t spent_ns;   /* measured time of a peer's connection since it last had to wait for another turn */
-    uint64_t owed;       /* bytes of replies to a peer's connection that it has not taken yet */
-    bytes parked;        /* its commands that wait for that, from parked_at on */
+    uint64_t owed;       /* reply bytes that a peer's client has not read yet */
+    bytes parked;        /* commands that wait until the client reads its replies, from parked_at on */
     size_t parked_at;
-    fetch_progress fetch; /* of its next command; nothing of it is served while that waits */
+    fetch_progress fetch; /* disk fetch for its next command, which blocks all later ones */
 } origin;
 #endif

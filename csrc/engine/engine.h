@@ -1,6 +1,6 @@
-/* engine.h: the state that a worker's layers share: what it is, what it is told to say, whom it knows.
+/* engine.h: the state that a worker's layers share: its configuration, its error texts and the other nodes.
  *
- * Each part of it belongs to one layer, whose headers define it. turn/turn.h tells what a worker does with all of this.
+ * Each part belongs to one layer, whose headers define it. turn/turn.h describes how a worker uses them.
  */
 #ifndef ND_ENGINE_H
 #define ND_ENGINE_H
@@ -17,7 +17,7 @@
 
 /* cffi:begin */
 typedef struct nd_engine nd_engine;
-#define ND_HOST_BYTES 256 /* a host that clients are told: a name has up to 253 characters */
+#define ND_HOST_BYTES 256 /* size of an advertised host; a DNS name has up to 253 characters */
 
 #define ND_TEXT_OVERLOAD 0
 #define ND_TEXT_NOSPACE 1
@@ -38,30 +38,32 @@ typedef struct nd_engine nd_engine;
 typedef struct nd_engine_cfg {
     uint32_t self; /* this worker's number, from 0 */
     uint32_t workers;
-    uint32_t groups;     /* that the data directory was created with: equal ranges of vShards, in key order */
-    uint64_t generation; /* of this process */
+    uint32_t groups;     /* number of groups when the data directory was created: equal vShard ranges, in key order */
+    uint64_t generation; /* this process's generation (base/shm.h) */
     /* With more workers than groups: the child that begins at each worker's first vShard; 0 = a founding group does. */
     uint16_t first_groups[ND_WORKERS_MAX];
     uint32_t connections_max;
     uint32_t deadline_ms; /* a command unanswered for so long is answered DEADLINE or UNKNOWN */
-    uint64_t
-        output_bytes_max; /* >= 17 MiB; a pipeline waits before it, more owed or no progress for deadline_ms closes */
+    /* A connection's output limit, at least 17 MiB. A pipeline pauses before its output reaches this. The connection is
+     * closed beyond it, or after deadline_ms without progress. */
+    uint64_t output_bytes_max;
     uint64_t query_bytes_max;   /* a connection with more unscanned input is closed */
     uint64_t forward_bytes_max; /* unanswered commands for one other worker: above it clients that send more wait */
     uint64_t gather_bytes_max;  /* writes not yet applied; above it clients that write more wait */
     uint64_t clients_bytes_max; /* commands half read and replies not sent, of all clients (budget.h); 0 = no bound */
     uint32_t turn_us;           /* time budget of a connection's turn (clients/turn_time.h); 0 = none */
+    uint32_t strict_order;      /* 1: every write waits for its connection's earlier writes (turn/pipeline.h) */
     uint32_t moved; /* 1: the shared port answers MOVED for foreign keys, 0: it forwards; worker ports always MOVED */
 } nd_engine_cfg;
 
 /* Poll, commit and flush return a set of these bits. */
 #define ND_TURN_PROPOSE 1  /* writes wait to be sealed */
 #define ND_TURN_PYTHON 2   /* nd_engine_python_next has a command */
-#define ND_TURN_CALLS 4    /* nd_engine_call_next has an answer */
+#define ND_TURN_CALLS 4    /* nd_engine_next_call_result has an answer */
 #define ND_TURN_MORE 8     /* work was left for the next turn: poll again soon */
 #define ND_TURN_EVENTS 16  /* nd_engine_event_next has something to log */
-#define ND_TURN_REMOTE 64  /* nd_engine_remote_next has a message for another node */
-#define ND_TURN_STOPPED 32 /* a group has split, or met an entry that cannot be applied: nd_engine_stopped_at */
+#define ND_TURN_REMOTE 64  /* nd_engine_next_outgoing_message has a message for another node */
+#define ND_TURN_STOPPED 32 /* a group has split, or met an entry that cannot be applied: nd_engine_failed_entry_index */
 
 #define ND_EVENT_OUTPUT_LIMIT 1
 #define ND_EVENT_PROTOCOL 2
@@ -70,36 +72,37 @@ typedef struct nd_engine_cfg {
 #define ND_EVENT_QUERY_LIMIT 5
 #define ND_EVENT_TLS 6
 #define ND_EVENT_SCRIPT 7        /* redis.log: value is the level, 0 to 3 */
-#define ND_EVENT_WRITE_REFUSED 8 /* of a committed transaction: conn is the vShard, text the key */
+#define ND_EVENT_WRITE_REFUSED 8 /* a committed transaction's write failed: conn is the vShard, text the key */
 #define ND_EVENT_KINDS 9
 typedef struct nd_event {
     uint32_t kind, conn;
     uint64_t value;
-    char text[64], address[48]; /* address: of the client it is about, or "" */
+    char text[64], address[48]; /* address: the client concerned, or "" */
 } nd_event;
 
-void nd_engine_text(nd_engine *e, uint32_t kind, const char *text); /* error replies, from the one table in errors.py */
-/* The apply level that the cluster uses: commands of a higher one are refused. At first the highest that is known here. */
-void nd_engine_level(nd_engine *e, uint32_t level);
-void nd_engine_member(nd_engine *e, uint32_t member); /* the number of this worker for members on other nodes */
+void nd_engine_set_error_text(nd_engine *e, uint32_t kind,
+                              const char *text); /* error replies, from the one table in errors.py */
+/* Sets the cluster's apply level. Commands of a higher level are refused. The default is the highest known level. */
+void nd_engine_set_apply_level(nd_engine *e, uint32_t level);
+void nd_engine_set_member_id(nd_engine *e, uint32_t member); /* sets the id by which other nodes know this worker */
 void nd_engine_advertise(nd_engine *e, uint32_t worker, const char *host,
                          uint32_t port); /* for MOVED; host "" = as connected */
-/* Another node of the cluster, for MOVED, or its new address; the ports of its worker 0, the others' follow. */
+/* Adds or updates another node's address, for MOVED. The ports are those of its worker 0; the others count up. */
 void nd_engine_advertise_node(nd_engine *e, uint32_t node, const char *host, uint32_t port, uint32_t tls_port);
-void nd_engine_rings(nd_engine *e, nd_ringset *rings, nd_page *page); /* borrowed, must outlive e */
+void nd_engine_attach_rings(nd_engine *e, nd_ringset *rings, nd_routing_table *page); /* borrowed, must outlive e */
 
 int nd_engine_epoll_fd(nd_engine *e);
 
 void nd_engine_refuse_writes(nd_engine *e, int text); /* text kind for commands that need space, -1 = none */
-uint64_t nd_engine_pending(nd_engine *e);             /* commands accepted and not yet answered */
+uint64_t nd_engine_pending_count(nd_engine *e);       /* commands accepted and not yet answered */
 
-int nd_engine_call_next(nd_engine *e, uint32_t *token, const uint8_t **p,
-                        uint64_t *n); /* view valid until the next call */
+int nd_engine_next_call_result(nd_engine *e, uint32_t *token, const uint8_t **p,
+                               uint64_t *n); /* view valid until the next call */
 int nd_engine_event_next(nd_engine *e, nd_event *out);
-uint64_t nd_engine_events_dropped(nd_engine *e, uint32_t kind); /* since the last call: there was no room for them */
+uint64_t nd_engine_events_dropped(nd_engine *e, uint32_t kind); /* events lost to a full queue since the last call */
 /* cffi:end */
 
-/* Parts of it, by the headers that define them. */
+/* Parts of the engine, each with the header that defines it. */
 typedef struct conn conn;                 /* clients/conn.h */
 typedef struct backpressure backpressure; /* clients/backpressure.h */
 typedef struct group group;               /* group.h */
@@ -108,12 +111,12 @@ typedef struct remote remote;             /* remotes.h */
 typedef struct peer peer;                 /* peers/peer.h */
 
 #define READ_BYTES 65536                 /* one read of a socket */
-#define MOVED_BYTES (ND_HOST_BYTES + 32) /* of the error that names a host */
+#define MOVED_BYTES (ND_HOST_BYTES + 32) /* size of a MOVED error */
 
-typedef struct node_place { /* another node, where clients reach its worker 0 */
+typedef struct node_address { /* the client address of another node's worker 0 */
     uint32_t node, port, tls_port;
     char host[ND_HOST_BYTES];
-} node_place;
+} node_address;
 
 typedef struct call_done {
     uint32_t token;
@@ -134,68 +137,68 @@ struct nd_engine {
     nd_cmdtab *tab;
     nd_metrics *m;
     nd_ringset *rings;
-    nd_page *page;
+    nd_routing_table *page;
     int epoll_fd;
     int listen_fd[4]; /* by port kind, | ND_LISTEN_TLS */
     uint64_t now_us;
     uint64_t stamp;        /* the time for reads, and for clients that wait for a key */
-    uint64_t *ends;        /* nd_engine_set_replay_limits; NULL: all entries count */
-    uint64_t place;        /* of a transaction's reads at work: nd_cmd.place */
-    const nd_reach *reach; /* of the workspace in which a command runs: nd_cmd.reach */
-    uint64_t newest;       /* of all stamps seen: entries' rise */
-    int64_t seal_ms;       /* nd_engine_set_expiry_time */
-    uint64_t reads;        /* counts them: each has a seed of its own */
-    uint32_t command;      /* number in its entry of the one that runs */
+    uint64_t *ends;        /* set by nd_engine_set_replay_limits; NULL = replay all entries */
+    uint64_t place;        /* nd_cmd.place while a transaction's reads run */
+    const nd_reach *reach; /* nd_cmd.reach while a command runs in a workspace */
+    uint64_t newest;       /* highest timestamp seen; new entries get higher ones */
+    int64_t seal_ms;       /* the expiry time of new entries, set by nd_engine_set_expiry_time */
+    uint64_t reads;        /* number of reads, which gives each its own random seed */
+    uint32_t command;      /* index of the running command in its log entry */
     size_t made;           /* bytes of replies made since the turn, or its second half, began */
-    uint64_t busy_ns;      /* spent on scripts and on commands with the flag TIMED, ever (clients/turn_time.h) */
-    uint64_t remote_ns;    /* of that, in this turn for commands that other nodes have sent */
+    uint64_t busy_ns;      /* total time in scripts and TIMED commands (clients/turn_time.h) */
+    uint64_t remote_ns;    /* the part of busy_ns spent on other nodes' commands in this turn */
     int fatal;
-    int refuse;           /* text kind, -1 = none */
-    nd_guard guard;       /* of the command that runs (groups/damage.h) */
+    int refuse;           /* ND_TEXT_* error for writes that need space, or -1 */
+    nd_guard guard;       /* damage guard of the running command (groups/damage.h) */
     uint32_t entry_level; /* the apply level of the entry that is being applied, 0 = none is */
-    uint32_t level;       /* commands of a higher one are refused */
-    bool owes;            /* something may be owed to other vShards (groups/txn/series_rules.h) */
-    uint8_t
-        lacks; /* the command that ran last needs what is not here, and has done nothing (groups/engines/cold_fetch.h) */
-    bool late;           /* a write waited too long for the log: until there is room they are refused */
-    uint32_t rounds;     /* how often those who waited went on: each time another is first */
-    uint64_t gather_max; /* above it writes wait: gather_bytes_max, half of it while somebody does */
-    uint64_t window;     /* bytes of replies that a worker sends another's client before it hears that it took some */
-    bool leaving;        /* nd_engine_leave */
-    bool tells;          /* something was added to backpressure.taken since the rings were last looked at */
-    bool store_full;     /* those that need space wait for the checkpoint too, or for the index process */
+    uint32_t level;       /* the cluster's apply level; commands of a higher one are refused */
+    bool owes;            /* series updates for other vShards may be pending (groups/txn/series_rules.h) */
+    /* The last command needs archived data, and had no effect (groups/engines/cold_fetch.h). */
+    uint8_t lacks;
+    bool late;           /* a write waited too long for the log, so writes are refused until there is room */
+    uint32_t rounds;     /* how often waiting writers were resumed; rotates who goes first */
+    uint64_t gather_max; /* writes wait above this: gather_bytes_max, or half of it while any wait */
+    uint64_t window;     /* unacknowledged reply bytes that a worker may send to another worker's client */
+    bool leaving;        /* set by nd_engine_begin_drain */
+    bool tells;          /* backpressure.taken has grown since the rings were last flushed */
+    bool store_full;     /* writes that need space wait for a checkpoint, or for the index process */
     bool probes;         /* some rows are only on disk, so commands may have to be parked (groups/parking.h) */
-    bool feed_full;      /* nd_engine_feed_hold */
-    conn **conns;        /* by index */
+    bool feed_full;      /* set by nd_engine_feed_pause_writes */
+    conn **conns;        /* client connections, by index */
     const struct conn_hooks *hooks;
     list free_conns, dirty, resume, py_queue;
     struct {
-        uint64_t bytes; /* that their buffers take */
+        uint64_t bytes; /* memory used by all clients' buffers */
         list starved;
-        bool eased; /* less than when those were last looked at */
+        bool eased; /* memory was freed since the waiting clients were last checked */
     } budget;
-    uint32_t conns_open, next_gen, life; /* life: differs from that of every former life of this process */
+    uint32_t conns_open, next_gen, life; /* life: distinguishes this process from its predecessors */
     group *groups;                       /* by number */
-    uint32_t groups_n;                   /* above the highest number in use */
+    uint32_t groups_n;                   /* highest group number in use + 1 */
     uint32_t halted_n;                   /* groups that are halted; almost always none */
     uint32_t shared_n;                   /* groups with members elsewhere */
     uint64_t tail_bytes;
-    remote *remotes; /* REMOTES_MAX */
+    remote *remotes; /* array of REMOTES_MAX */
     uint32_t remotes_n, remote_id;
-    uint32_t member; /* of its shared groups; 0 = it has none yet */
-    bool went_on;    /* nd_engine_went_on */
+    uint32_t member; /* this worker's member id in replicated groups; 0 = none yet */
+    bool went_on;    /* see nd_engine_forwarding_resumed */
     list open_groups;
     batch *pool;
     uint32_t pool_n;
     uint64_t pool_bytes;
     uint64_t gathered_bytes, pending;
-    uint64_t deferred_bytes;            /* of reads that wait in batches */
-    uint32_t vshard_first, vshard_last; /* of this worker */
+    uint64_t deferred_bytes;            /* size of the reads that wait in batches */
+    uint32_t vshard_first, vshard_last; /* this worker's range */
     nd_wal_rec *recs;
     batch **rec_batches;
     uint32_t recs_n;
     backpressure *backpressure; /* by worker number */
-    peer *peers;                /* likewise */
+    peer *peers;                /* by worker number */
     call *calls;
     uint32_t calls_n, calls_cap;
     call_done *done;
@@ -204,22 +207,22 @@ struct nd_engine {
     nd_event events[64];
     uint32_t events_head, events_n;
     uint64_t events_dropped[ND_EVENT_KINDS];
-    nd_reply reply; /* scratch */
+    nd_reply reply; /* scratch buffer for the running command's reply */
     nd_arg *argv;   /* scratch for decoded commands */
     uint32_t argv_cap;
     uint8_t *rbuf;
-    uint8_t *rest; /* the input behind the client's command that is being dispatched */
+    uint8_t *rest; /* the client's input after the command that is being dispatched */
     size_t rest_n;
     char texts[ND_TEXTS][160];
     char hosts[ND_WORKERS_MAX][ND_HOST_BYTES];
     uint32_t ports[ND_WORKERS_MAX];
-    node_place *others;
+    node_address *others;
     uint32_t others_n;
     const nd_cmdrow *expire_row, *hexpire_row, *evict_row, *free_row, *time_row, *spread_row, *empty_row, *split_row;
     const nd_cmdrow *mirror_row, *fence_row, *vsim_row, *scan_row;
     const nd_cmdrow *lock_row, *slice_row, *place_row, *state_row, *delete_row;
-    bool in_record; /* a record of groups/mirror.h runs, which a fence admits */
-    bytes splits;   /* nd_split of groups/split.h: applied, and not yet taken by Python */
+    bool in_record; /* a mirrored record is running, which may pass the write fence (groups/mirror.h) */
+    bytes splits;   /* applied splits (nd_split, groups/split.h) that Python has not collected yet */
     struct access_state *access;
     uint32_t locked_n; /* number of vShards that are locked or have a queue (groups/txn/locks.h); almost always 0 */
     struct watch_table *watched;
@@ -242,7 +245,7 @@ struct nd_engine {
     struct colds *colds;
     struct parking *parking;
     struct vector_sets *vector_sets;
-    uint64_t vshard_commands[ND_VSHARDS + 1]; /* run by this process; the last: ND_VSHARD_PRIVATE */
+    uint64_t vshard_commands[ND_VSHARDS + 1]; /* commands run here; the last item is ND_VSHARD_PRIVATE */
     uint32_t cost_ns[ND_COMMAND_ROWS]; /* moving average of each TIMED command, by row; 0 = it has not run here */
 
     bool all_indexed[ND_VSHARDS]; /* see nd_cmd */
@@ -250,14 +253,17 @@ struct nd_engine {
     uint16_t group_numbers[ND_VSHARDS]; /* by vShard: the group that takes its commands */
 };
 
-/* Whether transactions may have keys of several workers and groups: not before all versions of the cluster know how. */
-static inline bool spread_may(const nd_engine *e) { return e->spread_row && e->spread_row->level <= e->level; }
+/* Whether transactions may span workers and groups, which all versions in the cluster must support. */
+static inline bool distributed_txns_enabled(const nd_engine *e)
+{
+    return e->spread_row && e->spread_row->level <= e->level;
+}
 
-void address_text(const void *from, char *to, size_t n); /* "" = not known */
-/* Something to log; NULL: there is no room for it. */
-nd_event *nd_engine_note(nd_engine *e, uint32_t kind, uint32_t about, uint64_t value, const char *text);
-void call_finish(nd_engine *e, uint32_t token, const uint8_t *p, size_t n);
-const node_place *other_node(const nd_engine *e, uint32_t node); /* NULL: it is this one, or not known */
-/* The error that sends a client to a worker of another node. */
-void moved_text(const node_place *to, uint32_t worker, bool tls, uint32_t slot_number, char *text, size_t n);
+void address_text(const void *from, char *to, size_t n); /* writes "" if the address is unknown */
+/* Queues an event for the log. Returns NULL if the queue is full. */
+nd_event *nd_engine_log_event(nd_engine *e, uint32_t kind, uint32_t about, uint64_t value, const char *text);
+void finish_python_call(nd_engine *e, uint32_t token, const uint8_t *p, size_t n);
+const node_address *find_node_address(const nd_engine *e, uint32_t node); /* NULL for this node or an unknown one */
+/* Formats the MOVED error that redirects a client to a worker of another node. */
+void format_moved_error(const node_address *to, uint32_t worker, bool tls, uint32_t slot_number, char *text, size_t n);
 #endif

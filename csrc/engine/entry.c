@@ -1,7 +1,7 @@
 /* entry.c: see entry.h. */
 #include "engine/entry.h"
 
-#define ARGV_KEEP 65536 /* arguments; a larger table goes with its command */
+#define ARGV_KEEP 65536 /* a larger argument array is freed after its command */
 
 size_t args_bytes(const nd_arg *argv, uint32_t argc)
 {
@@ -11,7 +11,7 @@ size_t args_bytes(const nd_arg *argv, uint32_t argc)
     return n;
 }
 
-nd_arg *args_take(const uint8_t *p, uint32_t argc)
+nd_arg *args_decode(const uint8_t *p, uint32_t argc)
 {
     nd_arg *argv = malloc((argc + 1) * sizeof *argv);
     ND_ASSERT(argv);
@@ -22,7 +22,7 @@ nd_arg *args_take(const uint8_t *p, uint32_t argc)
     return argv;
 }
 
-size_t log_bytes(const nd_arg *argv, uint32_t argc) { return COMMAND_HEADER + args_bytes(argv, argc); }
+size_t logged_command_size(const nd_arg *argv, uint32_t argc) { return COMMAND_HEADER + args_bytes(argv, argc); }
 
 uint32_t decode_args(nd_engine *e, const uint8_t *p, size_t n, size_t *at)
 {

@@ -1,4 +1,4 @@
-/* entry.h: bytes of the log's entries: their commands, which workers and nodes also send each other in this form (groups/batch.c). */
+/* entry.h: the encoding of commands in log entries, also used between workers and nodes (groups/batch.c). */
 #ifndef ND_ENTRY_H
 #define ND_ENTRY_H
 #include <string.h>
@@ -30,13 +30,13 @@ static inline uint64_t get64(const uint8_t *p)
     return v;
 }
 
-/* The first argument of a command that the engine makes. */
-static inline nd_arg row_name(const nd_cmdrow *row)
+/* Returns the command's name, as argv[0] of a command that the engine creates. */
+static inline nd_arg command_name_arg(const nd_cmdrow *row)
 {
     return (nd_arg){(const uint8_t *)row->name, (uint32_t)strlen(row->name)};
 }
 
-/* Arguments as they stand in a command: argc × {u32 length, bytes}. */
+/* Returns the encoded size of the arguments: argc × {u32 length, bytes}. */
 size_t args_bytes(const nd_arg *argv, uint32_t argc);
 static inline void args_put(uint8_t *p, const nd_arg *argv, uint32_t argc)
 {
@@ -46,14 +46,15 @@ static inline void args_put(uint8_t *p, const nd_arg *argv, uint32_t argc)
         p += 4 + argv[i].len;
     }
 }
-nd_arg *args_take(const uint8_t *p, uint32_t argc); /* borrowed from p, in a table that the caller frees */
+nd_arg *args_decode(const uint8_t *p, uint32_t argc); /* the caller frees the array, which points into p */
 
-size_t log_bytes(const nd_arg *argv, uint32_t argc); /* of a command in an entry */
+size_t logged_command_size(const nd_arg *argv, uint32_t argc); /* encoded size of a command in an entry */
 
-/* A command of `size` bytes behind b; returns where it begins. */
-static inline uint32_t log_put(bytes *b, uint16_t id, uint16_t vshard, const nd_arg *argv, uint32_t argc, size_t size)
+/* Appends a command of `size` bytes to b, and returns its offset. */
+static inline uint32_t log_append_command(bytes *b, uint16_t id, uint16_t vshard, const nd_arg *argv, uint32_t argc,
+                                          size_t size)
 {
-    uint8_t *p = bytes_room(b, size);
+    uint8_t *p = bytes_reserve(b, size);
     uint32_t offset = (uint32_t)b->len;
     put16(p, id);
     put16(p + 2, vshard);
@@ -65,9 +66,9 @@ static inline uint32_t log_put(bytes *b, uint16_t id, uint16_t vshard, const nd_
 
 static inline void log_encode(bytes *b, uint16_t id, uint16_t vshard, const nd_arg *argv, uint32_t argc)
 {
-    log_put(b, id, vshard, argv, argc, log_bytes(argv, argc));
+    log_append_command(b, id, vshard, argv, argc, logged_command_size(argv, argc));
 }
 
-/* Arguments at p[*at..n) into e->argv; *at moves behind them. Returns argc, 0 = malformed. */
+/* Decodes the arguments at p[*at..n) into e->argv, and advances *at. Returns argc, or 0 if they are malformed. */
 uint32_t decode_args(nd_engine *e, const uint8_t *p, size_t n, size_t *at);
 #endif

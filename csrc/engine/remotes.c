@@ -3,7 +3,7 @@
 
 #define MESSAGE_BYTES 1048576 /* a message is closed above it; one command may be larger */
 
-remote *remote_of(nd_engine *e, uint32_t member)
+remote *remote_find_or_add(nd_engine *e, uint32_t member)
 {
     for (uint32_t i = 0; i < e->remotes_n; i++)
         if (e->remotes[i].member == member)
@@ -19,32 +19,32 @@ remote *remote_of(nd_engine *e, uint32_t member)
     r->member = member;
     r->first = 0;
     r->end = ND_VSHARDS;
-    r->origin = (origin){.gen = r->origin.gen + 1}; /* answers still under way to the one before go nowhere */
+    r->origin = (origin){.gen = r->origin.gen + 1}; /* discards pending replies to the slot's previous user */
     return r;
 }
 
-/* Room for an item of n bytes, in the open message or, if that is long enough, in the next one. */
-uint8_t *mail_item(mail *m, size_t n)
+/* Reserves n bytes in the open message, or in a new one if that is full. */
+uint8_t *outgoing_reserve(mail *m, size_t n)
 {
     if (m->b.len - m->closed > MESSAGE_BYTES) {
         list_push(&m->ends, (uint32_t)m->b.len);
         m->closed = m->b.len;
     }
-    uint8_t *q = bytes_room(&m->b, n);
+    uint8_t *q = bytes_reserve(&m->b, n);
     m->b.len += n;
     return q;
 }
 
-uint8_t *remote_message(nd_engine *e, uint32_t number, size_t n)
+uint8_t *remote_reserve_pubsub_message(nd_engine *e, uint32_t number, size_t n)
 {
     remote *r = &e->remotes[number];
     bool full = r->messages.b.len && r->messages.b.len + n > e->cfg.forward_bytes_max;
-    return r->up && !full ? mail_item(&r->messages, n) : NULL;
+    return r->up && !full ? outgoing_reserve(&r->messages, n) : NULL;
 }
 
-void mail_drop(mail *m) { m->b.len = m->at = m->closed = m->ends.n = 0; }
+void outgoing_clear(mail *m) { m->b.len = m->at = m->closed = m->ends.n = 0; }
 
-void remote_forget(remote *r)
+void remote_drop_partial_reply(remote *r)
 {
     free(r->begun.p);
     r->begun = (bytes){0};
@@ -66,25 +66,25 @@ static bool next_message(nd_engine *e, mail *m, nd_remote_out *out)
     return true;
 }
 
-int nd_engine_remote_next(nd_engine *e, nd_remote_out *out)
+int nd_engine_next_outgoing_message(nd_engine *e, nd_remote_out *out)
 {
     for (uint32_t i = 0; i < e->remotes_n; i++) {
         remote *r = &e->remotes[i];
         out->member = r->member;
         out->kind = ND_REMOTE_REPLIES;
         if (next_message(e, &r->replies, out))
-            return remote_has_mail(e) ? 2 : 1;
+            return remote_has_outgoing_messages(e) ? 2 : 1;
         out->kind = ND_REMOTE_COMMANDS;
         if (next_message(e, &r->commands, out))
-            return remote_has_mail(e) ? 2 : 1;
+            return remote_has_outgoing_messages(e) ? 2 : 1;
         out->kind = ND_REMOTE_MESSAGES;
         if (next_message(e, &r->messages, out))
-            return remote_has_mail(e) ? 2 : 1;
+            return remote_has_outgoing_messages(e) ? 2 : 1;
     }
     return 0;
 }
 
-bool remote_has_mail(const nd_engine *e)
+bool remote_has_outgoing_messages(const nd_engine *e)
 {
     for (uint32_t i = 0; i < e->remotes_n; i++)
         if (e->remotes[i].commands.b.len || e->remotes[i].replies.b.len || e->remotes[i].messages.b.len)
@@ -96,7 +96,7 @@ void remotes_free(nd_engine *e)
 {
     for (uint32_t i = 0; i < e->remotes_n; i++) {
         remote *r = &e->remotes[i];
-        remote_forget(r);
+        remote_drop_partial_reply(r);
         free(r->commands.b.p);
         free(r->commands.ends.v);
         free(r->replies.b.p);

@@ -18,7 +18,7 @@ typedef struct visit {
     bool repairs;                  /* wrong counts are rewritten */
     bool compares;                 /* the members of a sorted set are looked up in its main tree */
     uint64_t after, until;         /* the lowest branches with numbers in (after, until] are entered */
-    uint64_t next[SLICE_BRANCHES]; /* the least numbers above `until`, ascending */
+    uint64_t next[SLICE_BRANCHES]; /* the lowest branch page numbers above `until`, ascending */
     uint32_t next_n;
     uint32_t found;
     uint64_t work;
@@ -26,12 +26,12 @@ typedef struct visit {
 
 /* ---- the bytes of a page ---- */
 
-/* Reads a length as len_get does; returns false if it reaches beyond `end`. */
-static bool take_length(const uint8_t **p, const uint8_t *end, uint64_t *len)
+/* Reads a length as decode_length does; returns false if it reaches beyond `end`. */
+static bool read_length(const uint8_t **p, const uint8_t *end, uint64_t *len)
 {
     if (*p >= end || end - *p < (**p < 254 ? 1 : **p == 254 ? 3 : 5))
         return false;
-    *len = len_get(p);
+    *len = decode_length(p);
     return true;
 }
 
@@ -41,7 +41,7 @@ static uint64_t count_elements(const uint8_t *p, const uint8_t *end, uint8_t typ
     uint64_t n = 0;
     for (; p < end; n++) {
         uint64_t key, val = 0;
-        if (!take_length(&p, end, &key) || (has_values(type, tree) && !take_length(&p, end, &val)) ||
+        if (!read_length(&p, end, &key) || (tree_stores_values(type, tree) && !read_length(&p, end, &val)) ||
             key + val > (uint64_t)(end - p))
             return NOT_COUNTED;
         if (type == ND_TYPE_ZSET && (tree == ND_TREE_MAIN ? key < SCORE_BYTES : val != SCORE_BYTES))
@@ -51,21 +51,21 @@ static uint64_t count_elements(const uint8_t *p, const uint8_t *end, uint8_t typ
     return n;
 }
 
-static bool is_branch(const uint8_t *p, const uint8_t *end)
+static bool is_valid_branch(const uint8_t *p, const uint8_t *end)
 {
     do {
         uint64_t separator;
         if (end - p <= ENTRY_HEAD)
             return false;
         p += ENTRY_HEAD;
-        if (!take_length(&p, end, &separator) || separator > (uint64_t)(end - p))
+        if (!read_length(&p, end, &separator) || separator > (uint64_t)(end - p))
             return false;
         p += separator;
     } while (p < end);
     return true;
 }
 
-bool nd_coll_row_is_whole(const nd_row *row)
+bool nd_coll_is_valid_inline_row(const nd_row *row)
 {
     return row->len >= ROW_HEADER && row->val[0] == 0 &&
            count_elements(row->val + ROW_HEADER, row->val + row->len, row->type, ND_TREE_MAIN) ==
@@ -75,7 +75,7 @@ bool nd_coll_row_is_whole(const nd_row *row)
 /* ---- sorted sets ---- */
 
 /* Returns true if the main tree has the member with this score. */
-static bool is_ranked(nd_coll *h, const nd_elem *member)
+static bool is_in_score_tree(nd_coll *h, const nd_elem *member)
 {
     nd_place p;
     uint8_t *key = malloc(SCORE_BYTES + (size_t)member->key.len);
@@ -88,11 +88,11 @@ static bool is_ranked(nd_coll *h, const nd_elem *member)
     return found;
 }
 
-static uint64_t elements_of(nd_coll *h, uint8_t tree)
+static uint64_t count_tree_elements(nd_coll *h, uint8_t tree)
 {
     nd_row root;
     const bool there = h->height[tree] > 0 && node_read(h, &(nd_step){.page = h->root[tree]}, &root);
-    return there ? branch_count(&root) : 0;
+    return there ? branch_element_count(&root) : 0;
 }
 
 /* Both walks run backwards, so that removing an element does not change the ranks that are yet to come. */
@@ -101,40 +101,41 @@ static void remove_unranked_members(nd_coll *h)
     nd_walker w;
     nd_elem e;
     nd_place p;
-    const uint64_t n = elements_of(h, ND_TREE_MEMBERS);
+    const uint64_t n = count_tree_elements(h, ND_TREE_MEMBERS);
     nd_walker_begin(&w, h, ND_TREE_MEMBERS, n - 1, n, true);
     while (nd_walker_next(&w, &e))
-        if (!is_ranked(h, &e) && nd_coll_find(h, ND_TREE_MEMBERS, &e.key, &p))
+        if (!is_in_score_tree(h, &e) && nd_coll_find(h, ND_TREE_MEMBERS, &e.key, &p))
             nd_coll_remove(h, &p, 1);
     nd_walker_end(&w);
 }
 
-static void plant_members(nd_coll *h, const nd_arg *member, const nd_arg *score)
+static void create_member_tree(nd_coll *h, const nd_arg *member, const nd_arg *score)
 {
     const uint32_t size = elem_size(member, score, true);
     uint8_t *bytes = malloc(size);
     ND_ASSERT(bytes);
     elem_put(bytes, member, score, true);
     tree_build(h, ND_TREE_MEMBERS, &(nd_arg){bytes, size}, 1);
-    owner_write(h);
+    root_row_write(h);
     free(bytes);
 }
 
-/* A member that the main tree has twice keeps the score that the other tree has, else its highest. */
+/* Adds the members that only the score tree has to the member tree. A member with two scores keeps the one in the
+ * member tree, or else the higher one. */
 static void add_missing_members(nd_coll *h)
 {
     nd_walker w;
     nd_elem e;
     nd_place p;
-    const uint64_t n = elements_of(h, ND_TREE_MAIN);
+    const uint64_t n = count_tree_elements(h, ND_TREE_MAIN);
     nd_walker_begin(&w, h, ND_TREE_MAIN, n - 1, n, true);
     while (nd_walker_next(&w, &e)) {
         const nd_arg score = {e.key.ptr, SCORE_BYTES}, member = {e.key.ptr + SCORE_BYTES, e.key.len - SCORE_BYTES};
         if (h->height[ND_TREE_MEMBERS] == 0)
-            plant_members(h, &member, &score);
+            create_member_tree(h, &member, &score);
         else if (!nd_coll_find(h, ND_TREE_MEMBERS, &member, &p))
             nd_coll_put(h, &p, &member, &score);
-        else if (!nd_same(&p.elem.val, &score) && nd_coll_find(h, ND_TREE_MAIN, &e.key, &p))
+        else if (!nd_bytes_equal(&p.elem.val, &score) && nd_coll_find(h, ND_TREE_MAIN, &e.key, &p))
             nd_coll_remove(h, &p, 1);
     }
     nd_walker_end(&w);
@@ -142,13 +143,13 @@ static void add_missing_members(nd_coll *h)
 
 /* ---- the walk ---- */
 
-static uint64_t broken(visit *v)
+static uint64_t report_bad_page(visit *v)
 {
     v->found |= ND_DAMAGE_PAGES;
     return NOT_COUNTED;
 }
 
-static void note_next(visit *v, uint64_t page)
+static void remember_next_branch(visit *v, uint64_t page)
 {
     uint32_t at = v->next_n < SLICE_BRANCHES ? v->next_n++ : SLICE_BRANCHES;
     for (; at > 0 && v->next[at - 1] > page; at--)
@@ -162,10 +163,10 @@ static uint64_t visit_leaf(visit *v, const uint8_t *leaf, uint32_t len)
 {
     const uint64_t n = count_elements(leaf, leaf + len, v->h->type, v->tree);
     if (n == NOT_COUNTED)
-        return broken(v);
+        return report_bad_page(v);
     for (uint32_t at = 0; v->compares && at < len; v->work++) {
         const nd_elem member = elem_get(leaf + at, true);
-        v->found |= is_ranked(v->h, &member) ? 0 : ND_DAMAGE_MEMBERS;
+        v->found |= is_in_score_tree(v->h, &member) ? 0 : ND_DAMAGE_MEMBERS;
         at += member.size;
     }
     return n;
@@ -177,8 +178,8 @@ static uint64_t visit_branch(visit *v, uint64_t page, uint32_t height, uint8_t *
 {
     uint64_t sum = 0;
     bool wrong = false;
-    if (!is_branch(branch, branch + len))
-        return broken(v);
+    if (!is_valid_branch(branch, branch + len))
+        return report_bad_page(v);
     for (uint32_t at = 0; at < len;) {
         const nd_entry e = entry_get(branch + at);
         const uint64_t below = visit_page(v, e.page, height - 1);
@@ -201,12 +202,12 @@ static uint64_t visit_page(visit *v, uint64_t page, uint32_t height)
 {
     nd_row row;
     if (height == 1 && page > v->until)
-        note_next(v, page);
+        remember_next_branch(v, page);
     if (height == 1 && (page <= v->after || page > v->until))
         return NOT_COUNTED;
     v->work++;
     if (!node_read(v->h, &(nd_step){.page = page}, &row))
-        return broken(v);
+        return report_bad_page(v);
     uint8_t *bytes = malloc((size_t)row.len + 1); /* reading other pages may evict this one */
     ND_ASSERT(bytes);
     memcpy(bytes, row.val, row.len);
@@ -215,14 +216,14 @@ static uint64_t visit_page(visit *v, uint64_t page, uint32_t height)
     return n;
 }
 
-/* A sorted set whose trees disagree may have lost all elements of either one. */
+/* Checks one tree. Either tree of a damaged sorted set may be empty. */
 static void visit_tree(visit *v)
 {
     const nd_coll *h = v->h;
     const uint32_t height = h->height[v->tree];
     v->compares = v->compares && h->type == ND_TYPE_ZSET && v->tree == ND_TREE_MEMBERS;
     if (height > ND_TREE_HEIGHT_MAX || (height == 0 && v->tree == ND_TREE_MAIN && h->type != ND_TYPE_ZSET))
-        broken(v);
+        report_bad_page(v);
     else if (height > 0)
         visit_page(v, h->root[v->tree], height);
 }
@@ -230,12 +231,13 @@ static void visit_tree(visit *v)
 static uint32_t check_row(nd_coll *h)
 {
     nd_row row;
-    return node_read(h, &(nd_step){0}, &row) && nd_coll_row_is_whole(&row) ? 0 : ND_DAMAGE_PAGES;
+    return node_read(h, &(nd_step){0}, &row) && nd_coll_is_valid_inline_row(&row) ? 0 : ND_DAMAGE_PAGES;
 }
 
-static uint32_t compare_sizes(nd_coll *h)
+static uint32_t compare_zset_tree_sizes(nd_coll *h)
 {
-    const bool differ = h->type == ND_TYPE_ZSET && elements_of(h, ND_TREE_MAIN) != elements_of(h, ND_TREE_MEMBERS);
+    const bool differ =
+        h->type == ND_TYPE_ZSET && count_tree_elements(h, ND_TREE_MAIN) != count_tree_elements(h, ND_TREE_MEMBERS);
     return differ ? ND_DAMAGE_MEMBERS : 0;
 }
 
@@ -249,7 +251,7 @@ uint32_t nd_coll_check(nd_coll *h, uint64_t *cursor, uint64_t *work)
     visit plan = {.h = h, .tree = tree, .after = after, .until = after};
     visit_tree(&plan);
     visit v = {.h = h, .tree = tree, .compares = true, .after = after, .until = after};
-    if (plan.next_n > 0) /* a lookup for each member makes the second tree the dearer one */
+    if (plan.next_n > 0) /* the member tree costs a lookup per member, so less of it is checked at a time */
         v.until = plan.next[tree == ND_TREE_MAIN ? plan.next_n - 1 : 0];
     visit_tree(&v);
     *work += plan.work + v.work;
@@ -260,7 +262,7 @@ uint32_t nd_coll_check(nd_coll *h, uint64_t *cursor, uint64_t *work)
     else if (tree == ND_TREE_MAIN && h->height[ND_TREE_MEMBERS] > 0)
         *cursor = (uint64_t)1 << TREE_SHIFT;
     else
-        v.found |= compare_sizes(h);
+        v.found |= compare_zset_tree_sizes(h);
     return v.found;
 }
 
@@ -278,7 +280,7 @@ uint32_t nd_coll_repair(nd_coll *h, uint32_t kinds)
     }
     if (!members || (found & ND_DAMAGE_PAGES))
         return found;
-    found |= compare_sizes(h);
+    found |= compare_zset_tree_sizes(h);
     if (found & ND_DAMAGE_MEMBERS) {
         remove_unranked_members(h);
         add_missing_members(h);

@@ -17,7 +17,7 @@
 /* cffi:end */
 
 /* Returns true if the row holds all elements of its collection, and they are well-formed. Such a row needs no further check. */
-bool nd_coll_row_is_whole(const nd_row *row);
+bool nd_coll_is_valid_inline_row(const nd_row *row);
 /* Checks the next slice of a collection and returns the damage found in it. *cursor is 0 at the beginning and at the end. The
  * collection may change between calls. *work grows by the number of pages read. */
 uint32_t nd_coll_check(nd_coll *h, uint64_t *cursor, uint64_t *work);

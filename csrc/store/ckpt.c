@@ -10,8 +10,11 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "store/damage.h"
+#include "store/quarantine.h"
+
 #define GROW_TRIES 16
-#define DROP_ROWS_MIN 500 /* per transaction; between these two, txn_rows_max decides */
+#define DROP_ROWS_MIN 500 /* rows deleted per transaction: txn_rows_max, clamped to these two */
 #define DROP_ROWS_MAX 10000
 #define DROP_BYTES (64u << 20)
 #define SCAN_ROWS 2000 /* read at a time for a filter or the index of expiry times */
@@ -29,7 +32,7 @@ static uint64_t now_us(void)
 
 /* ---- one vShard ---- */
 
-static int job_sort(nd_ckpt *c, const nd_job *job)
+static int sort_job_rows(nd_ckpt *c, const nd_job *job)
 {
     if (job->rows.count > c->sorted_max) {
         nd_href *bigger = realloc(c->sorted, job->rows.count * sizeof *bigger);
@@ -44,31 +47,59 @@ static int job_sort(nd_ckpt *c, const nd_job *job)
         const nd_arg key = {nd_rec_key(r), r->klen};
         const uint64_t hash = nd_sip13(&c->io->sip, key.ptr, key.len);
         c->sorted[r->type >= ND_TYPE_PAGE ? --end : rows++] =
-            (nd_href){nd_lmdb_order(c->io, nd_slice_of(job->head.slice, r->type), hash, &key), r};
+            (nd_href){nd_lmdb_row_sort_key(c->io, nd_slice_for_row_type(job->head.slice, r->type), hash, &key), r};
     }
-    nd_href_sort(c->sorted, rows);
-    nd_href_sort(c->sorted + rows, job->rows.count - rows);
+    nd_sort_hash_refs(c->sorted, rows);
+    nd_sort_hash_refs(c->sorted + rows, job->rows.count - rows);
     return 0;
 }
 
-static int row_write(nd_ckpt *c, nd_wtx *w, uint32_t job_slice, const nd_href *at)
+/* A tombstone becomes a row of type 0. */
+static nd_disk_row disk_row_of_record(const nd_href *at)
 {
     const nd_rec *r = at->rec;
-    uint32_t slice = nd_slice_of(job_slice, r->type);
-    nd_arg key = {nd_rec_key(r), r->klen};
-    if (r->flags & ND_REC_TOMB)
-        return nd_lmdb_row_del(c->io, w, slice, at->hash, &key);
-    nd_disk_row row = {at->hash, key, nd_rec_val(r), r->vlen, r->type, nd_rec_expire(r)};
-    return nd_lmdb_row_put(c->io, w, slice, &row, false);
+    nd_disk_row row = {.hash = at->hash, .key = {nd_rec_key(r), r->klen}};
+    if (!(r->flags & ND_REC_TOMB))
+        row = (nd_disk_row){at->hash, row.key, nd_rec_val(r), r->vlen, r->type, nd_rec_expiry_ms(r)};
+    return row;
 }
 
-static int job_write(nd_ckpt *c, nd_wtx *w, const nd_job *job)
+static int row_write(nd_ckpt *c, nd_wtx *w, const nd_job *job, const nd_href *at)
 {
-    int rc = job_sort(c, job);
-    for (uint32_t i = 0; rc == 0 && i < job->rows.count; i++)
-        rc = row_write(c, w, job->head.slice, &c->sorted[i]);
+    const uint32_t slice = nd_slice_for_row_type(job->head.slice, at->rec->type);
+    const nd_disk_row row = disk_row_of_record(at);
+    const int rc =
+        row.type ? nd_lmdb_row_put(c->io, w, slice, &row, false) : nd_lmdb_row_del(c->io, w, slice, row.hash, &row.key);
+    return nd_quarantine_if_damaged(c->io, job->vshard, rc);
+}
+
+/* Appends the sorted rows of a damaged vShard to its `damaged-N` file, unless an earlier attempt did. */
+static int spill_damaged_vshard(nd_ckpt *c, nd_wtx *w, nd_job *job)
+{
+    nd_spill spill;
+    if (job->spilled)
+        return nd_spill_mark_vshard_incomplete(c->io, w, job->vshard, 0);
+    int rc = nd_spill_begin(&spill, c->io, job->vshard, job->head.applied_index);
+    if (rc < 0)
+        return rc;
+    for (uint32_t i = 0; i < job->rows.count; i++) {
+        const nd_disk_row row = disk_row_of_record(&c->sorted[i]);
+        nd_spill_add(&spill, nd_slice_for_row_type(job->head.slice, c->sorted[i].rec->type), &row);
+    }
+    rc = nd_spill_end(&spill);
+    job->spilled = rc == 0;
+    return rc < 0 ? rc : nd_spill_mark_vshard_incomplete(c->io, w, job->vshard, 0);
+}
+
+static int write_vshard_job(nd_ckpt *c, nd_wtx *w, nd_job *job)
+{
+    int rc = sort_job_rows(c, job);
+    if (rc == 0 && nd_is_quarantined(c->io, job->vshard))
+        rc = spill_damaged_vshard(c, w, job);
+    for (uint32_t i = 0; rc == 0 && !job->spilled && i < job->rows.count; i++)
+        rc = row_write(c, w, job, &c->sorted[i]);
     if (rc == 0 && job->slice_drop)
-        rc = nd_lmdb_drop_put(c->io, w, job->slice_drop);
+        rc = nd_lmdb_dropped_slice_put(c->io, w, job->slice_drop);
     return rc < 0 ? rc : nd_lmdb_vshard_put(c->io, w, job->vshard, &job->head);
 }
 
@@ -77,16 +108,16 @@ static int job_write(nd_ckpt *c, nd_wtx *w, const nd_job *job)
 /* The part of the work that one transaction does: whole jobs, or some of a job's sorted rows. */
 typedef struct part {
     uint32_t first, end;
-    const nd_job *job;
+    nd_job *job;
     uint32_t row, row_end;
 } part;
 
 typedef int (*part_fn)(nd_ckpt *c, nd_wtx *w, const part *p);
 
-#define TXN_DISK_SHARE \
-    16 /* a transaction takes no more of the free disk space: what it replaces is free only two later */
+/* A transaction's largest share of the free disk space: replaced pages are freed only two transactions later. */
+#define TXN_DISK_SHARE 16
 
-static int txn(nd_ckpt *c, uint64_t bytes, part_fn fn, const part *p)
+static int run_write_txn(nd_ckpt *c, uint64_t bytes, part_fn fn, const part *p)
 {
     int rc = -EOVERFLOW;
     for (int tries = 0; rc == -EOVERFLOW && tries < GROW_TRIES; tries++) {
@@ -94,7 +125,7 @@ static int txn(nd_ckpt *c, uint64_t bytes, part_fn fn, const part *p)
         rc = nd_lmdb_write_begin(c->io, bytes, &w);
         if (rc < 0)
             return rc;
-        rc = nd_lmdb_slice_next_put(c->io, &w, c->slice_next);
+        rc = nd_lmdb_save_next_slice_number(c->io, &w, c->slice_next);
         if (rc == 0)
             rc = fn(c, &w, p);
         rc = nd_lmdb_write_end(c->io, &w, rc);
@@ -102,7 +133,7 @@ static int txn(nd_ckpt *c, uint64_t bytes, part_fn fn, const part *p)
     return rc;
 }
 
-static int groups_write(nd_ckpt *c, nd_wtx *w)
+static int write_group_headers(nd_ckpt *c, nd_wtx *w)
 {
     int rc = 0;
     for (uint32_t i = 0; rc == 0 && i < c->group_count; i++) {
@@ -113,8 +144,9 @@ static int groups_write(nd_ckpt *c, nd_wtx *w)
     return rc;
 }
 
-/* A bound on what rows may take: each its own leaf page, copied, plus its bytes twice, plus the way to the root. */
-static uint64_t bytes_for(const nd_ckpt *c, uint64_t rows, uint64_t bytes)
+/* Returns an upper bound on the disk space that writing these rows needs: a copied leaf page for each, their bytes, and
+ * the branch pages, all doubled. */
+static uint64_t estimate_txn_bytes(const nd_ckpt *c, uint64_t rows, uint64_t bytes)
 {
     rows += 64 + c->group_count;
     for (uint32_t i = 0; i < c->group_count; i++)
@@ -122,78 +154,83 @@ static uint64_t bytes_for(const nd_ckpt *c, uint64_t rows, uint64_t bytes)
     return 2 * (rows * c->io->page_bytes + bytes);
 }
 
-static int jobs_write(nd_ckpt *c, nd_wtx *w, const part *p)
+static int write_vshard_jobs(nd_ckpt *c, nd_wtx *w, const part *p)
 {
     int rc = 0;
     for (uint32_t i = p->first; rc == 0 && i < p->end; i++)
-        rc = job_write(c, w, &c->jobs[i]);
-    return rc == 0 && p->end == c->job_count ? groups_write(c, w) : rc;
+        rc = write_vshard_job(c, w, &c->jobs[i]);
+    return rc == 0 && p->end == c->job_count ? write_group_headers(c, w) : rc;
 }
 
 /* ---- a vShard too large for one transaction ---- */
 
 static int stage_rows(nd_ckpt *c, nd_wtx *w, const part *p)
 {
-    int rc = nd_lmdb_install_put(c->io, w, p->job->stage); /* dropped at the next opening unless it becomes whole */
+    int rc = nd_lmdb_pending_install_put(c->io, w, p->job->stage); /* dropped at the next open unless it is completed */
     for (uint32_t i = p->row; rc == 0 && i < p->row_end; i++) {
-        const nd_rec *r = c->sorted[i].rec;
-        nd_arg key = {nd_rec_key(r), r->klen};
-        nd_disk_row row = {.hash = c->sorted[i].hash, .key = key};
-        if (!(r->flags & ND_REC_TOMB))
-            row = (nd_disk_row){c->sorted[i].hash, key, nd_rec_val(r), r->vlen, r->type, nd_rec_expire(r)};
-        rc = nd_lmdb_row_stage(c->io, w, nd_slice_of(p->job->stage, r->type), &row);
+        const nd_disk_row row = disk_row_of_record(&c->sorted[i]);
+        rc = nd_lmdb_row_stage(c->io, w, nd_slice_for_row_type(p->job->stage, c->sorted[i].rec->type), &row);
     }
-    return rc;
+    return nd_quarantine_if_damaged(c->io, p->job->vshard, rc);
 }
 
-static int stage_whole(nd_ckpt *c, nd_wtx *w, const part *p)
+static int mark_stage_complete(nd_ckpt *c, nd_wtx *w, const part *p)
 {
-    int rc = nd_lmdb_install_del(c->io, w, p->job->stage);
-    return rc < 0 ? rc : nd_lmdb_merge_put(c->io, w, p->job->vshard, p->job->stage, &p->job->head);
+    int rc = nd_lmdb_pending_install_del(c->io, w, p->job->stage);
+    return rc < 0 ? rc : nd_lmdb_pending_merge_put(c->io, w, p->job->vshard, p->job->stage, &p->job->head);
 }
 
-static int stage_drop(nd_ckpt *c, nd_wtx *w, const part *p)
+static int drop_staging_slice(nd_ckpt *c, nd_wtx *w, const part *p)
 {
-    int rc = nd_lmdb_install_del(c->io, w, p->job->stage);
-    return rc < 0 ? rc : nd_lmdb_drop_put(c->io, w, p->job->stage);
+    int rc = nd_lmdb_pending_install_del(c->io, w, p->job->stage);
+    return rc < 0 ? rc : nd_lmdb_dropped_slice_put(c->io, w, p->job->stage);
 }
 
 static int merge_rows(nd_ckpt *c, nd_wtx *w, const part *p)
 {
     int rc = 0;
     for (uint32_t i = p->row; rc == 0 && i < p->row_end; i++)
-        rc = row_write(c, w, p->job->head.slice, &c->sorted[i]);
+        rc = row_write(c, w, p->job, &c->sorted[i]);
     return rc;
 }
 
-static int merge_end(nd_ckpt *c, nd_wtx *w, const part *p)
+static int finish_staged_merge(nd_ckpt *c, nd_wtx *w, const part *p)
 {
     const nd_job *job = p->job;
     int rc = nd_lmdb_vshard_put(c->io, w, job->vshard, &job->head);
     if (rc == 0)
-        rc = nd_lmdb_merge_del(c->io, w, job->vshard);
+        rc = nd_lmdb_pending_merge_del(c->io, w, job->vshard);
     if (rc == 0)
-        rc = nd_lmdb_drop_put(c->io, w, job->stage);
+        rc = nd_lmdb_dropped_slice_put(c->io, w, job->stage);
     if (rc == 0 && job->slice_drop)
-        rc = nd_lmdb_drop_put(c->io, w, job->slice_drop);
-    return rc == 0 && p->end == c->job_count ? groups_write(c, w) : rc;
+        rc = nd_lmdb_dropped_slice_put(c->io, w, job->slice_drop);
+    return rc == 0 && p->end == c->job_count ? write_group_headers(c, w) : rc;
+}
+
+/* Ends a staged job that found damage at any step, by writing its rows to the `damaged-N` file. */
+static int spill_damaged_job(nd_ckpt *c, nd_wtx *w, const part *p)
+{
+    int rc = spill_damaged_vshard(c, w, p->job);
+    if (rc == 0)
+        rc = nd_lmdb_pending_install_del(c->io, w, p->job->stage);
+    return rc < 0 ? rc : finish_staged_merge(c, w, p);
 }
 
 /* ---- filters ---- */
 
-static bool has_builds(const nd_ckpt *c) { return c->builds_done != c->builds_asked; }
+static bool has_pending_filter_builds(const nd_ckpt *c) { return c->builds_done != c->builds_asked; }
 
 static void filter_add(void *filter, uint64_t hash) { nd_filter_add(filter, hash); }
 
-/* Reads about so many rows for the filters that were asked for. */
+/* Advances the requested Bloom filter builds by about `rows` rows. */
 static void build_filters(nd_ckpt *c, uint64_t rows)
 {
-    while (rows > 0 && has_builds(c)) {
+    while (rows > 0 && has_pending_filter_builds(c)) {
         nd_filter_build *b = &c->builds[c->builds_done % ND_FILTER_BUILDS];
         uint64_t left = SCAN_ROWS;
-        const int rc = nd_lmdb_hashes(c->io, b->slice, &b->hash, &left, filter_add, b->filter);
+        const int rc = nd_lmdb_scan_key_hashes(c->io, b->slice, &b->hash, &left, filter_add, b->filter);
         rows -= SCAN_ROWS - left < rows ? SCAN_ROWS - left : rows;
-        b->failed = rc < 0;
+        b->error = rc < 0 ? rc : 0;
         if (rc <= 0)
             c->builds_done++;
     }
@@ -201,7 +238,7 @@ static void build_filters(nd_ckpt *c, uint64_t rows)
 
 /* ---- one run ---- */
 
-static bool stop_asked(nd_ckpt *c)
+static bool stop_requested(nd_ckpt *c)
 {
     pthread_mutex_lock(&c->lock);
     bool stop = c->stop;
@@ -209,20 +246,20 @@ static bool stop_asked(nd_ckpt *c)
     return stop;
 }
 
-/* Whether a transaction of that much may become larger still. */
-static bool may_grow(const nd_ckpt *c, uint64_t rows, uint64_t bytes, uint64_t disk_bytes)
+/* Whether a transaction of this size may take more rows. */
+static bool txn_has_room(const nd_ckpt *c, uint64_t rows, uint64_t bytes, uint64_t disk_bytes)
 {
     return rows < c->cfg->txn_rows_max && bytes < c->cfg->txn_bytes_max &&
-           bytes_for(c, rows, bytes) < disk_bytes / TXN_DISK_SHARE;
+           estimate_txn_bytes(c, rows, bytes) < disk_bytes / TXN_DISK_SHARE;
 }
 
-/* Rest between transactions; a stop ends the rest. */
-static void rest_us(nd_ckpt *c, uint64_t us)
+/* Pauses between transactions, unless the thread is stopped. */
+static void pause_for_us(nd_ckpt *c, uint64_t us)
 {
     struct timespec until;
     if (us == 0)
         return;
-    clock_gettime(CLOCK_MONOTONIC, &until); /* which nobody sets back */
+    clock_gettime(CLOCK_MONOTONIC, &until); /* this clock never steps back */
     uint64_t ns = (uint64_t)until.tv_nsec + us * 1000;
     until.tv_sec += (time_t)(ns / 1000000000);
     until.tv_nsec = (long)(ns % 1000000000);
@@ -232,7 +269,7 @@ static void rest_us(nd_ckpt *c, uint64_t us)
     pthread_mutex_unlock(&c->lock);
 }
 
-static void stuck_set(nd_ckpt *c, bool stuck)
+static void set_waiting_for_space(nd_ckpt *c, bool stuck)
 {
     pthread_mutex_lock(&c->lock);
     c->stuck = stuck;
@@ -240,153 +277,168 @@ static void stuck_set(nd_ckpt *c, bool stuck)
     pthread_mutex_unlock(&c->lock);
 }
 
-/* Once the stage is whole there is no way back: a full disk is waited for. A stop leaves the rest to the next opening. */
-static int txn_of_merge(nd_ckpt *c, uint64_t bytes, part_fn fn, const part *p)
+/* A complete stage cannot be abandoned, so this waits out a full disk. After a stop, the next open finishes the
+ * merge. */
+static int run_merge_txn(nd_ckpt *c, uint64_t bytes, part_fn fn, const part *p)
 {
     int rc;
-    while ((rc = txn(c, bytes, fn, p)) == -ENOSPC) {
-        stuck_set(c, true);
-        rest_us(c, STUCK_RETRY_US);
-        if (stop_asked(c))
+    while ((rc = run_write_txn(c, bytes, fn, p)) == -ENOSPC) {
+        set_waiting_for_space(c, true);
+        pause_for_us(c, STUCK_RETRY_US);
+        if (stop_requested(c))
             return -ECANCELED;
     }
-    stuck_set(c, false);
+    set_waiting_for_space(c, false);
     return rc;
 }
 
-/* All rows of the job by fn, in transactions of about txn_bytes_max and at most txn_rows_max rows. */
-static int rows_in_parts(nd_ckpt *c, const nd_job *job, part_fn fn, bool merging)
+/* Passes all the job's rows to fn, in transactions of about txn_bytes_max and at most txn_rows_max rows. */
+static int write_rows_in_batches(nd_ckpt *c, nd_job *job, part_fn fn, bool merging)
 {
     int rc = 0;
     for (part p = {.job = job}; rc == 0 && p.row < job->rows.count; p.row = p.row_end) {
         uint64_t bytes = 0, disk_bytes = nd_lmdb_disk_bytes(c->io);
-        for (p.row_end = p.row;
-             p.row_end < job->rows.count && (p.row_end == p.row || may_grow(c, p.row_end - p.row, bytes, disk_bytes));
+        for (p.row_end = p.row; p.row_end < job->rows.count &&
+                                (p.row_end == p.row || txn_has_room(c, p.row_end - p.row, bytes, disk_bytes));
              p.row_end++)
             bytes += sizeof(nd_rec) + c->sorted[p.row_end].rec->klen + c->sorted[p.row_end].rec->vlen;
-        uint64_t need = bytes_for(c, p.row_end - p.row, bytes);
-        if (stop_asked(c))
+        uint64_t need = estimate_txn_bytes(c, p.row_end - p.row, bytes);
+        if (stop_requested(c))
             return -ECANCELED;
-        rc = merging ? txn_of_merge(c, need, fn, &p) : txn(c, need, fn, &p);
-        rest_us(c, c->cfg->pause_us);
+        rc = merging ? run_merge_txn(c, need, fn, &p) : run_write_txn(c, need, fn, &p);
+        pause_for_us(c, c->cfg->pause_us);
     }
     return rc;
 }
 
-static int run_staged(nd_ckpt *c, uint32_t number)
+static int write_staged_job(nd_ckpt *c, uint32_t number)
 {
-    const nd_job *job = &c->jobs[number];
+    nd_job *job = &c->jobs[number];
     part whole = {.job = job, .first = number, .end = number + 1};
-    int rc = job_sort(c, job);
+    int rc = sort_job_rows(c, job);
     if (rc == 0)
-        rc = rows_in_parts(c, job, stage_rows, false);
+        rc =
+            nd_is_quarantined(c->io, job->vshard) ? ND_STORE_DAMAGED : write_rows_in_batches(c, job, stage_rows, false);
+    if (rc == ND_STORE_DAMAGED)
+        return run_write_txn(c, estimate_txn_bytes(c, 0, 0), spill_damaged_job, &whole);
     if (rc == 0)
-        rc = txn(c, bytes_for(c, 0, 0), stage_whole, &whole);
+        rc = run_write_txn(c, estimate_txn_bytes(c, 0, 0), mark_stage_complete, &whole);
     if (rc < 0) {
-        if (rc == -ENOSPC) /* gives back what it took, if that works; the next opening does otherwise */
-            (void)txn(c, bytes_for(c, 0, 0), stage_drop, &whole);
+        if (rc == -ENOSPC) /* try to free the stage; otherwise the next open does */
+            (void)run_write_txn(c, estimate_txn_bytes(c, 0, 0), drop_staging_slice, &whole);
         return rc;
     }
-    rc = rows_in_parts(c, job, merge_rows, true);
-    return rc < 0 ? rc : txn_of_merge(c, bytes_for(c, 0, 0), merge_end, &whole);
+    rc = write_rows_in_batches(c, job, merge_rows, true);
+    if (rc == ND_STORE_DAMAGED)
+        return run_merge_txn(c, estimate_txn_bytes(c, 0, 0), spill_damaged_job, &whole);
+    return rc < 0 ? rc : run_merge_txn(c, estimate_txn_bytes(c, 0, 0), finish_staged_merge, &whole);
 }
 
-/* Jobs from `first` on that go into one transaction; returns where they end. */
-static uint32_t run_whole(nd_ckpt *c, uint32_t first, int *rc)
+/* Writes as many jobs from `first` on as fit in one transaction. Returns the index after the last. */
+static uint32_t write_small_jobs(nd_ckpt *c, uint32_t first, int *rc)
 {
     part p = {.first = first, .end = first};
     uint64_t rows = 0, bytes = 0, disk_bytes = nd_lmdb_disk_bytes(c->io);
-    while (p.end < c->job_count && !c->jobs[p.end].stage && (p.end == first || may_grow(c, rows, bytes, disk_bytes))) {
+    while (p.end < c->job_count && !c->jobs[p.end].stage &&
+           (p.end == first || txn_has_room(c, rows, bytes, disk_bytes))) {
         rows += c->jobs[p.end].rows.count + 1;
         bytes += c->jobs[p.end++].rows.bytes;
     }
-    *rc = txn(c, bytes_for(c, rows, bytes), jobs_write, &p);
+    do /* each failure marks one more vShard, whose rows then avoid LMDB */
+        *rc = run_write_txn(c, estimate_txn_bytes(c, rows, bytes), write_vshard_jobs, &p);
+    while (*rc == ND_STORE_DAMAGED);
     return p.end;
 }
 
-static int run(nd_ckpt *c)
+static int write_checkpoint(nd_ckpt *c)
 {
     uint32_t first = 0;
     do {
         int rc;
         uint32_t end = first + 1;
-        if (stop_asked(c))
+        if (stop_requested(c))
             return -ECANCELED;
         if (first < c->job_count && c->jobs[first].stage)
-            rc = run_staged(c, first);
+            rc = write_staged_job(c, first);
         else
-            end = run_whole(c, first, &rc);
+            end = write_small_jobs(c, first, &rc);
         if (rc < 0)
             return rc;
         uint64_t rows = 0;
         for (uint32_t i = first; i < end && i < c->job_count; i++)
             rows += c->jobs[i].rows.count;
-        /* Release: the loop that sees the count also sees that the thread is done with the jobs' records. */
+        /* Release order: once the loop thread sees the count, this thread is done with the jobs' records. */
         atomic_store_explicit(&c->committed, end, memory_order_release);
         first = end;
         build_filters(c, FILTER_PACE * (rows < c->cfg->txn_rows_max ? rows : c->cfg->txn_rows_max));
         if (first < c->job_count)
-            rest_us(c, c->cfg->pause_us);
+            pause_for_us(c, c->cfg->pause_us);
     } while (first < c->job_count);
     return 1;
 }
 
-/* ---- chores: each returns 1 if it did something, 0 if nothing is left to do, or -errno ---- */
+/* ---- maintenance tasks: each returns 1 if it did something, 0 if nothing is left to do, or -errno ---- */
 
-static int drop_some(nd_ckpt *c, nd_wtx *w)
+static int delete_dropped_slices(nd_ckpt *c, nd_wtx *w)
 {
     const uint32_t rows = c->cfg->txn_rows_max < DROP_ROWS_MAX ? c->cfg->txn_rows_max : DROP_ROWS_MAX;
     nd_quota quota = {rows > DROP_ROWS_MIN ? rows : DROP_ROWS_MIN, DROP_BYTES};
     for (int dropped = 0;; dropped = 1) {
         uint32_t slice;
-        int rc = nd_lmdb_drop_first(c->io, w->txn, &slice);
+        int rc = nd_lmdb_dropped_slice_first(c->io, w->txn, &slice);
         if (rc <= 0)
             return rc < 0 ? rc : dropped;
-        rc = nd_lmdb_slice_trim(c->io, w, slice, &quota);
+        rc = nd_lmdb_slice_delete_batch(c->io, w, slice, &quota);
         if (rc == 0)
-            rc = nd_lmdb_drop_del(c->io, w, slice);
+            rc = nd_lmdb_dropped_slice_del(c->io, w, slice);
         if (rc != 0)
             return rc;
     }
 }
 
-static int index_some(nd_ckpt *c, nd_wtx *w) { return nd_lmdb_expiry_build(c->io, w, SCAN_ROWS); }
+static int build_expiry_index_step(nd_ckpt *c, nd_wtx *w) { return nd_lmdb_expiry_build(c->io, w, SCAN_ROWS); }
 
-static int chore_txn(nd_ckpt *c, int (*chore)(nd_ckpt *, nd_wtx *))
+static int run_maintenance_txn(nd_ckpt *c, int (*chore)(nd_ckpt *, nd_wtx *))
 {
     nd_wtx w;
     int rc = nd_lmdb_write_begin(c->io, (uint64_t)SCAN_ROWS * c->io->page_bytes, &w);
     if (rc < 0)
         return rc;
-    rc = chore(c, &w);
+    rc = nd_quarantine_if_damaged(c->io, ND_MARK_FILE, chore(c, &w));
     rc = nd_lmdb_write_end(c->io, &w, rc == 0 ? -ENOENT : rc == 1 ? 0 : rc);
     return rc == 0 ? 1 : rc == -ENOENT ? 0 : rc == -EOVERFLOW ? 1 : rc;
 }
 
-/* Free pages go back last: only then do those of a large deletion form long runs. */
-static int next_chore(nd_ckpt *c)
+/* Runs the next maintenance step. Free pages are released last, because only then do those of a large deletion form
+ * long runs. */
+static int run_maintenance_step(nd_ckpt *c)
 {
-    int rc = chore_txn(c, drop_some);
+    if (nd_is_quarantined(c->io, ND_MARK_FILE)) /* deleting in a damaged tree could spread the damage */
+        return 0;
+    int rc = run_maintenance_txn(c, delete_dropped_slices);
     if (rc == 0)
-        rc = chore_txn(c, index_some);
+        rc = run_maintenance_txn(c, build_expiry_index_step);
     if (rc != 0 && rc != -ENOSPC)
         return rc;
-    /* No disk has as much space as the second floor. */
-    return nd_lmdb_give_back(c->io, atomic_exchange(&c->punches, false) ? UINT64_MAX / 4 : c->cfg->floor_bytes);
+    /* An unreachable free-space target releases all free pages. */
+    return nd_lmdb_release_free_pages(c->io,
+                                      atomic_exchange(&c->punches, false) ? UINT64_MAX / 4 : c->cfg->floor_bytes);
 }
 
 /* ---- the thread ---- */
 
-static void notify(nd_ckpt *c)
+static void notify_loop_thread(nd_ckpt *c)
 {
     uint64_t one = 1;
     ND_ASSERT(write(c->event_fd, &one, sizeof one) == sizeof one);
 }
 
-static void run_requested(nd_ckpt *c)
+static void run_requested_checkpoint(nd_ckpt *c)
 {
     uint64_t start = now_us();
-    int result = run(c);
+    int result = nd_damage_marks_sync(c->io);
+    if (result == 0)
+        result = write_checkpoint(c);
     free(c->sorted);
     c->sorted = NULL;
     c->sorted_max = 0;
@@ -397,21 +449,21 @@ static void run_requested(nd_ckpt *c)
     c->has_drops = true;
     pthread_cond_broadcast(&c->wake);
     pthread_mutex_unlock(&c->lock);
-    notify(c);
+    notify_loop_thread(c);
 }
 
-static void work_between_runs(nd_ckpt *c)
+static void run_idle_maintenance(nd_ckpt *c)
 {
-    int rc = next_chore(c);
+    int rc = run_maintenance_step(c);
     pthread_mutex_lock(&c->lock);
-    c->has_drops |= rc > 0; /* on a full disk it is tried again after the next run */
-    bool fatal = rc < 0 && rc != -ENOSPC;
+    c->has_drops |= rc > 0; /* on a full disk, maintenance is retried after the next checkpoint */
+    bool fatal = rc < 0 && rc != -ENOSPC && rc != ND_STORE_DAMAGED;
     if (fatal)
         c->error = rc;
     pthread_mutex_unlock(&c->lock);
     if (fatal)
-        notify(c);
-    rest_us(c, c->cfg->pause_us);
+        notify_loop_thread(c);
+    pause_for_us(c, c->cfg->pause_us);
 }
 
 static void *thread_main(void *arg)
@@ -423,21 +475,22 @@ static void *thread_main(void *arg)
     c->thread_id = tid;
     pthread_cond_broadcast(&c->wake);
     pthread_mutex_unlock(&c->lock);
-    setpriority(PRIO_PROCESS, (id_t)tid, 19); /* only now: the start waited for what is above */
+    setpriority(PRIO_PROCESS, (id_t)tid,
+                19); /* lower the priority only now, because nd_ckpt_start waits for the code above */
     syscall(SYS_ioprio_set, IOPRIO_WHO_PROCESS, tid, IOPRIO_BEST_EFFORT_LOWEST);
     pthread_mutex_lock(&c->lock);
     while (!c->stop) {
         bool wanted = c->requested, drops = c->has_drops && c->error == 0;
-        if (!wanted && !drops && !has_builds(c)) {
+        if (!wanted && !drops && !has_pending_filter_builds(c)) {
             pthread_cond_wait(&c->wake, &c->lock);
             continue;
         }
         c->requested = c->has_drops = false;
         pthread_mutex_unlock(&c->lock);
         if (wanted)
-            run_requested(c);
+            run_requested_checkpoint(c);
         else if (drops)
-            work_between_runs(c);
+            run_idle_maintenance(c);
         build_filters(c, SCAN_ROWS);
         pthread_mutex_lock(&c->lock);
     }
@@ -457,8 +510,11 @@ int nd_ckpt_start(nd_ckpt *c, nd_lmdb *io, const nd_store_cfg *cfg)
     pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
     pthread_cond_init(&c->wake, &attr);
     pthread_condattr_destroy(&attr);
-    sigset_t all, before; /* signals are the main thread's business */
+    sigset_t all, before; /* only the main thread handles signals */
     sigfillset(&all);
+    sigdelset(&all, SIGBUS); /* except faults: see trap.h */
+    sigdelset(&all, SIGSEGV);
+    sigdelset(&all, SIGFPE);
     pthread_sigmask(SIG_SETMASK, &all, &before);
     int rc = pthread_create(&c->thread, NULL, thread_main, c);
     pthread_sigmask(SIG_SETMASK, &before, NULL);
@@ -491,7 +547,7 @@ void nd_ckpt_stop(nd_ckpt *c)
 
 void nd_ckpt_request(nd_ckpt *c)
 {
-    atomic_store_explicit(&c->committed, 0, memory_order_relaxed); /* the lock below orders it */
+    atomic_store_explicit(&c->committed, 0, memory_order_relaxed); /* the lock below orders this store */
     pthread_mutex_lock(&c->lock);
     c->requested = c->running = true;
     pthread_cond_broadcast(&c->wake);
@@ -523,7 +579,7 @@ void nd_ckpt_build_filter(nd_ckpt *c, const nd_filter_build *build)
     pthread_mutex_unlock(&c->lock);
 }
 
-void nd_ckpt_drops_added(nd_ckpt *c)
+void nd_ckpt_notify_dropped_slices(nd_ckpt *c)
 {
     pthread_mutex_lock(&c->lock);
     c->has_drops = true;

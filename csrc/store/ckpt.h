@@ -1,11 +1,12 @@
 /* ckpt.h: the checkpoint thread: writes frozen rows to LMDB in synced transactions, and does the store's chores between
  * checkpoints: it deletes dropped slices, builds filters and the index of expiry times, and gives free pages back.
  *
- * The loop hands it jobs, one per changed vShard; while it runs, the thread owns everything in them but `committed`, which
- * counts the jobs that are durable (release/acquire): the loop may take these back at once. Frozen records are read without a
- * lock because nobody changes them. Each transaction holds whole vShards with their headers, the last one the groups' headers.
- * A vShard with more rows than a transaction should hold is written twice: into a stage, then, from the transaction that says
- * the stage is whole, into its slice; dead between the two, the next opening does what is left (merge.h).
+ * The loop hands it jobs, one per changed vShard; while it runs, the thread owns everything in them but `committed`,
+ * which counts the jobs that are durable (release/acquire): the loop may take these back at once. Frozen records are
+ * read without a lock because nobody changes them. Each transaction holds whole vShards with their headers, the last
+ * one the groups' headers. A vShard with more rows than a transaction should hold is written twice: into a stage, then,
+ * from the transaction that says the stage is whole, into its slice; after a crash between the two, the next open
+ * finishes the merge (merge.h).
  */
 #ifndef ND_CKPT_H
 #define ND_CKPT_H
@@ -23,50 +24,51 @@ typedef struct nd_vec {
     uint32_t count, blocks;
     nd_rec ***block;
     uint32_t blocks_max;
-    uint64_t bytes; /* of the records, as allocated */
+    uint64_t bytes; /* allocated size of the records */
 } nd_vec;
 
 typedef struct nd_job {
     nd_vec rows;
     uint32_t vshard;
-    uint32_t slice_drop; /* 0 = none */
-    uint32_t stage;      /* slice to stage the rows in, too many for one transaction; 0 = they are not */
+    uint32_t slice_drop; /* slice to delete; 0 = none */
+    uint32_t stage;      /* staging slice, if the rows are too many for one transaction; else 0 */
     nd_vshard_head head;
-    bool slice_durable; /* loop: the slice was in LMDB before this job */
-    bool orphan;        /* loop: the vShard was flushed meanwhile */
+    bool slice_durable; /* set by the loop thread: the slice was in LMDB before this job */
+    bool spilled;       /* set by the checkpoint thread: the rows are in the `damaged-N` file (quarantine.h) */
+    bool orphan;        /* set by the loop thread: the vShard was flushed during the checkpoint */
 } nd_job;
 
-#define ND_FILTER_BUILDS 32 /* at a time */
+#define ND_FILTER_BUILDS 32 /* most filter builds at a time */
 
-/* The thread adds the keys of a slice to a filter. */
+/* A request to the checkpoint thread to add all keys of a slice to a Bloom filter. */
 typedef struct nd_filter_build {
     nd_filter *filter;
     uint32_t vshard, slice;
-    uint64_t hash; /* thread: where it goes on */
-    bool failed;
+    uint64_t hash; /* the key hash at which the build resumes */
+    int error;
 } nd_filter_build;
 
 typedef struct nd_ckpt {
     nd_lmdb *io;
     const nd_store_cfg *cfg;
     pthread_t thread;
-    int thread_id;        /* as the kernel numbers it; set before start returns */
-    pthread_mutex_t lock; /* guards the words up to `error` */
+    int thread_id;        /* the kernel's thread id; set before start returns */
+    pthread_mutex_t lock; /* guards the fields up to `error` */
     pthread_cond_t wake;
     bool started, stop, requested, running, has_drops;
     bool stuck; /* a merge waits for disk space: it can neither end nor be given up */
-    int result; /* of the last run: 1 or -errno */
-    int error;  /* of the work between runs; fatal */
+    int result; /* result of the last checkpoint: 1 or -errno */
+    int error;  /* fatal error of the work between checkpoints */
     int event_fd;
-    nd_job *jobs; /* of the run: owned by the loop, lent to the thread */
+    nd_job *jobs; /* the checkpoint's jobs: owned by the loop, lent to the thread */
     uint32_t job_count;
-    nd_store_group *groups; /* with their states, one allocation */
+    nd_store_group *groups; /* the groups' headers, in one allocation with their states */
     uint32_t group_count;
     uint32_t slice_next;
     _Atomic uint32_t committed;
-    _Atomic bool punches; /* all free pages are to become holes */
+    _Atomic bool punches; /* requests that holes be punched for all free pages */
     uint64_t duration_us;
-    nd_href *sorted; /* thread: rows of one job by hash */
+    nd_href *sorted; /* the current job's rows, sorted by hash */
     size_t sorted_max;
     nd_filter_build builds[ND_FILTER_BUILDS]; /* a ring; the thread owns those from builds_done to builds_asked */
     _Atomic uint32_t builds_asked, builds_done;
@@ -74,15 +76,15 @@ typedef struct nd_ckpt {
 
 int nd_ckpt_start(nd_ckpt *c, nd_lmdb *io, const nd_store_cfg *cfg);
 void nd_ckpt_stop(nd_ckpt *c);    /* waits for the transaction in flight */
-void nd_ckpt_request(nd_ckpt *c); /* jobs, groups, slice_next are set */
-/* 1 = the last request is done and durable, 0 = it runs, -errno. */
+void nd_ckpt_request(nd_ckpt *c); /* set jobs, groups and slice_next first */
+/* Returns 1 if the last requested checkpoint is durable, 0 while it runs, or -errno. */
 int nd_ckpt_poll(nd_ckpt *c);
-void nd_ckpt_wait(nd_ckpt *c);                                       /* until no request runs */
-void nd_ckpt_drops_added(nd_ckpt *c);                                /* or other chores */
+void nd_ckpt_wait(nd_ckpt *c);                  /* blocks until no checkpoint runs */
+void nd_ckpt_notify_dropped_slices(nd_ckpt *c); /* wakes the thread for dropped slices or other chores */
 void nd_ckpt_build_filter(nd_ckpt *c, const nd_filter_build *build); /* the ring must have room */
 
-/* Where LMDB has rows of this type: a slice's pages stand behind all rows of clients. */
-static inline uint32_t nd_slice_of(uint32_t slice, uint8_t type)
+/* Returns the LMDB slice for rows of this type. A slice's pages sort after all clients' rows. */
+static inline uint32_t nd_slice_for_row_type(uint32_t slice, uint8_t type)
 {
     return type >= ND_TYPE_PAGE ? slice | ND_SLICE_PAGES : slice;
 }

@@ -8,10 +8,10 @@
 #include "base/num.h"
 #include "wal/wal.h"
 
-/* In an entry of clients' commands: groups/batch.c. */
+/* Offsets in a log entry of commands: see groups/batch.c. */
 #define STAMP_AT 8
 #define COMMANDS_AT 24
-#define TIME_ID 590 /* of nd.time, which stands first where the stamp does not tell the time: groups/entry_time.h */
+#define TIME_ID 590 /* id of nd.time, which comes first if the stamp is not the time (groups/entry_time.h) */
 #define TIME_AT (COMMANDS_AT + 8 + 4 + 7)
 
 int nd_store_copy(const char *path, int fd)
@@ -27,8 +27,8 @@ int nd_store_copy(const char *path, int fd)
     return rc > 0 ? -rc : rc == 0 ? 0 : -EUCLEAN; /* LMDB's own codes are negative */
 }
 
-/* When the entry was written, as a stamp; 0 = it has no commands. */
-static uint64_t written_at(const nd_wal_rec *rec)
+/* Returns the log entry's write time as a stamp, or 0 if it has no commands. */
+static uint64_t entry_timestamp(const nd_wal_rec *rec)
 {
     uint64_t stamp = 0, ms;
     uint32_t digits;
@@ -46,25 +46,25 @@ static uint64_t written_at(const nd_wal_rec *rec)
     return told ? ms << 16 : stamp;
 }
 
-static uint64_t newest_of(const uint8_t *seg, const nd_wal_append *at)
+static uint64_t newest_stamp_in_append(const uint8_t *seg, const nd_wal_append *at)
 {
     uint64_t pos = 0, most = 0;
     nd_wal_rec rec;
     int rewritten;
     while (nd_wal_record_next(seg, at, &pos, &rec, &rewritten) == 1) {
-        uint64_t stamp = written_at(&rec);
+        uint64_t stamp = entry_timestamp(&rec);
         most = stamp > most ? stamp : most;
     }
     return most;
 }
 
-uint64_t nd_log_until(const uint8_t *seg, uint64_t len, uint64_t segment_id, uint64_t stamp, uint64_t future,
-                      uint32_t *why)
+uint64_t nd_log_offset_at_timestamp(const uint8_t *seg, uint64_t len, uint64_t segment_id, uint64_t stamp,
+                                    uint64_t future, uint32_t *why)
 {
     uint64_t off = ND_WAL_SEGMENT_HEADER_BYTES;
     nd_wal_append at;
     while (nd_wal_append_check(seg, len, off, segment_id, &at) == 1) {
-        const uint64_t newest = newest_of(seg, &at);
+        const uint64_t newest = newest_stamp_in_append(seg, &at);
         if (newest >= stamp && newest < future) {
             *why = ND_LOG_LATER;
             return off;

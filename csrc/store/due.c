@@ -11,8 +11,8 @@ static void add_child(nd_seg *parent, nd_seg *seg)
     parent->due.child = seg;
 }
 
-/* Two heaps become one; either may be empty. */
-static nd_seg *join(nd_seg *a, nd_seg *b)
+/* Merges two heaps; either may be empty. */
+static nd_seg *merge_heaps(nd_seg *a, nd_seg *b)
 {
     if (!a || !b)
         return a ? a : b;
@@ -22,8 +22,8 @@ static nd_seg *join(nd_seg *a, nd_seg *b)
     return first;
 }
 
-/* The list of siblings from `seg` on becomes one heap: by pairs, then all pairs from the last to the first. */
-static nd_seg *join_all(nd_seg *seg)
+/* Merges the siblings from `seg` on into one heap: in pairs, and then the pairs from last to first. */
+static nd_seg *merge_siblings(nd_seg *seg)
 {
     nd_seg *pairs = NULL, *all = NULL;
     while (seg) {
@@ -31,7 +31,7 @@ static nd_seg *join_all(nd_seg *seg)
         seg->due.next = seg->due.prev = NULL;
         if (other)
             other->due.next = other->due.prev = NULL;
-        seg = join(seg, other);
+        seg = merge_heaps(seg, other);
         seg->due.next = pairs;
         pairs = seg;
         seg = rest;
@@ -39,14 +39,14 @@ static nd_seg *join_all(nd_seg *seg)
     while (pairs) {
         nd_seg *rest = pairs->due.next;
         pairs->due.next = NULL;
-        all = join(all, pairs);
+        all = merge_heaps(all, pairs);
         pairs = rest;
     }
     return all;
 }
 
-/* From its parent, with everything below it. */
-static void cut(nd_seg *seg)
+/* Detaches the segment's subtree from its parent. */
+static void detach_subtree(nd_seg *seg)
 {
     if (seg->due.prev->due.child == seg)
         seg->due.prev->due.child = seg->due.next;
@@ -57,7 +57,7 @@ static void cut(nd_seg *seg)
     seg->due.next = seg->due.prev = NULL;
 }
 
-void nd_due_by(nd_seg **heap, nd_seg *seg, int64_t at_ms)
+void nd_expiry_heap_schedule(nd_seg **heap, nd_seg *seg, int64_t at_ms)
 {
     if (at_ms >= seg->due.ms)
         return;
@@ -66,26 +66,26 @@ void nd_due_by(nd_seg **heap, nd_seg *seg, int64_t at_ms)
     if (*heap == seg)
         return;
     if (is_in)
-        cut(seg);
-    *heap = join(*heap, seg);
+        detach_subtree(seg);
+    *heap = merge_heaps(*heap, seg);
 }
 
-void nd_due_remove(nd_seg **heap, nd_seg *seg)
+void nd_expiry_heap_remove(nd_seg **heap, nd_seg *seg)
 {
     if (seg->due.ms == ND_DUE_NEVER)
         return;
-    nd_seg *below = join_all(seg->due.child);
+    nd_seg *below = merge_siblings(seg->due.child);
     if (*heap == seg) {
         *heap = below;
     } else {
-        cut(seg);
-        *heap = join(*heap, below);
+        detach_subtree(seg);
+        *heap = merge_heaps(*heap, below);
     }
     seg->due.child = NULL;
     seg->due.ms = ND_DUE_NEVER;
 }
 
-void nd_due_split(nd_seg *seg, nd_seg *half)
+void nd_expiry_heap_split_segment(nd_seg *seg, nd_seg *half)
 {
     half->due = (nd_due){.ms = seg->due.ms, .vshard = seg->due.vshard, .life = seg->due.life};
     if (half->due.ms != ND_DUE_NEVER)

@@ -10,9 +10,10 @@
 /* Whether the caller wants the vShard's expired rows. It may call the store. */
 typedef bool (*nd_wanted_fn)(void *ctx, uint32_t vshard);
 
-/* Like nd_store_due, for rows that are on disk only. It reads the index and no row. Returns how many rows it gave to fn, or
- * rows_max if it stopped with work left, or -errno. */
-int nd_store_cold_due(nd_store *s, int64_t now_ms, uint32_t rows_max, nd_wanted_fn wanted, nd_expired_fn fn, void *ctx);
+/* Like nd_store_find_expired, for rows that are on disk only. It reads the index and no row. Returns how many rows it
+ * gave to fn, or rows_max if it stopped with work left, or -errno. */
+int nd_store_find_expired_on_disk(nd_store *s, int64_t now_ms, uint32_t rows_max, nd_wanted_fn wanted, nd_expired_fn fn,
+                                  void *ctx);
 
 /* Where a check of one vShard continues; all zero at the beginning and at the end. */
 typedef struct nd_expiry_cursor {
@@ -24,6 +25,7 @@ typedef struct nd_expiry_cursor {
  * -errno. */
 int nd_store_expiry_check(nd_store *s, uint32_t vshard, nd_expiry_cursor *at);
 
-/* Has the vShard's index built anew in the background, also after a restart. Waits for the write transaction in flight. */
+/* Schedules a background rebuild of the vShard's expiry index, which survives a restart. Waits for the running write
+ * transaction. */
 int nd_store_expiry_rebuild(nd_store *s, uint32_t vshard);
 #endif

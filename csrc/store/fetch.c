@@ -8,25 +8,23 @@
 
 #include <signal.h>
 #include <sys/eventfd.h>
-#include <sys/mman.h>
 #include <sys/resource.h>
 #include <unistd.h>
 
 #include "base/clock.h"
 #include "store/store_impl.h"
 
-#define MARKS 65536u             /* a power of two */
-#define MARK_SECONDS 0xffu       /* the bits of a mark that say when it was made; the others are a tag */
+#define MARKS 65536u             /* slots in the table of recent fetches; a power of two */
+#define MARK_SECONDS 0xffu       /* the bits of a slot that hold the time of the fetch; the others are a hash tag */
 #define MARK_LASTS_S 2           /* the page cache is trusted to keep a fetched row for so long */
 #define FAST_READ_NS 40000       /* a read that takes longer may have waited for the disk */
 #define FAST_ROW_NS 1000         /* allowance for each row of a range; each byte of a value gets 1 ns */
 #define FAST_READS_TRUSTED 256   /* after so many fast reads in a row, the loop thread reads by itself */
 #define OUTSTANDING_MAX 262144u  /* jobs of all requests; further reads are not deferred */
-#define KEY_BYTES_MAX (8u << 20) /* keys of one request; likewise */
+#define KEY_BYTES_MAX (8u << 20) /* key bytes of one request; further reads are not deferred */
 #define LOAD_BYTES_MAX 65536     /* a larger row is left for its command to load */
 #define RANGE_ROWS_BEYOND 8      /* a scan looks at a few rows after its last */
 #define VSHARDS_AHEAD 64
-#define READAHEAD_BYTES 131072
 #define SLEEP_US_MAX 50000 /* a simulated delay ends this soon after a stop */
 #define STACK_BYTES 262144
 #define THREAD_NICE 10 /* the threads share their core with the loop thread, which must not queue behind all of them */
@@ -35,13 +33,13 @@ typedef struct job {
     uint64_t place;
     uint32_t vshard, slice;
     uint32_t key_at, key_len; /* in request.keys */
-    uint32_t rows;            /* of a range; 0 for one row */
+    uint32_t rows;            /* length of a range; 0 for one row */
     bool loads;               /* the row exists, and is small */
 } job;
 
 typedef struct request {
     struct request *next;
-    struct request *older, **newer; /* the loop thread's list of all that were queued */
+    struct request *older, **newer; /* links in the loop thread's list of queued requests */
     void *owner;
     job *jobs;
     uint32_t n, cap;
@@ -63,16 +61,16 @@ typedef struct nd_fetcher {
     pthread_mutex_t lock; /* guards the next four fields */
     pthread_cond_t wake;
     queue waiting, done;
-    uint64_t draws; /* for the simulated delays */
+    uint64_t draws; /* counter that seeds the simulated delays */
     _Atomic bool stop;
 
     /* The remaining fields belong to the loop thread. */
     pthread_t threads[ND_FETCH_THREADS_MAX];
     uint32_t threads_n;
     bool began, defers;
-    request *noted; /* NULL while nothing is noted */
+    request *noted; /* the request being collected; NULL until a read is deferred */
     request *newest;
-    uint32_t fast_reads; /* in a row, up to FAST_READS_TRUSTED */
+    uint32_t fast_reads; /* consecutive fast reads, up to FAST_READS_TRUSTED */
     nd_fetch_stats stats;
     uint16_t pages_read[ND_VSHARDS];
     uint32_t marks[MARKS]; /* what was fetched lately, by hash; a collision costs a fetch or a wait */
@@ -105,7 +103,7 @@ static void request_free(request *r)
 
 /* Returns true if the read did not wait for the disk. A read is also slow when its thread is preempted, so a slow one
  * counts only if the thread has had a major page fault since its last slow read. */
-static bool was_fast(uint64_t began_ns, uint32_t rows, uint32_t bytes)
+static bool was_page_cache_hit(uint64_t began_ns, uint32_t rows, uint32_t bytes)
 {
     static _Thread_local long major_faults;
     struct rusage usage;
@@ -120,17 +118,7 @@ static bool was_fast(uint64_t began_ns, uint32_t rows, uint32_t bytes)
 
 /* ---- the threads ---- */
 
-/* The map has no readahead, so the kernel is told of a large value before its pages are touched. */
-static void touch_value(const nd_disk_row *row)
-{
-    const uintptr_t page = (uintptr_t)getpagesize(), begin = (uintptr_t)row->val, end = begin + row->len;
-    for (uintptr_t at = begin & ~(page - 1); row->len > 2 * page && at < end; at += READAHEAD_BYTES)
-        (void)madvise((void *)at, end - at < READAHEAD_BYTES ? end - at : READAHEAD_BYTES, MADV_WILLNEED);
-    for (uintptr_t at = begin; at < end; at = (at | (page - 1)) + 1)
-        (void)*(const volatile uint8_t *)at;
-}
-
-static void touch_range(nd_lmdb *io, MDB_txn *txn, const job *j)
+static void prefetch_range(nd_lmdb *io, MDB_txn *txn, const job *j)
 {
     nd_walk walk;
     int rc = nd_walk_open(&walk, io, txn, j->slice, j->place);
@@ -144,17 +132,16 @@ static bool run_job(nd_lmdb *io, const request *r, job *j)
 {
     MDB_txn *txn;
     nd_disk_row row = {0};
-    if (nd_lmdb_shared_begin(io, &txn) < 0)
+    if (nd_lmdb_shared_read_begin(io, &txn) < 0)
         return false;
     const uint64_t began_ns = nd_clock_ns(CLOCK_MONOTONIC);
     if (j->rows) {
-        touch_range(io, txn, j);
+        prefetch_range(io, txn, j);
     } else if (nd_lmdb_row_get(io, txn, j->slice, j->place, &(nd_arg){r->keys + j->key_at, j->key_len}, &row) == 1) {
-        touch_value(&row);
         j->loads = row.len <= LOAD_BYTES_MAX;
     }
-    const bool fast = was_fast(began_ns, j->rows, row.len);
-    nd_lmdb_shared_end(io, txn);
+    const bool fast = was_page_cache_hit(began_ns, j->rows, row.len);
+    nd_lmdb_shared_read_end(io, txn);
     return fast;
 }
 
@@ -167,7 +154,7 @@ static void simulate_disk(const nd_fetcher *f, uint64_t draw)
     }
 }
 
-static void *serve(void *fetcher)
+static void *fetch_thread_main(void *fetcher)
 {
     nd_fetcher *f = fetcher;
     pthread_setname_np(pthread_self(), "nd-fetch");
@@ -214,7 +201,7 @@ static void add_threads(nd_fetcher *f, uint64_t jobs)
     sigdelset(&all, SIGSEGV);
     pthread_sigmask(SIG_SETMASK, &all, &before);
     while (f->threads_n < jobs && f->threads_n < f->threads_max &&
-           pthread_create(&f->threads[f->threads_n], &attr, serve, f) == 0)
+           pthread_create(&f->threads[f->threads_n], &attr, fetch_thread_main, f) == 0)
         f->threads_n++;
     pthread_sigmask(SIG_SETMASK, &before, NULL);
     pthread_attr_destroy(&attr);
@@ -277,68 +264,74 @@ void nd_store_fetch_stats(const nd_store *s, nd_fetch_stats *out)
 
 /* ---- where rows are ---- */
 
-bool nd_store_is_cold(const nd_store *s, uint32_t vshard)
+bool nd_store_vshard_has_cold_data(const nd_store *s, uint32_t vshard)
 {
     if (vshard >= ND_VSHARDS)
         return false;
     const nd_vs *v = &s->vs[vshard];
-    return v->owned && (nd_space_cold(&v->keys) || nd_space_cold(&v->pages));
+    return v->owned && (nd_space_disk_only_rows(&v->keys) || nd_space_disk_only_rows(&v->pages));
 }
 
-bool nd_store_has_cold_pages(const nd_store *s, uint32_t vshard) { return nd_space_cold(&s->vs[vshard].pages) != 0; }
+bool nd_store_has_cold_pages(const nd_store *s, uint32_t vshard)
+{
+    return nd_space_disk_only_rows(&s->vs[vshard].pages) != 0;
+}
 
 bool nd_store_has_cold_rows(const nd_store *s)
 {
     for (uint32_t vshard = 0; s->fetcher && vshard < ND_VSHARDS; vshard++)
-        if (nd_store_is_cold(s, vshard))
+        if (nd_store_vshard_has_cold_data(s, vshard))
             return true;
     return false;
 }
 
 uint16_t nd_store_pages_read(const nd_store *s, uint32_t vshard) { return s->fetcher->pages_read[vshard]; }
 
-enum nd_residence nd_store_residence(nd_store *s, uint32_t vshard, const nd_arg *key, uint64_t place)
+enum nd_residence nd_store_locate_row(nd_store *s, uint32_t vshard, const nd_arg *key, uint64_t place)
 {
-    const nd_vs *v = nd_vs_of(s, vshard);
+    const nd_vs *v = nd_vshard_state(s, vshard);
     nd_pos pos;
     if (!nd_table_find(&v->keys.table, place, key, &pos)) {
-        const bool cold = nd_space_cold(&v->keys) && (!v->filter || nd_filter_may_have(v->filter, place));
+        const bool cold = nd_space_disk_only_rows(&v->keys) && (!v->filter || nd_filter_may_have(v->filter, place));
         return cold ? ND_ROW_COLD : ND_ROW_WHOLE;
     }
     return pos.rec->type >= ND_TYPE_HASH && nd_rec_owns_pages(pos.rec) ? ND_ROW_PAGED : ND_ROW_WHOLE;
 }
 
-/* ---- marks ---- */
+/* ---- recent fetches ---- */
 
-static uint64_t mark_hash(uint32_t slice, uint64_t place, uint32_t rows)
+static uint64_t recent_fetch_hash(uint32_t slice, uint64_t place, uint32_t rows)
 {
     return nd_mix64(place ^ nd_mix64((uint64_t)slice << 32 | (rows > 0)));
 }
 
-static uint32_t mark_tag(uint64_t hash) { return ((uint32_t)(hash >> 32) | (MARK_SECONDS + 1)) & ~MARK_SECONDS; }
+static uint32_t recent_fetch_tag(uint64_t hash)
+{
+    return ((uint32_t)(hash >> 32) | (MARK_SECONDS + 1)) & ~MARK_SECONDS;
+}
 
-static bool is_marked(const nd_store *s, uint64_t hash)
+static bool was_fetched_recently(const nd_store *s, uint64_t hash)
 {
     const uint32_t mark = s->fetcher->marks[hash % MARKS];
-    return (mark & ~MARK_SECONDS) == mark_tag(hash) && ((s->clock_s - mark) & MARK_SECONDS) <= MARK_LASTS_S;
+    return (mark & ~MARK_SECONDS) == recent_fetch_tag(hash) && ((s->clock_s - mark) & MARK_SECONDS) <= MARK_LASTS_S;
 }
 
 /* ---- deferring ---- */
 
-bool nd_store_defer_begin(nd_store *s)
+bool nd_store_begin_deferring_reads(nd_store *s)
 {
     nd_fetcher *f = s->fetcher;
-    if (!f || f->began || f->fast_reads >= FAST_READS_TRUSTED || s->held || s->barred || nd_store_is_trying(s))
+    if (!f || f->began || f->fast_reads >= FAST_READS_TRUSTED || s->held || s->barred || nd_store_has_savepoint(s))
         return false;
     return f->began = f->defers = true;
 }
 
-void nd_store_defer(nd_store *s, bool on) { s->fetcher->defers = on; }
+void nd_store_set_defer_reads(nd_store *s, bool on) { s->fetcher->defers = on; }
 
-uint32_t nd_store_deferred(const nd_store *s) { return s->fetcher->noted ? s->fetcher->noted->n : 0; }
+uint32_t nd_store_deferred_read_count(const nd_store *s) { return s->fetcher->noted ? s->fetcher->noted->n : 0; }
 
 /* Adds the read to the open request. Returns false if there is no room for it. */
-static bool note(nd_fetcher *f, const nd_fetch_read *read)
+static bool add_deferred_read(nd_fetcher *f, const nd_fetch_read *read)
 {
     const uint32_t key_len = read->key ? read->key->len : 0;
     request *r = f->noted;
@@ -359,27 +352,28 @@ static bool note(nd_fetcher *f, const nd_fetch_read *read)
     return true;
 }
 
-/* A scan that wants more rows than its vShard has will go on with the next ones. */
-static void note_next_vshards(nd_store *s, const nd_fetch_read *scan)
+/* Also fetches the start of the next vShards if the scan wants more rows than its own vShard has. */
+static void prefetch_next_vshards(nd_store *s, const nd_fetch_read *scan)
 {
     uint64_t rows = s->vs[scan->vshard].keys.count;
     for (uint32_t i = scan->vshard + 1; i < ND_VSHARDS && i <= scan->vshard + VSHARDS_AHEAD && rows < scan->rows; i++) {
         const nd_vs *v = &s->vs[i];
-        if (v->owned && nd_space_cold(&v->keys) && !is_marked(s, mark_hash(v->slice, 0, scan->rows)))
-            (void)note(s->fetcher, &(nd_fetch_read){.vshard = i, .slice = v->slice, .rows = scan->rows});
+        if (v->owned && nd_space_disk_only_rows(&v->keys) &&
+            !was_fetched_recently(s, recent_fetch_hash(v->slice, 0, scan->rows)))
+            (void)add_deferred_read(s->fetcher, &(nd_fetch_read){.vshard = i, .slice = v->slice, .rows = scan->rows});
         rows += v->keys.count;
     }
 }
 
-bool nd_fetch_defers(nd_store *s, nd_fetch_read *read)
+bool nd_fetch_try_defer_read(nd_store *s, nd_fetch_read *read)
 {
     nd_fetcher *f = s->fetcher;
     read->began_ns = 0;
-    if (!f || is_marked(s, mark_hash(read->slice, read->place, read->rows)))
+    if (!f || was_fetched_recently(s, recent_fetch_hash(read->slice, read->place, read->rows)))
         return false;
-    if (f->defers && note(f, read)) {
+    if (f->defers && add_deferred_read(f, read)) {
         if (read->rows)
-            note_next_vshards(s, read);
+            prefetch_next_vshards(s, read);
         return true;
     }
     read->began_ns = nd_clock_ns(CLOCK_MONOTONIC);
@@ -393,12 +387,12 @@ void nd_fetch_read_ended(nd_store *s, const nd_fetch_read *read, uint32_t bytes)
         f->pages_read[read->vshard]++;
     if (!f || !read->began_ns)
         return;
-    const bool fast = was_fast(read->began_ns, read->rows, bytes) && !f->delay_us;
+    const bool fast = was_page_cache_hit(read->began_ns, read->rows, bytes) && !f->delay_us;
     f->fast_reads = fast ? f->fast_reads : 0;
     f->stats.blocking_reads += !fast;
 }
 
-bool nd_store_defer_end(nd_store *s, void *owner)
+bool nd_store_fetch_deferred_reads(nd_store *s, void *owner)
 {
     nd_fetcher *f = s->fetcher;
     request *r = f->noted;
@@ -427,12 +421,12 @@ bool nd_store_defer_end(nd_store *s, void *owner)
 
 /* ---- finished requests ---- */
 
-static void load(nd_store *s, const request *r, const job *j)
+static void load_fetched_row(nd_store *s, const request *r, const job *j)
 {
     nd_vs *v = &s->vs[j->vshard];
     nd_pos pos;
-    const uint64_t hash = mark_hash(j->slice, j->place, j->rows);
-    s->fetcher->marks[hash % MARKS] = mark_tag(hash) | (s->clock_s & MARK_SECONDS);
+    const uint64_t hash = recent_fetch_hash(j->slice, j->place, j->rows);
+    s->fetcher->marks[hash % MARKS] = recent_fetch_tag(hash) | (s->clock_s & MARK_SECONDS);
     s->fetcher->stats.fetches++;
     s->fetcher->stats.outstanding--;
     if (!j->loads || !v->owned || v->slice != (j->slice & ~ND_SLICE_PAGES))
@@ -443,7 +437,7 @@ static void load(nd_store *s, const request *r, const job *j)
 }
 
 /* Takes the first finished request off the queue. One that has rows left to load goes to the end, behind the others. */
-static void rotate(nd_fetcher *f)
+static void rotate_done_queue(nd_fetcher *f)
 {
     eventfd_t events;
     pthread_mutex_lock(&f->lock);
@@ -455,7 +449,7 @@ static void rotate(nd_fetcher *f)
     pthread_mutex_unlock(&f->lock);
 }
 
-void *nd_store_fetched(nd_store *s, uint32_t *rows_left)
+void *nd_store_next_completed_fetch(nd_store *s, uint32_t *rows_left)
 {
     nd_fetcher *f = s->fetcher;
     void *owner = NULL;
@@ -466,8 +460,8 @@ void *nd_store_fetched(nd_store *s, uint32_t *rows_left)
         if (!r)
             break;
         for (; r->loaded < r->n && *rows_left; --*rows_left)
-            load(s, r, &r->jobs[r->loaded++]);
-        rotate(f);
+            load_fetched_row(s, r, &r->jobs[r->loaded++]);
+        rotate_done_queue(f);
         if (r->loaded < r->n)
             break;
         const uint32_t fast = r->fast + (r->fast == r->n ? f->fast_reads : 0);
@@ -478,7 +472,7 @@ void *nd_store_fetched(nd_store *s, uint32_t *rows_left)
     return owner;
 }
 
-void nd_store_fetch_disown(nd_store *s)
+void nd_store_detach_fetch_requests(nd_store *s)
 {
     for (request *r = s->fetcher ? s->fetcher->newest : NULL; r; r = r->older)
         r->owner = NULL;

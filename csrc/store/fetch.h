@@ -4,7 +4,7 @@
  * then reads the row in the ordinary way, from its own transaction. So a checkpoint, flush or install that happens in
  * between can waste a fetch, but cannot make a row wrong.
  *
- * Between nd_store_defer_begin and nd_store_defer_end, a call that would read from disk notes what it needs, and
+ * Between nd_store_begin_deferring_reads and nd_store_fetch_deferred_reads, a call that would read from disk notes what it needs, and
  * returns ND_STORE_DEFERRED. What was noted becomes one request. The threads serve all requests in turn, one row at a
  * time, so a large request does not delay small ones.
  *
@@ -32,12 +32,13 @@ void nd_store_fetch_stats(const nd_store *s, nd_fetch_stats *out);
 
 #define ND_STORE_DEFERRED (-EINPROGRESS)
 
-/* Returns a descriptor that is readable while nd_store_fetched has work, or -1 if the store does not fetch. */
+/* Returns a descriptor that is readable while nd_store_next_completed_fetch has work, or -1 if the store does not
+ * fetch. */
 int nd_store_fetch_fd(const nd_store *s);
 /* Whether the store fetches, and some vShard has rows that are only on disk. Looks at every vShard. */
 bool nd_store_has_cold_rows(const nd_store *s);
 /* Whether the vShard is owned, and has keys or pages that are only on disk. */
-bool nd_store_is_cold(const nd_store *s, uint32_t vshard);
+bool nd_store_vshard_has_cold_data(const nd_store *s, uint32_t vshard);
 bool nd_store_has_cold_pages(const nd_store *s, uint32_t vshard);
 /* Counts the pages of the vShard that were read from LMDB. The count wraps around. */
 uint16_t nd_store_pages_read(const nd_store *s, uint32_t vshard);
@@ -48,23 +49,23 @@ enum nd_residence {
     ND_ROW_COLD   /* the row may be on disk */
 };
 /* Says where a key's row is, without reading from disk. `place` is what nd_store_prefetch returned for the key. */
-enum nd_residence nd_store_residence(nd_store *s, uint32_t vshard, const nd_arg *key, uint64_t place);
+enum nd_residence nd_store_locate_row(nd_store *s, uint32_t vshard, const nd_arg *key, uint64_t place);
 
-/* Returns false, and defers nothing, if the store does not fetch, is held, or keeps changes to take them back. Also
- * while the page cache answers all reads, because looking for missing rows would then only cost time. */
-bool nd_store_defer_begin(nd_store *s);
-/* Turns deferring off and on again between begin and end. What was noted stays. */
-void nd_store_defer(nd_store *s, bool on);
-/* Returns how many rows and ranges were noted since nd_store_defer_begin. */
-uint32_t nd_store_deferred(const nd_store *s);
-/* Starts to fetch what was noted, for `owner`. Returns false if there is nothing to wait for. Otherwise
- * nd_store_fetched will return the owner, unless that is NULL. */
-bool nd_store_defer_end(nd_store *s, void *owner);
+/* Starts deferring disk reads. Returns false, and defers nothing, if the store has no fetch threads, is held or has a
+ * savepoint, or while the page cache answers all reads. */
+bool nd_store_begin_deferring_reads(nd_store *s);
+/* Pauses or resumes deferring between begin and end. The reads already deferred are kept. */
+void nd_store_set_defer_reads(nd_store *s, bool on);
+/* Returns how many rows and ranges were noted since nd_store_begin_deferring_reads. */
+uint32_t nd_store_deferred_read_count(const nd_store *s);
+/* Starts to fetch the deferred reads for `owner`. Returns false if there is nothing to wait for. Otherwise
+ * nd_store_next_completed_fetch will return the owner, unless that is NULL. */
+bool nd_store_fetch_deferred_reads(nd_store *s, void *owner);
 /* Loads the rows of finished requests into memory, at most *rows_left, which it lowers. Returns the owner of a request
  * that is complete now, or NULL if there is none for the moment. */
-void *nd_store_fetched(nd_store *s, uint32_t *rows_left);
-/* No request has an owner any more. */
-void nd_store_fetch_disown(nd_store *s);
+void *nd_store_next_completed_fetch(nd_store *s, uint32_t *rows_left);
+/* Detaches all requests from their owners. */
+void nd_store_detach_fetch_requests(nd_store *s);
 
 /* Notes the missing pages among those that the next calls of nd_coll_free_orphan will delete (coll.c). */
 void nd_coll_read_ahead_orphan(nd_store *s, uint32_t vshard, uint32_t leaves);
@@ -75,12 +76,12 @@ typedef struct nd_fetch_read { /* a read from LMDB that the loop thread is about
     uint32_t vshard, slice;
     uint64_t place;
     const nd_arg *key; /* NULL: a range, which begins at `place` */
-    uint32_t rows;     /* of a range */
-    uint64_t began_ns; /* set by nd_fetch_defers; 0 if the read is not timed */
+    uint32_t rows;     /* length of a range */
+    uint64_t began_ns; /* set by nd_fetch_try_defer_read; 0 if the read is not timed */
 } nd_fetch_read;
 
 /* Returns true if the read is deferred. Otherwise the caller reads, and then calls nd_fetch_read_ended. */
-bool nd_fetch_defers(nd_store *s, nd_fetch_read *read);
+bool nd_fetch_try_defer_read(nd_store *s, nd_fetch_read *read);
 void nd_fetch_read_ended(nd_store *s, const nd_fetch_read *read, uint32_t bytes);
 /* Waits for the reads in progress, and drops all requests. */
 void nd_fetch_stop(nd_store *s);

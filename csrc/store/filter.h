@@ -14,13 +14,13 @@
 
 typedef struct nd_filter {
     uint64_t blocks;       /* at most 2^32 */
-    _Atomic uint64_t keys; /* that changed it when they were added */
+    _Atomic uint64_t keys; /* number of added keys that set a new bit */
     _Alignas(ND_FILTER_BLOCK_BYTES) _Atomic uint64_t word[];
 } nd_filter;
 
 static inline uint64_t nd_filter_bytes(uint64_t blocks) { return sizeof(nd_filter) + blocks * ND_FILTER_BLOCK_BYTES; }
 
-/* Returns an empty filter for free(), or NULL. */
+/* Allocates an empty filter, which the caller frees. Returns NULL if there is no memory. */
 static inline nd_filter *nd_filter_new(uint64_t blocks)
 {
     nd_filter *f = aligned_alloc(ND_FILTER_BLOCK_BYTES, nd_filter_bytes(blocks));

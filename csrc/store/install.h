@@ -11,26 +11,26 @@
 /* cffi:begin */
 typedef struct nd_run nd_run;
 
-/* Whole rows for one install, as nd_cut_next gives them. */
+/* Whole rows for one install, as nd_vshard_export_next_chunk gives them. */
 typedef struct nd_run_piece {
     nd_install *install;
     const uint8_t *rows;
     uint64_t len;
 } nd_run_piece;
 
-/* What the cut said of an install's vShard. */
+/* What an installed vShard must match, as reported by its cut. */
 typedef struct nd_install_seal {
     nd_install *install;
     uint64_t applied_index, count, hash;
 } nd_install_seal;
 
 /* The three calls of a run may come from another thread than the loop's. The pieces and their installs, all of one store, are lent
- * until nd_run_close. Installs of a run that has failed or was closed early can only be aborted.
+ * until nd_install_run_close. Installs of a run that has failed or was closed early can only be aborted.
  * Returns 0, -EBADMSG for a malformed row, or -ENOMEM. */
-int nd_run_open(const nd_run_piece *pieces, uint32_t n, nd_run **out);
+int nd_install_run_open(const nd_run_piece *pieces, uint32_t n, nd_run **out);
 /* Writes the next rows in one synced transaction. Returns 1 if more are left, 0 if none is, or -errno. */
-int nd_run_write(nd_run *run);
-void nd_run_close(nd_run *run);
+int nd_install_run_write(nd_run *run);
+void nd_install_run_close(nd_run *run);
 
 /* nd_install_commit for n >= 1 installs in one transaction: all switch, or none. Frees them in every case. */
 int nd_installs_commit(const nd_install_seal *seals, uint32_t n);

@@ -15,10 +15,13 @@
 #include <sys/statvfs.h>
 #include <unistd.h>
 
+#include "store/quarantine.h"
+
 #define FORMAT_BYTES 52 /* u32 version, sip k0 k1, sip2 k0 k1, u64 opens, u64 indexed */
 #define MAP_BYTES_MIN ((uint64_t)1 << 20)
 #define READERS_MAX 190 /* LMDB's default, and one for each fetch thread */
-#define OPEN_PAGES 256  /* more than the transaction of an opening may need */
+#define GROW_TRIES 16
+#define OPEN_PAGES 256 /* upper bound on the pages written when the store is opened */
 
 /* Earlier versions may split a page larger than 4 KiB so that the new row fits neither half (ITS#9806). The transaction then fails
  * with MDB_PAGE_FULL whenever it is tried. */
@@ -27,7 +30,7 @@
 
 static _Atomic int last_failure;
 
-int nd_lmdb_failed(int mdb_code, int code)
+int nd_lmdb_record_error(int mdb_code, int code)
 {
     last_failure = mdb_code;
     return code;
@@ -51,18 +54,25 @@ int nd_lmdb_version(void)
 static int format_write(nd_lmdb *io, MDB_txn *txn, uint64_t opens)
 {
     uint8_t b[FORMAT_BYTES], *p = b, name = 'F';
-    put_le(&p, io->version, 4);
-    put_le(&p, io->sip.k0, 8);
-    put_le(&p, io->sip.k1, 8);
-    put_le(&p, io->sip2.k0, 8);
-    put_le(&p, io->sip2.k1, 8);
-    put_le(&p, opens, 8);
-    put_le(&p, 1, 8); /* versions without the index of expiry times write 0 */
+    put_little_endian(&p, io->version, 4);
+    put_little_endian(&p, io->sip.k0, 8);
+    put_little_endian(&p, io->sip.k1, 8);
+    put_little_endian(&p, io->sip2.k0, 8);
+    put_little_endian(&p, io->sip2.k1, 8);
+    put_little_endian(&p, opens, 8);
+    put_little_endian(&p, 1, 8); /* versions without the index of expiry times write 0 */
     MDB_val key = {1, &name}, val = {sizeof b, b};
-    return from_mdb(mdb_put(txn, io->meta, &key, &val, 0));
+    return nd_lmdb_meta_put(io, txn, key, val);
 }
 
-static int format_seed(nd_lmdb *io)
+int nd_lmdb_copy_hash_seeds(nd_lmdb *io, nd_wtx *w, const nd_lmdb *from)
+{
+    io->sip = from->sip;
+    io->sip2 = from->sip2;
+    return format_write(io, w->txn, 1);
+}
+
+static int generate_hash_seeds(nd_lmdb *io)
 {
     uint64_t seed[4];
     if (getrandom(seed, sizeof seed, 0) != sizeof seed)
@@ -72,28 +82,32 @@ static int format_seed(nd_lmdb *io)
     return 0;
 }
 
-/* A version that does not know the index of expiry times has had the store: what there is of the index is outdated. */
-static int index_discard(nd_lmdb *io, MDB_txn *txn)
+/* Discards the expiry index, which is stale because a version without it has used the store. */
+static int discard_expiry_index(nd_lmdb *io, MDB_txn *txn)
 {
-    const int rc = from_mdb(mdb_drop(txn, io->expiry, 0));
-    return rc < 0 ? rc : nd_lmdb_unindexed_all(io, txn);
+    const int rc = errno_from_lmdb(mdb_drop(txn, io->expiry, 0));
+    return rc < 0 ? rc : nd_lmdb_mark_all_unindexed(io, txn);
 }
 
-/* Takes the version and the seeds from the format row, and leaves *rest at its count of openings. */
-static int format_read(nd_lmdb *io, const MDB_val *val, const uint8_t **rest)
+/* Takes the version and the seeds from the format row, and leaves *rest at its count of openings. The row's length says whether
+ * it has a checksum, so that a damaged version is not taken for a newer one. */
+static int format_read(nd_lmdb *io, const MDB_val *key, MDB_val *val, const uint8_t **rest)
 {
+    const bool has_sum = val->mv_size == FORMAT_BYTES + SUM_BYTES;
     *rest = val->mv_data;
-    if (val->mv_size < 4)
+    if (val->mv_size < 4 || (has_sum && nd_lmdb_meta_strip_checksum(key, val) < 0))
         return -EUCLEAN;
-    io->version = (uint32_t)get_le(rest, 4);
+    io->version = (uint32_t)get_little_endian(rest, 4);
     if (io->version > FORMAT_VERSION)
         return -ENOTSUP;
-    if (val->mv_size != FORMAT_BYTES)
+    if (val->mv_size != FORMAT_BYTES || has_sum != (io->version >= FORMAT_SUMS))
         return -EUCLEAN;
-    io->sip.k0 = get_le(rest, 8);
-    io->sip.k1 = get_le(rest, 8);
-    io->sip2.k0 = get_le(rest, 8);
-    io->sip2.k1 = get_le(rest, 8);
+    io->sums_from = has_sum ? 0 : SIZE_MAX;
+    io->all_sums_from = io->version >= FORMAT_ALL_SUMS ? 0 : SIZE_MAX;
+    io->sip.k0 = get_little_endian(rest, 8);
+    io->sip.k1 = get_little_endian(rest, 8);
+    io->sip2.k0 = get_little_endian(rest, 8);
+    io->sip2.k1 = get_little_endian(rest, 8);
     return 0;
 }
 
@@ -108,90 +122,100 @@ static int format_open(nd_lmdb *io, MDB_txn *txn)
     int rc = mdb_get(txn, io->meta, &key, &val);
     io->version = FORMAT_PLAIN;
     if (rc == MDB_NOTFOUND) {
-        rc = format_seed(io);
+        rc = mdb_txn_id(txn) == 1 ? generate_hash_seeds(io) : -EUCLEAN;
     } else if (rc == 0) {
         const uint8_t *p;
-        if ((rc = format_read(io, &val, &p)) < 0)
+        if ((rc = format_read(io, &key, &val, &p)) < 0 || (rc = nd_lmdb_meta_verify(io, txn)) < 0)
             return rc;
-        opens = get_le(&p, 8);
-        rc = get_le(&p, 8) ? 0 : index_discard(io, txn);
+        opens = get_little_endian(&p, 8);
+        rc = get_little_endian(&p, 8) ? 0 : discard_expiry_index(io, txn);
     } else {
-        rc = from_mdb(rc);
+        rc = errno_from_lmdb(rc);
     }
     return rc < 0 ? rc : format_write(io, txn, opens + 1);
 }
 
-/* The version alone: the rest of the row stays. */
-static int format_raise(nd_lmdb *io, MDB_txn *txn, uint32_t version)
+/* Raises the version in the format row, and keeps the rest. */
+static int raise_format_version(nd_lmdb *io, MDB_txn *txn, uint32_t version)
 {
     uint8_t b[FORMAT_BYTES], *p = b, name = 'F';
     MDB_val key = {1, &name}, val;
-    int rc = mdb_get(txn, io->meta, &key, &val);
-    if (rc != 0 || val.mv_size != sizeof b)
-        return rc != 0 ? from_mdb(rc) : -EUCLEAN;
+    int rc = nd_lmdb_meta_get(io, txn, key, &val);
+    if (rc != 1 || val.mv_size != sizeof b)
+        return rc < 0 ? rc : -EUCLEAN;
     memcpy(b, val.mv_data, sizeof b);
-    put_le(&p, version, 4);
+    put_little_endian(&p, version, 4);
     val = (MDB_val){sizeof b, b};
-    return from_mdb(mdb_put(txn, io->meta, &key, &val, 0));
+    return nd_lmdb_meta_put(io, txn, key, val);
 }
 
-static int slice_next_read(nd_lmdb *io, MDB_txn *txn)
+static int read_next_slice_number(nd_lmdb *io, MDB_txn *txn)
 {
     uint8_t name = 'N';
     MDB_val key = {1, &name}, val;
-    int rc = mdb_get(txn, io->meta, &key, &val);
+    const int rc = nd_lmdb_meta_get(io, txn, key, &val);
     io->slice_next = 1;
-    if (rc == MDB_NOTFOUND)
-        return 0;
-    if (rc != 0 || val.mv_size != 4)
-        return rc != 0 ? from_mdb(rc) : -EUCLEAN;
+    if (rc <= 0 || val.mv_size != 4)
+        return rc <= 0 ? rc : -EUCLEAN;
     const uint8_t *p = val.mv_data;
-    io->slice_next = (uint32_t)get_le(&p, 4);
+    io->slice_next = (uint32_t)get_little_endian(&p, 4);
     return 0;
 }
 
-/* Installs that never ended: their slices are to be dropped. */
-static int installs_drop(nd_lmdb *io, MDB_txn *txn)
+/* Calls fn, which returns 0 or -errno, and turns a crash of LMDB inside it into ND_LMDB_BAD_TREE. */
+static int call_with_fault_trap(int (*fn)(void *), void *arg)
 {
-    MDB_cursor *c;
-    int rc = mdb_cursor_open(txn, io->meta, &c);
-    while (rc == 0) {
-        uint8_t name = 'I', drop[5] = {'D'};
-        MDB_val k = {1, &name}, v, dk = {sizeof drop, drop}, dv = {0, drop};
-        rc = mdb_cursor_get(c, &k, &v, MDB_SET_RANGE);
-        if (rc != 0 || k.mv_size != 5 || *(const uint8_t *)k.mv_data != 'I')
-            break;
-        memcpy(drop + 1, (const uint8_t *)k.mv_data + 1, 4);
-        rc = mdb_cursor_del(c, 0);
-        if (rc == 0)
-            rc = mdb_put(txn, io->meta, &dk, &dv, 0);
-    }
-    mdb_cursor_close(c);
-    return rc == MDB_NOTFOUND ? 0 : from_mdb(rc);
+    const int rc = nd_call_trapping_faults(fn, arg);
+    return rc == MDB_CORRUPTED || rc == ND_MDB_FAULT ? ND_LMDB_BAD_TREE : rc;
+}
+
+typedef struct opening {
+    nd_lmdb *io;
+    MDB_txn *txn;
+} opening;
+
+static int table_open(MDB_txn *txn, const char *name, unsigned flags, MDB_dbi *dbi)
+{
+    int rc = mdb_dbi_open(txn, name, flags, dbi);
+    if (rc == 0)
+        rc = mdb_dbi_flags(txn, *dbi, &flags);
+    return rc == MDB_NOTFOUND || (rc == 0 && flags) ? -EUCLEAN : errno_from_lmdb(rc);
+}
+
+/* Opens the tables and reads the store's format. Tables are created only in a new environment, except for the expiry
+ * index, which older stores lack. */
+static int tables_prepare(void *arg)
+{
+    nd_lmdb *io = ((opening *)arg)->io;
+    MDB_txn *txn = ((opening *)arg)->txn;
+    MDB_stat tables;
+    const unsigned flags = mdb_txn_id(txn) == 1 ? MDB_CREATE : 0;
+    int rc = errno_from_lmdb(mdb_env_stat(io->env, &tables));
+    if (rc == 0)
+        rc = table_open(txn, "rows", flags, &io->rows);
+    if (rc == 0)
+        rc = table_open(txn, "meta", flags, &io->meta);
+    if (rc == 0)
+        rc = table_open(txn, "expiry", tables.ms_entries < 3 ? MDB_CREATE : 0, &io->expiry);
+    if (rc == 0)
+        rc = format_open(io, txn);
+    if (rc == 0)
+        rc = read_next_slice_number(io, txn);
+    return rc < 0 ? rc : nd_lmdb_drop_pending_installs(io, txn);
 }
 
 static int tables_open(nd_lmdb *io)
 {
-    MDB_txn *txn;
-    int rc = from_mdb(mdb_txn_begin(io->env, NULL, 0, &txn));
+    opening o = {.io = io};
+    int rc = errno_from_lmdb(mdb_txn_begin(io->env, NULL, 0, &o.txn));
     if (rc < 0)
         return rc;
-    rc = from_mdb(mdb_dbi_open(txn, "rows", MDB_CREATE, &io->rows));
-    if (rc == 0)
-        rc = from_mdb(mdb_dbi_open(txn, "meta", MDB_CREATE, &io->meta));
-    if (rc == 0)
-        rc = from_mdb(mdb_dbi_open(txn, "expiry", MDB_CREATE, &io->expiry));
-    if (rc == 0)
-        rc = format_open(io, txn);
-    if (rc == 0)
-        rc = slice_next_read(io, txn);
-    if (rc == 0)
-        rc = installs_drop(io, txn);
+    rc = call_with_fault_trap(tables_prepare, &o);
     if (rc < 0) {
-        mdb_txn_abort(txn);
+        mdb_txn_abort(o.txn);
         return rc;
     }
-    return from_mdb(mdb_txn_commit(txn));
+    return errno_from_lmdb(nd_mdb_commit(o.txn));
 }
 
 static int map_grow(nd_lmdb *io, uint64_t bytes)
@@ -199,7 +223,7 @@ static int map_grow(nd_lmdb *io, uint64_t bytes)
     pthread_mutex_lock(&io->growth_turn);
     pthread_rwlock_wrlock(&io->growth_lock); /* first, so that the loop thread can read while this waits for fetches */
     pthread_mutex_lock(&io->map_lock);
-    int rc = from_mdb(mdb_env_set_mapsize(io->env, (bytes + 65535) & ~(uint64_t)65535));
+    int rc = errno_from_lmdb(mdb_env_set_mapsize(io->env, (bytes + 65535) & ~(uint64_t)65535));
     pthread_mutex_unlock(&io->map_lock);
     pthread_rwlock_unlock(&io->growth_lock);
     pthread_mutex_unlock(&io->growth_turn);
@@ -211,7 +235,7 @@ static int map_grow(nd_lmdb *io, uint64_t bytes)
 static int map_reserve(nd_lmdb *io, uint64_t bytes)
 {
     MDB_envinfo info;
-    int rc = from_mdb(mdb_env_info(io->env, &info));
+    int rc = errno_from_lmdb(mdb_env_info(io->env, &info));
     if (rc < 0)
         return rc;
     uint64_t need = ((uint64_t)info.me_last_pgno + 1) * io->page_bytes + bytes;
@@ -222,8 +246,8 @@ static int map_reserve(nd_lmdb *io, uint64_t bytes)
     return rc;
 }
 
-/* The names of LMDB's files: a checkpoint is durable only with them, and LMDB syncs the files alone. */
-static int names_sync(const char *path)
+/* Syncs the directory. A checkpoint is durable only if the file names are, and LMDB syncs only the files. */
+int nd_lmdb_sync_directory(const char *path)
 {
     int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     int rc = fd < 0 || fsync(fd) != 0 ? -errno : 0;
@@ -232,16 +256,19 @@ static int names_sync(const char *path)
     return rc;
 }
 
-static int env_open(nd_lmdb *io, const char *path)
+static int env_open(void *arg)
 {
+    nd_lmdb *io = arg;
+    const char *path = io->path;
     int dead;
     MDB_stat stat;
     MDB_envinfo info;
     int rc = mdb_env_create(&io->env);
     if (rc != 0) {
         io->env = NULL;
-        return from_mdb(rc);
+        return errno_from_lmdb(rc);
     }
+    nd_trap_install(io->env);
     mdb_env_set_maxdbs(io->env, 3);
     mdb_env_set_maxreaders(io->env, READERS_MAX);
     mdb_env_set_mapsize(io->env, io->map_bytes);
@@ -253,31 +280,38 @@ static int env_open(nd_lmdb *io, const char *path)
     if (rc == 0)
         rc = mdb_env_info(io->env, &info);
     if (rc != 0)
-        return from_mdb(rc);
+        return errno_from_lmdb(rc);
     if (stat.ms_psize > SMALL_PAGE_BYTES && nd_lmdb_version() < LARGE_PAGES_VERSION)
         return -EPROTO;
     io->page_bytes = stat.ms_psize;
     io->map_bytes = info.me_mapsize;
-    /* The last session may have filled its map to the brim. */
+    /* The previous process may have filled the map completely. */
     int err = map_reserve(io, OPEN_PAGES * (uint64_t)io->page_bytes);
     if (err == 0)
-        err = names_sync(path);
+        err = nd_lmdb_sync_directory(path);
     return err < 0 ? err : tables_open(io);
 }
 
-int nd_lmdb_open(nd_lmdb *io, const char *path, uint64_t map_bytes)
+static int init_lmdb_handle(nd_lmdb *io, const char *path)
 {
-    *io = (nd_lmdb){.path = strdup(path)};
+    *io = (nd_lmdb){.path = strdup(path), .sums_from = SIZE_MAX, .all_sums_from = SIZE_MAX};
     if (!io->path)
         return -ENOMEM;
     pthread_mutex_init(&io->map_lock, NULL);
     pthread_mutex_init(&io->write_lock, NULL);
     pthread_mutex_init(&io->growth_turn, NULL);
     pthread_rwlock_init(&io->growth_lock, NULL);
+    return nd_damage_marks_load(io);
+}
+
+int nd_lmdb_open(nd_lmdb *io, const char *path, uint64_t map_bytes)
+{
+    int rc = init_lmdb_handle(io, path);
     io->map_bytes = (map_bytes < MAP_BYTES_MIN ? MAP_BYTES_MIN : map_bytes) & ~(uint64_t)65535;
-    int rc = env_open(io, path);
+    if (rc == 0)
+        rc = as_store_corruption(call_with_fault_trap(env_open, io));
     if (rc == 0) {
-        rc = from_mdb(mdb_txn_begin(io->env, NULL, MDB_RDONLY, &io->reader));
+        rc = errno_from_lmdb(mdb_txn_begin(io->env, NULL, MDB_RDONLY, &io->reader));
         if (rc == 0)
             mdb_txn_reset(io->reader);
     }
@@ -304,52 +338,88 @@ void nd_lmdb_close(nd_lmdb *io)
 
 /* ---- a reader in another process ---- */
 
-int nd_lmdb_foreign_begin(nd_lmdb *io, MDB_txn **txn)
+static int begin_foreign_read(nd_lmdb *io, MDB_txn **txn)
 {
     int rc = mdb_txn_begin(io->env, NULL, MDB_RDONLY, txn);
     while (rc == MDB_MAP_RESIZED && (rc = mdb_env_set_mapsize(io->env, 0)) == 0) /* the writer has grown the map */
         rc = mdb_txn_begin(io->env, NULL, MDB_RDONLY, txn);
-    return from_mdb(rc);
+    return errno_from_lmdb(rc);
+}
+
+static int foreign_format_read(nd_lmdb *io, MDB_txn *txn, uint8_t name)
+{
+    MDB_val key = {1, &name}, val;
+    const uint8_t *rest;
+    return nd_mdb_get(txn, io->meta, &key, &val) == 0 ? format_read(io, &key, &val, &rest) : -EUCLEAN;
+}
+
+int nd_lmdb_foreign_read_begin(nd_lmdb *io, MDB_txn **txn)
+{
+    int rc = begin_foreign_read(io, txn);
+    if (rc == 0 && (rc = foreign_format_read(io, *txn, 'F')) < 0) /* the writer may have raised the format version */
+        mdb_txn_abort(*txn);
+    return rc;
 }
 
 static int foreign_tables_open(nd_lmdb *io, MDB_txn *txn)
 {
-    uint8_t name = 'F';
-    MDB_val key = {1, &name}, val;
-    const uint8_t *rest;
-    if (mdb_txn_id(txn) == 0)
-        return -ENOENT;
-    int rc = mdb_dbi_open(txn, "rows", 0, &io->rows);
+    int rc = mdb_txn_id(txn) == 0 ? -ENOENT : table_open(txn, "rows", 0, &io->rows);
     if (rc == 0)
-        rc = mdb_dbi_open(txn, "meta", 0, &io->meta);
-    if (rc == 0)
-        rc = mdb_get(txn, io->meta, &key, &val);
-    return rc == 0 ? format_read(io, &val, &rest) : from_mdb(rc);
+        rc = table_open(txn, "meta", 0, &io->meta);
+    if (rc == 0 && table_open(txn, "expiry", 0, &io->expiry) < 0)
+        io->expiry = 0; /* an old store has no expiry index */
+    return rc;
 }
 
-int nd_lmdb_open_foreign(nd_lmdb *io, const char *path)
+static int foreign_meta_read(nd_lmdb *io, MDB_txn *txn)
+{
+    int rc = foreign_format_read(io, txn, 'F');
+    if (rc < 0 && io->salvaging && renew_read_txn(txn) == 0 && foreign_format_read(io, txn, 'F' | META_COPY) == 0)
+        rc = 0;
+    if (rc == 0 && !(io->salvaging && writes_checksums(io, txn)))
+        rc = nd_lmdb_meta_verify(io, txn);
+    return rc < 0 ? rc : read_next_slice_number(io, txn);
+}
+
+static int foreign_env_open(void *arg)
+{
+    nd_lmdb *io = arg;
+    MDB_txn *txn;
+    int rc = errno_from_lmdb(mdb_env_create(&io->env));
+    if (rc < 0)
+        return rc;
+    nd_trap_install(io->env);
+    mdb_env_set_maxdbs(io->env, 3);
+    mdb_env_set_maxreaders(io->env, READERS_MAX);
+    rc = errno_from_lmdb(mdb_env_open(io->env, io->path, MDB_RDONLY | MDB_NOTLS, 0600));
+    if (rc == 0)
+        rc = begin_foreign_read(io, &txn);
+    if (rc == 0) {
+        rc = foreign_tables_open(io, txn);
+        mdb_txn_commit(txn); /* a commit keeps the table handles open */
+    }
+    if (rc == 0 && (rc = begin_foreign_read(io, &txn)) == 0) {
+        rc = foreign_meta_read(io, txn);
+        mdb_txn_abort(txn);
+    }
+    return rc;
+}
+
+int nd_lmdb_open_foreign(nd_lmdb *io, const char *path, bool salvaging)
 {
     char name[PATH_MAX];
     struct stat file;
-    MDB_txn *txn;
-    *io = (nd_lmdb){0};
     snprintf(name, sizeof name, "%s/data.mdb", path);
     if (stat(name, &file) != 0)
         return -errno;
-    int rc = file.st_size == 0 ? -ENOENT : from_mdb(mdb_env_create(&io->env));
-    if (rc < 0)
-        return rc;
-    mdb_env_set_maxdbs(io->env, 3);
-    mdb_env_set_maxreaders(io->env, READERS_MAX);
-    rc = from_mdb(mdb_env_open(io->env, path, MDB_RDONLY | MDB_NOTLS, 0600));
+    if (file.st_size == 0)
+        return -ENOENT;
+    int rc = init_lmdb_handle(io, path);
+    io->salvaging = salvaging;
     if (rc == 0)
-        rc = nd_lmdb_foreign_begin(io, &txn);
-    if (rc == 0) {
-        rc = foreign_tables_open(io, txn);
-        mdb_txn_commit(txn); /* which keeps the tables' handles */
-    }
+        rc = as_store_corruption(call_with_fault_trap(foreign_env_open, io));
     if (rc < 0)
-        mdb_env_close(io->env);
+        nd_lmdb_close(io);
     return rc;
 }
 
@@ -358,7 +428,7 @@ int nd_lmdb_open_foreign(nd_lmdb *io, const char *path)
 int nd_lmdb_read_begin(nd_lmdb *io)
 {
     pthread_mutex_lock(&io->map_lock);
-    int rc = from_mdb(mdb_txn_renew(io->reader));
+    int rc = errno_from_lmdb(mdb_txn_renew(io->reader));
     if (rc < 0)
         pthread_mutex_unlock(&io->map_lock);
     return rc;
@@ -372,25 +442,36 @@ void nd_lmdb_read_end(nd_lmdb *io)
 
 int nd_lmdb_snapshot(nd_lmdb *io, MDB_txn **txn)
 {
-    /* The beginning reads the newest header page through the map, which a growing writer may be moving. */
+    /* Beginning a transaction reads the newest header page through the map, which a writer may be resizing. */
     pthread_mutex_lock(&io->map_lock);
-    int rc = from_mdb(mdb_txn_begin(io->env, NULL, MDB_RDONLY, txn));
+    int rc = errno_from_lmdb(mdb_txn_begin(io->env, NULL, MDB_RDONLY, txn));
     pthread_mutex_unlock(&io->map_lock);
     return rc;
 }
 
-int nd_lmdb_shared_begin(nd_lmdb *io, MDB_txn **txn)
+static void lock_map_shared(nd_lmdb *io)
 {
     pthread_mutex_lock(&io->growth_turn);
     pthread_rwlock_rdlock(&io->growth_lock);
     pthread_mutex_unlock(&io->growth_turn);
-    int rc = from_mdb(mdb_txn_begin(io->env, NULL, MDB_RDONLY, txn));
+}
+
+void nd_lmdb_yield_map_lock(nd_lmdb *io)
+{
+    pthread_rwlock_unlock(&io->growth_lock);
+    lock_map_shared(io);
+}
+
+int nd_lmdb_shared_read_begin(nd_lmdb *io, MDB_txn **txn)
+{
+    lock_map_shared(io);
+    int rc = errno_from_lmdb(mdb_txn_begin(io->env, NULL, MDB_RDONLY, txn));
     if (rc < 0)
         pthread_rwlock_unlock(&io->growth_lock);
     return rc;
 }
 
-void nd_lmdb_shared_end(nd_lmdb *io, MDB_txn *txn)
+void nd_lmdb_shared_read_end(nd_lmdb *io, MDB_txn *txn)
 {
     mdb_txn_abort(txn);
     pthread_rwlock_unlock(&io->growth_lock);
@@ -404,12 +485,12 @@ int nd_lmdb_write_begin(nd_lmdb *io, uint64_t bytes, nd_wtx *w)
     int dead;
     pthread_mutex_lock(&io->write_lock);
     int rc = map_reserve(io, bytes);
-    if (rc == 0) /* a backup that was killed would keep the pages of its moment for ever */
-        rc = from_mdb(mdb_reader_check(io->env, &dead));
+    if (rc == 0) /* a killed backup would otherwise pin its snapshot's pages for ever */
+        rc = errno_from_lmdb(mdb_reader_check(io->env, &dead));
     if (rc == 0)
-        rc = from_mdb(mdb_txn_begin(io->env, NULL, 0, &w->txn));
+        rc = errno_from_lmdb(mdb_txn_begin(io->env, NULL, 0, &w->txn));
     if (rc == 0)
-        rc = from_mdb(mdb_cursor_open(w->txn, io->rows, &w->rows));
+        rc = as_store_corruption(errno_from_lmdb(nd_mdb_cursor_open(w->txn, io->rows, &w->rows)));
     if (rc < 0) {
         if (w->txn)
             mdb_txn_abort(w->txn);
@@ -418,10 +499,10 @@ int nd_lmdb_write_begin(nd_lmdb *io, uint64_t bytes, nd_wtx *w)
     return rc;
 }
 
-int nd_lmdb_sync_late(nd_lmdb *io, bool late)
+int nd_lmdb_defer_syncs(nd_lmdb *io, bool late)
 {
     int rc = mdb_env_set_flags(io->env, MDB_NOSYNC, late);
-    return from_mdb(rc == 0 && !late ? mdb_env_sync(io->env, 1) : rc);
+    return errno_from_lmdb(rc == 0 && !late ? mdb_env_sync(io->env, 1) : rc);
 }
 
 uint64_t nd_lmdb_disk_bytes(const nd_lmdb *io)
@@ -430,10 +511,10 @@ uint64_t nd_lmdb_disk_bytes(const nd_lmdb *io)
     return statvfs(io->path, &fs) == 0 ? (uint64_t)fs.f_bavail * fs.f_frsize : UINT64_MAX;
 }
 
-static bool disk_has_less(const nd_lmdb *io, uint64_t bytes) { return nd_lmdb_disk_bytes(io) < bytes; }
+static bool is_free_space_below(const nd_lmdb *io, uint64_t bytes) { return nd_lmdb_disk_bytes(io) < bytes; }
 
-/* Pages behind the last committed one are what a transaction left that found no space: they would keep the log from its own. */
-static void tail_punch(const nd_lmdb *io)
+/* Frees the pages after the last committed one. A transaction that ran out of space left them, and the log needs it. */
+static void punch_uncommitted_tail(const nd_lmdb *io)
 {
     MDB_envinfo info;
     struct stat file;
@@ -441,30 +522,91 @@ static void tail_punch(const nd_lmdb *io)
     if (mdb_env_info(io->env, &info) != 0 || mdb_env_get_fd(io->env, &fd) != 0 || fstat(fd, &file) != 0)
         return;
     off_t end = (off_t)((info.me_last_pgno + 1) * io->page_bytes);
-    if (end < file.st_size) /* where there are no holes the next transaction uses these pages */
+    if (end < file.st_size) /* without hole punching, the next transaction reuses these pages */
         (void)fallocate(fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, end, file.st_size - end);
+}
+
+/* A commit reads only LMDB's own tables, so damage there belongs to no vShard. */
+static int commit_write_txn(nd_lmdb *io, MDB_txn *txn)
+{
+    const int rc = errno_from_lmdb(nd_mdb_commit(txn));
+    if (nd_lmdb_is_damage(rc))
+        nd_quarantine_vshard(io, ND_MARK_FILE);
+    return as_store_corruption(rc);
 }
 
 int nd_lmdb_write_end(nd_lmdb *io, nd_wtx *w, int rc)
 {
     mdb_cursor_close(w->rows);
     if (rc == 0 && w->version > io->version)
-        rc = format_raise(io, w->txn, w->version);
+        rc = raise_format_version(io, w->txn, w->version);
     if (rc < 0)
         mdb_txn_abort(w->txn);
     else
-        rc = from_mdb(mdb_txn_commit(w->txn));
+        rc = commit_write_txn(io, w->txn);
     if (rc == 0 && w->version > io->version)
         io->version = w->version;
+    if (io->version < FORMAT_SUMS) /* a transaction that was to raise the format has failed */
+        io->sums_from = SIZE_MAX;
+    if (io->version < FORMAT_ALL_SUMS)
+        io->all_sums_from = SIZE_MAX;
     io->map_full = rc == -EOVERFLOW;
     /* LMDB turns a short write into EIO, which is what a disk that fills up gives it. Nothing committed refers to the pages of a
      * transaction that failed before its header page, so that trying again later writes them all anew. */
-    if (rc == -EIO && disk_has_less(io, w->bytes))
+    if (rc == -EIO && is_free_space_below(io, w->bytes))
         rc = -ENOSPC;
     if (rc == -ENOSPC)
-        tail_punch(io);
+        punch_uncommitted_tail(io);
     pthread_mutex_unlock(&io->write_lock);
     return rc;
+}
+
+int nd_lmdb_write(nd_lmdb *io, uint64_t bytes, int (*fn)(nd_lmdb *, nd_wtx *, void *), void *ctx)
+{
+    int rc = -EOVERFLOW;
+    for (int tries = 0; rc == -EOVERFLOW && tries < GROW_TRIES; tries++) {
+        nd_wtx w;
+        rc = nd_lmdb_write_begin(io, bytes, &w);
+        if (rc < 0)
+            return rc;
+        rc = nd_lmdb_write_end(io, &w, fn(io, &w, ctx));
+    }
+    return rc;
+}
+
+/* ---- checksums ---- */
+
+static int require_checksums_txn(nd_lmdb *io, nd_wtx *w, void *unused)
+{
+    (void)unused;
+    io->all_sums_from = mdb_txn_id(w->txn);
+    w->version = FORMAT_ALL_SUMS;
+    return 0;
+}
+
+static int enable_checksums_txn(nd_lmdb *io, nd_wtx *w, void *unused)
+{
+    MDB_stat rows;
+    if (io->version >= FORMAT_SUMS)
+        return 0;
+    io->sums_from = mdb_txn_id(w->txn);
+    w->version = FORMAT_SUMS;
+    if (mdb_stat(w->txn, io->rows, &rows) == 0 && rows.ms_entries == 0)
+        require_checksums_txn(io, w, unused);
+    return nd_lmdb_meta_add_sums(io, w->txn);
+}
+
+int nd_lmdb_use_checksums(nd_lmdb *io)
+{
+    return io->sums_from != SIZE_MAX
+               ? 0
+               : nd_lmdb_write(io, OPEN_PAGES * (uint64_t)io->page_bytes, enable_checksums_txn, NULL);
+}
+
+int nd_lmdb_require_checksums(nd_lmdb *io)
+{
+    ND_ASSERT(io->sums_from != SIZE_MAX);
+    return nd_lmdb_write(io, OPEN_PAGES * (uint64_t)io->page_bytes, require_checksums_txn, NULL);
 }
 
 /* ---- free pages: LMDB uses them again, but never makes its file shorter ---- */
@@ -487,24 +629,24 @@ static bool has_page(const page_set *set, size_t page)
     return page < set->pages && set->bits[page / 8] >> page % 8 & 1;
 }
 
-/* A row of LMDB's free list: how many pages, then their numbers. */
-static void add_pages(page_set *set, const void *row)
+/* Adds the pages in a row of LMDB's free list, which holds a count and then the page numbers. */
+static void add_free_list_pages(page_set *set, const void *row)
 {
     for (size_t i = word_at(row, 0); i > 0; i--)
         if (word_at(row, i) < set->pages)
             set->bits[word_at(row, i) / 8] |= 1 << word_at(row, i) % 8;
 }
 
-/* Ends when the disk has `bytes` free. A hole may take a millisecond, however small, so each is as long as it can be. */
-static int pages_punch(const nd_lmdb *io, const page_set *set, uint64_t bytes)
+/* Punches holes until the disk has `bytes` free. Even a small hole may take 1 ms, so each is as long as possible. */
+static int punch_holes_until_free(const nd_lmdb *io, const page_set *set, uint64_t bytes)
 {
-    int fd, rc = from_mdb(mdb_env_get_fd(io->env, &fd));
+    int fd, rc = errno_from_lmdb(mdb_env_get_fd(io->env, &fd));
     for (size_t first = 0, end; rc == 0 && first < set->pages; first = end + 1) {
         for (end = first; has_page(set, end);)
             end++;
         if (end == first)
             continue;
-        if (!disk_has_less(io, bytes))
+        if (!is_free_space_below(io, bytes))
             break;
         const off_t off = (off_t)(first * io->page_bytes), len = (off_t)((end - first) * io->page_bytes);
         rc = fallocate(fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, off, len) == 0 ? 0 : -errno;
@@ -512,8 +654,8 @@ static int pages_punch(const nd_lmdb *io, const page_set *set, uint64_t bytes)
     return rc == -EOPNOTSUPP ? 0 : rc;
 }
 
-/* A line of mdb_reader_list ends with the transaction that is read, or with a word when none is. */
-static int reader_note(const char *line, void *oldest)
+/* Lowers *oldest to the transaction id at the end of a line of mdb_reader_list. An idle reader has none. */
+static int track_oldest_reader(const char *line, void *oldest)
 {
     const char *word = strrchr(line, ' ');
     size_t txn = word ? strtoull(word, NULL, 10) : 0;
@@ -522,28 +664,30 @@ static int reader_note(const char *line, void *oldest)
     return 0;
 }
 
-/* Only pages that LMDB would overwrite in its next transaction: freed before the last one and before any that is still read. */
+/* Collects the free pages that LMDB could overwrite in its next transaction: those freed before the last transaction
+ * and before the oldest open reader. */
 static int free_pages_find(nd_lmdb *io, MDB_txn *txn, page_set *set)
 {
     size_t oldest = mdb_txn_id(txn);
     MDB_cursor *c;
     MDB_val key, row;
-    mdb_reader_list(io->env, reader_note, &oldest);
+    mdb_reader_list(io->env, track_oldest_reader, &oldest);
     int rc = mdb_cursor_open(txn, 0, &c); /* the free list is database 0; its keys are the transactions that freed */
     if (rc != 0)
-        return from_mdb(rc);
+        return errno_from_lmdb(rc);
     while ((rc = mdb_cursor_get(c, &key, &row, MDB_NEXT)) == 0 && word_at(key.mv_data, 0) < oldest)
-        add_pages(set, row.mv_data);
+        add_free_list_pages(set, row.mv_data);
     mdb_cursor_close(c);
-    return rc == MDB_NOTFOUND ? 0 : from_mdb(rc);
+    return rc == MDB_NOTFOUND ? 0 : errno_from_lmdb(rc);
 }
 
-/* Needs write_lock, so that no page is taken into use meanwhile. Without memory for it, the pages stay. */
+/* Punches holes for free pages, unless memory is short. The caller holds write_lock, so that no page is reused
+ * meanwhile. */
 static int free_pages_punch(nd_lmdb *io, uint64_t bytes)
 {
     MDB_txn *txn;
     MDB_envinfo info;
-    int rc = from_mdb(mdb_env_info(io->env, &info));
+    int rc = errno_from_lmdb(mdb_env_info(io->env, &info));
     if (rc < 0)
         return rc;
     page_set set = {calloc(info.me_last_pgno / 8 + 1, 1), info.me_last_pgno + 1};
@@ -555,19 +699,19 @@ static int free_pages_punch(nd_lmdb *io, uint64_t bytes)
         mdb_txn_abort(txn);
     }
     if (rc == 0)
-        rc = pages_punch(io, &set, bytes);
+        rc = punch_holes_until_free(io, &set, bytes);
     free(set.bits);
     return rc;
 }
 
-int nd_lmdb_give_back(nd_lmdb *io, uint64_t floor_bytes)
+int nd_lmdb_release_free_pages(nd_lmdb *io, uint64_t floor_bytes)
 {
     nd_wtx w;
-    if (!disk_has_less(io, 2 * floor_bytes)) /* at the floor itself writes would be refused first */
+    if (!is_free_space_below(io, 2 * floor_bytes)) /* waiting for the floor itself would let writes be refused first */
         return 0;
     int rc = nd_lmdb_write_begin(io, OPEN_PAGES * (uint64_t)io->page_bytes, &w);
-    if (rc == 0) /* changes nothing, but what was freed last is now freed before the last */
-        rc = nd_lmdb_write_end(io, &w, nd_lmdb_slice_next_put(io, &w, 0));
+    if (rc == 0) /* an empty transaction makes the most recently freed pages eligible */
+        rc = nd_lmdb_write_end(io, &w, nd_lmdb_save_next_slice_number(io, &w, 0));
     if (rc < 0 && rc != -ENOSPC)
         return rc == -EOVERFLOW ? 1 : rc;
     pthread_mutex_lock(&io->write_lock);

@@ -1,54 +1,181 @@
-/* lmdbmeta.c: see lmdbio.h. Meta rows: a letter and a number name each. */
+/* lmdbmeta.c: the metadata rows, whose keys are a letter and a number. See lmdbio.h. */
 #include "store/lmdb_impl.h"
+
+#include "base/crc32c.h"
+
+#define META_KEY_BYTES 5
+
+static int found_or_errno(int mdb_code)
+{
+    return mdb_code == 0 ? 1 : mdb_code == MDB_NOTFOUND ? 0 : as_store_corruption(errno_from_lmdb(mdb_code));
+}
+
+int nd_lmdb_meta_strip_checksum(const MDB_val *k, MDB_val *v)
+{
+    const uint32_t residue = 0x48674bc7; /* the CRC-32C of any bytes that are followed by their own */
+    uint32_t crc = 0;
+    if (v->mv_size < SUM_BYTES || !nd_mapped_crc(&crc, k->mv_data, k->mv_size) ||
+        !nd_mapped_crc(&crc, v->mv_data, v->mv_size) || crc != residue)
+        return -EUCLEAN;
+    v->mv_size -= SUM_BYTES;
+    return 1;
+}
+
+/* Returns 1 if LMDB found a row and it is intact, 0 if it found none, or -errno. */
+static int verify_found_row(const nd_lmdb *io, MDB_txn *txn, int mdb_code, const MDB_val *k, MDB_val *v)
+{
+    return mdb_code == 0 && writes_checksums(io, txn) ? nd_lmdb_meta_strip_checksum(k, v) : found_or_errno(mdb_code);
+}
+
+/* Finds the first metadata row from *k on. Unless its key equals *k, the row before is verified too. */
+static int meta_seek(const nd_lmdb *io, MDB_txn *txn, MDB_val *k, MDB_val *v)
+{
+    const MDB_val wanted = *k;
+    MDB_val before_k, before_v;
+    MDB_cursor *c;
+    int rc = as_store_corruption(errno_from_lmdb(nd_mdb_cursor_open(txn, io->meta, &c)));
+    if (rc < 0)
+        return rc;
+    rc = verify_found_row(io, txn, nd_mdb_cursor_get(c, k, v, MDB_SET_RANGE), k, v);
+    if (rc == 0 || (rc == 1 && key_order(k, &wanted) != 0)) {
+        const int code = nd_mdb_cursor_get(c, &before_k, &before_v, rc ? MDB_PREV : MDB_LAST);
+        const int before = verify_found_row(io, txn, code, &before_k, &before_v);
+        if (before < 0 || (before && key_order(&before_k, &wanted) >= 0) || (rc && key_order(k, &wanted) < 0))
+            rc = -EUCLEAN;
+    }
+    mdb_cursor_close(c);
+    return rc;
+}
+
+static int get_single_copy(const nd_lmdb *io, MDB_txn *txn, MDB_val k, MDB_val *v)
+{
+    MDB_val found = k;
+    const int rc = meta_seek(io, txn, &found, v);
+    return rc == 1 ? key_order(&found, &k) == 0 : rc;
+}
+
+static int put_single_copy(const nd_lmdb *io, MDB_txn *txn, MDB_val k, MDB_val v)
+{
+    MDB_val room = {v.mv_size + (writes_checksums(io, txn) ? SUM_BYTES : 0), NULL};
+    const int rc = as_store_corruption(errno_from_lmdb(nd_mdb_put(txn, io->meta, &k, &room, MDB_RESERVE)));
+    if (rc < 0)
+        return rc;
+    uint8_t *end = (uint8_t *)memcpy(room.mv_data, v.mv_data, v.mv_size) + v.mv_size;
+    if (writes_checksums(io, txn))
+        put_little_endian(&end, nd_crc32c(nd_crc32c(0, k.mv_data, k.mv_size), v.mv_data, v.mv_size), SUM_BYTES);
+    return 0;
+}
+
+static MDB_val backup_copy_key(MDB_val k, uint8_t bytes[META_KEY_BYTES])
+{
+    k.mv_data = memcpy(bytes, k.mv_data, k.mv_size);
+    bytes[0] |= META_COPY;
+    return k;
+}
+
+int nd_lmdb_meta_get(const nd_lmdb *io, MDB_txn *txn, MDB_val k, MDB_val *v)
+{
+    uint8_t bytes[META_KEY_BYTES];
+    const int rc = get_single_copy(io, txn, k, v);
+    if (rc == 1 || !io->salvaging || !writes_checksums(io, txn))
+        return rc;
+    const int copy = renew_read_txn(txn) < 0 ? -EUCLEAN : get_single_copy(io, txn, backup_copy_key(k, bytes), v);
+    return copy >= 0 || renew_read_txn(txn) < 0 ? copy : rc;
+}
+
+int nd_lmdb_meta_put(const nd_lmdb *io, MDB_txn *txn, MDB_val k, MDB_val v)
+{
+    uint8_t bytes[META_KEY_BYTES];
+    const int rc = put_single_copy(io, txn, k, v);
+    return rc < 0 || !writes_checksums(io, txn) ? rc : put_single_copy(io, txn, backup_copy_key(k, bytes), v);
+}
+
+int nd_lmdb_meta_verify(const nd_lmdb *io, MDB_txn *txn)
+{
+    MDB_cursor *c;
+    MDB_stat stat;
+    MDB_val k, v, last = {0};
+    size_t rows = 0;
+    int rc = as_store_corruption(errno_from_lmdb(nd_mdb_cursor_open(txn, io->meta, &c)));
+    if (rc < 0)
+        return rc;
+    for (; (rc = verify_found_row(io, txn, nd_mdb_cursor_get(c, &k, &v, MDB_NEXT), &k, &v)) == 1; last = k, rows++)
+        if (k.mv_size > META_KEY_BYTES || (rows && key_order(&last, &k) >= 0) || nd_lmdb_meta_get(io, txn, k, &v) != 1)
+            break;
+    mdb_cursor_close(c);
+    return rc < 0 ? rc : rc || mdb_stat(txn, io->meta, &stat) != 0 || stat.ms_entries != rows ? -EUCLEAN : 0;
+}
+
+int nd_lmdb_meta_add_sums(const nd_lmdb *io, MDB_txn *txn)
+{
+    uint8_t key[META_KEY_BYTES + 1] = {0};
+    MDB_val k = {1, key}, v;
+    MDB_cursor *c;
+    int rc = as_store_corruption(errno_from_lmdb(nd_mdb_cursor_open(txn, io->meta, &c)));
+    while (rc == 0 && (rc = found_or_errno(nd_mdb_cursor_get(c, &k, &v, MDB_SET_RANGE))) == 1) {
+        if (k.mv_size > META_KEY_BYTES)
+            return -EUCLEAN;
+        if (*(const uint8_t *)k.mv_data & META_COPY)
+            return 0;
+        void *copy = malloc(v.mv_size + 1);
+        if (!copy)
+            return -ENOMEM;
+        k.mv_data = memmove(key, k.mv_data, k.mv_size);
+        v.mv_data = memcpy(copy, v.mv_data, v.mv_size);
+        rc = nd_lmdb_meta_put(io, txn, k, v);
+        free(copy);
+        key[k.mv_size++] = 0; /* the next possible key */
+    }
+    return rc; /* the cursor ends with its write transaction */
+}
 
 static int meta_put(nd_lmdb *io, nd_wtx *w, uint8_t name, uint32_t number, const uint8_t *bytes, size_t len)
 {
-    uint8_t key[5] = {name};
-    put_be(key + 1, number, 4);
-    MDB_val k = {sizeof key, key}, v = {len, (void *)bytes};
-    return from_mdb(mdb_put(w->txn, io->meta, &k, &v, 0));
+    uint8_t key[META_KEY_BYTES] = {name};
+    put_big_endian(key + 1, number, 4);
+    const MDB_val k = {sizeof key, key}, v = {len, (void *)bytes};
+    return nd_lmdb_meta_put(io, w->txn, k, v);
 }
 
 static int meta_get(nd_lmdb *io, MDB_txn *txn, uint8_t name, uint32_t number, MDB_val *v)
 {
-    uint8_t key[5] = {name};
-    put_be(key + 1, number, 4);
-    MDB_val k = {sizeof key, key};
-    int rc = mdb_get(txn, io->meta, &k, v);
-    return rc == 0 ? 1 : rc == MDB_NOTFOUND ? 0 : from_mdb(rc);
+    uint8_t key[META_KEY_BYTES] = {name};
+    put_big_endian(key + 1, number, 4);
+    const MDB_val k = {sizeof key, key};
+    return nd_lmdb_meta_get(io, txn, k, v);
 }
 
-#define VSHARD_BYTES 48 /* without pages: what earlier versions can read */
+#define VSHARD_BYTES 48 /* size of a header without page counts, which earlier versions can read */
 #define VSHARD_BYTES_PAGES 64
-#define NUMBERED_BYTES 12 /* of a database: u32 number, u32 rows, u32 of them with an expiry */
+#define NUMBERED_BYTES 12 /* per database: u32 number, u32 rows, u32 of them with an expiry */
 #define VSHARD_BYTES_MAX (VSHARD_BYTES_PAGES + ND_DATABASES * NUMBERED_BYTES)
 
-static int head_read(const uint8_t *p, size_t len, nd_vshard_head *out)
+static int decode_vshard_header(const uint8_t *p, size_t len, nd_vshard_head *out)
 {
     if (len != VSHARD_BYTES && (len < VSHARD_BYTES_PAGES || (len - VSHARD_BYTES_PAGES) % NUMBERED_BYTES))
         return -EUCLEAN;
     out->numbered = (nd_numbered){0};
-    out->slice = (uint32_t)get_le(&p, 4);
-    out->group = (uint32_t)get_le(&p, 4);
-    out->applied_index = get_le(&p, 8);
-    out->applied_term = get_le(&p, 8);
-    out->count = get_le(&p, 8);
-    out->hash = get_le(&p, 8);
-    out->expiring = get_le(&p, 4);
-    out->answers = get_le(&p, 4);
-    out->pages = len == VSHARD_BYTES ? 0 : get_le(&p, 8);
-    out->orphans = len == VSHARD_BYTES ? 0 : get_le(&p, 8);
+    out->slice = (uint32_t)get_little_endian(&p, 4);
+    out->group = (uint32_t)get_little_endian(&p, 4);
+    out->applied_index = get_little_endian(&p, 8);
+    out->applied_term = get_little_endian(&p, 8);
+    out->count = get_little_endian(&p, 8);
+    out->hash = get_little_endian(&p, 8);
+    out->expiring = get_little_endian(&p, 4);
+    out->answers = get_little_endian(&p, 4);
+    out->pages = len == VSHARD_BYTES ? 0 : get_little_endian(&p, 8);
+    out->orphans = len == VSHARD_BYTES ? 0 : get_little_endian(&p, 8);
     for (size_t at = VSHARD_BYTES_PAGES; at < len; at += NUMBERED_BYTES) {
-        uint32_t db = (uint32_t)get_le(&p, 4);
+        uint32_t db = (uint32_t)get_little_endian(&p, 4);
         if (db == 0 || db > ND_DB_HIDDEN)
             return -EUCLEAN;
-        out->numbered.rows[db] = (uint32_t)get_le(&p, 4);
-        out->numbered.expiring[db] = (uint32_t)get_le(&p, 4);
+        out->numbered.rows[db] = (uint32_t)get_little_endian(&p, 4);
+        out->numbered.expiring[db] = (uint32_t)get_little_endian(&p, 4);
     }
     return 1;
 }
 
-static bool has_numbered(const nd_vshard_head *head)
+static bool uses_other_databases(const nd_vshard_head *head)
 {
     uint32_t rows = 0;
     for (uint32_t db = 1; db <= ND_DB_HIDDEN; db++)
@@ -57,34 +184,36 @@ static bool has_numbered(const nd_vshard_head *head)
 }
 
 /* Raises the store's format to what this header needs. */
-static void need_format(nd_wtx *w, const nd_vshard_head *head)
+static void require_format_for_header(nd_wtx *w, const nd_vshard_head *head)
 {
-    const uint32_t needs = head->numbered.rows[ND_DB_HIDDEN] ? FORMAT_GRAPHS : has_numbered(head) ? FORMAT_NUMBERED : 0;
+    const uint32_t needs = head->numbered.rows[ND_DB_HIDDEN] ? FORMAT_GRAPHS
+                           : uses_other_databases(head)      ? FORMAT_NUMBERED
+                                                             : 0;
     w->version = w->version > needs ? w->version : needs;
 }
 
-/* Returns the bytes written. */
-static size_t head_write(uint8_t *p, const nd_vshard_head *head)
+/* Encodes a vShard's header, and returns its length. */
+static size_t encode_vshard_header(uint8_t *p, const nd_vshard_head *head)
 {
-    put_le(&p, head->slice, 4);
-    put_le(&p, head->group, 4);
-    put_le(&p, head->applied_index, 8);
-    put_le(&p, head->applied_term, 8);
-    put_le(&p, head->count, 8);
-    put_le(&p, head->hash, 8);
-    put_le(&p, head->expiring, 4);
-    put_le(&p, head->answers, 4);
-    if (head->pages == 0 && !has_numbered(head))
+    put_little_endian(&p, head->slice, 4);
+    put_little_endian(&p, head->group, 4);
+    put_little_endian(&p, head->applied_index, 8);
+    put_little_endian(&p, head->applied_term, 8);
+    put_little_endian(&p, head->count, 8);
+    put_little_endian(&p, head->hash, 8);
+    put_little_endian(&p, head->expiring, 4);
+    put_little_endian(&p, head->answers, 4);
+    if (head->pages == 0 && !uses_other_databases(head))
         return VSHARD_BYTES;
-    put_le(&p, head->pages, 8);
-    put_le(&p, head->orphans, 8);
+    put_little_endian(&p, head->pages, 8);
+    put_little_endian(&p, head->orphans, 8);
     size_t bytes = VSHARD_BYTES_PAGES;
     for (uint32_t db = 1; db <= ND_DB_HIDDEN; db++) {
         if (head->numbered.rows[db] == 0)
             continue;
-        put_le(&p, db, 4);
-        put_le(&p, head->numbered.rows[db], 4);
-        put_le(&p, head->numbered.expiring[db], 4);
+        put_little_endian(&p, db, 4);
+        put_little_endian(&p, head->numbered.rows[db], 4);
+        put_little_endian(&p, head->numbered.expiring[db], 4);
         bytes += NUMBERED_BYTES;
     }
     return bytes;
@@ -95,7 +224,7 @@ uint64_t nd_lmdb_row_bytes(nd_lmdb *io, MDB_txn *txn)
     MDB_stat stat;
     if (mdb_stat(txn, io->rows, &stat) != 0 || stat.ms_entries == 0)
         return 0;
-    const uint64_t pages = stat.ms_leaf_pages * 3 / 4 + stat.ms_overflow_pages; /* leaves are about so full */
+    const uint64_t pages = stat.ms_leaf_pages * 3 / 4 + stat.ms_overflow_pages; /* leaves are about 3/4 full */
     return pages * stat.ms_psize / stat.ms_entries;
 }
 
@@ -103,14 +232,14 @@ int nd_lmdb_vshard_get(nd_lmdb *io, MDB_txn *txn, uint32_t vshard, nd_vshard_hea
 {
     MDB_val v;
     int rc = meta_get(io, txn, 'V', vshard, &v);
-    return rc <= 0 ? rc : head_read(v.mv_data, v.mv_size, out);
+    return rc <= 0 ? rc : decode_vshard_header(v.mv_data, v.mv_size, out);
 }
 
 int nd_lmdb_vshard_put(nd_lmdb *io, nd_wtx *w, uint32_t vshard, const nd_vshard_head *head)
 {
     uint8_t b[VSHARD_BYTES_MAX];
-    need_format(w, head);
-    return meta_put(io, w, 'V', vshard, b, head_write(b, head));
+    require_format_for_header(w, head);
+    return meta_put(io, w, 'V', vshard, b, encode_vshard_header(b, head));
 }
 
 int nd_lmdb_group_get(nd_lmdb *io, MDB_txn *txn, uint32_t group, uint64_t *index, uint64_t *term, nd_arg *state)
@@ -122,8 +251,8 @@ int nd_lmdb_group_get(nd_lmdb *io, MDB_txn *txn, uint32_t group, uint64_t *index
     if (v.mv_size < 16)
         return -EUCLEAN;
     const uint8_t *p = v.mv_data;
-    *index = get_le(&p, 8);
-    *term = get_le(&p, 8);
+    *index = get_little_endian(&p, 8);
+    *term = get_little_endian(&p, 8);
     *state = (nd_arg){p, (uint32_t)v.mv_size - 16};
     return 1;
 }
@@ -133,8 +262,8 @@ int nd_lmdb_group_put(nd_lmdb *io, nd_wtx *w, uint32_t group, uint64_t index, ui
     uint8_t *b = malloc(16 + (size_t)state->len), *p = b;
     if (!b)
         return -ENOMEM;
-    put_le(&p, index, 8);
-    put_le(&p, term, 8);
+    put_little_endian(&p, index, 8);
+    put_little_endian(&p, term, 8);
     if (state->len)
         memcpy(p, state->ptr, state->len);
     int rc = meta_put(io, w, 'G', group, b, 16 + (size_t)state->len);
@@ -145,98 +274,139 @@ int nd_lmdb_group_put(nd_lmdb *io, nd_wtx *w, uint32_t group, uint64_t index, ui
 static int meta_del(nd_lmdb *io, nd_wtx *w, uint8_t name, uint32_t number)
 {
     uint8_t key[5] = {name};
-    put_be(key + 1, number, 4);
+    put_big_endian(key + 1, number, 4);
     MDB_val k = {sizeof key, key};
-    int rc = mdb_del(w->txn, io->meta, &k, NULL);
-    return rc == MDB_NOTFOUND ? 0 : from_mdb(rc);
+    int rc = nd_mdb_del(w->txn, io->meta, &k);
+    key[0] |= META_COPY;
+    if (rc == 0)
+        rc = nd_mdb_del(w->txn, io->meta, &k);
+    return rc == MDB_NOTFOUND ? 0 : as_store_corruption(errno_from_lmdb(rc));
 }
 
-int nd_lmdb_drop_put(nd_lmdb *io, nd_wtx *w, uint32_t slice)
+int nd_lmdb_dropped_slice_put(nd_lmdb *io, nd_wtx *w, uint32_t slice)
 {
     return meta_put(io, w, 'D', slice, (const uint8_t *)"", 0);
 }
 
-int nd_lmdb_install_put(nd_lmdb *io, nd_wtx *w, uint32_t slice)
+int nd_lmdb_pending_install_put(nd_lmdb *io, nd_wtx *w, uint32_t slice)
 {
     return meta_put(io, w, 'I', slice, (const uint8_t *)"", 0);
 }
 
-int nd_lmdb_install_del(nd_lmdb *io, nd_wtx *w, uint32_t slice) { return meta_del(io, w, 'I', slice); }
+int nd_lmdb_pending_install_del(nd_lmdb *io, nd_wtx *w, uint32_t slice) { return meta_del(io, w, 'I', slice); }
 
 /* The first meta row of this name: 1 = found. The value is borrowed until the transaction ends or changes the page. */
 static int meta_first(nd_lmdb *io, MDB_txn *txn, uint8_t name, uint32_t *number, MDB_val *v)
 {
-    MDB_cursor *c;
     MDB_val k = {1, &name};
-    int rc = mdb_cursor_open(txn, io->meta, &c);
-    if (rc != 0)
-        return from_mdb(rc);
-    rc = mdb_cursor_get(c, &k, v, MDB_SET_RANGE);
-    bool found = rc == 0 && k.mv_size == 5 && *(const uint8_t *)k.mv_data == name;
-    if (found)
-        *number = (uint32_t)get_be((const uint8_t *)k.mv_data + 1, 4);
-    mdb_cursor_close(c);
-    return found ? 1 : rc == MDB_NOTFOUND ? 0 : from_mdb(rc);
+    const int rc = meta_seek(io, txn, &k, v);
+    if (rc <= 0 || k.mv_size != META_KEY_BYTES || *(const uint8_t *)k.mv_data != name)
+        return rc < 0 ? rc : 0;
+    *number = (uint32_t)get_big_endian((const uint8_t *)k.mv_data + 1, 4);
+    return 1;
 }
 
-int nd_lmdb_drop_first(nd_lmdb *io, MDB_txn *txn, uint32_t *slice)
+int nd_lmdb_pending_install_first(nd_lmdb *io, MDB_txn *txn, uint32_t *slice)
+{
+    MDB_val v;
+    return meta_first(io, txn, 'I', slice, &v);
+}
+
+int nd_lmdb_drop_pending_installs(nd_lmdb *io, MDB_txn *txn)
+{
+    nd_wtx w = {.txn = txn};
+    uint32_t slice;
+    int rc;
+    while ((rc = nd_lmdb_pending_install_first(io, txn, &slice)) == 1)
+        if ((rc = nd_lmdb_pending_install_del(io, &w, slice)) < 0 ||
+            (rc = nd_lmdb_dropped_slice_put(io, &w, slice)) < 0)
+            break;
+    return rc;
+}
+
+int nd_lmdb_dropped_slice_first(nd_lmdb *io, MDB_txn *txn, uint32_t *slice)
 {
     MDB_val v;
     return meta_first(io, txn, 'D', slice, &v);
 }
 
-int nd_lmdb_merge_put(nd_lmdb *io, nd_wtx *w, uint32_t vshard, uint32_t stage, const nd_vshard_head *head)
+int nd_lmdb_pending_merge_put(nd_lmdb *io, nd_wtx *w, uint32_t vshard, uint32_t stage, const nd_vshard_head *head)
 {
     uint8_t b[4 + VSHARD_BYTES_MAX], *p = b;
-    need_format(w, head);
-    put_le(&p, stage, 4);
-    return meta_put(io, w, 'M', vshard, b, 4 + head_write(p, head));
+    require_format_for_header(w, head);
+    put_little_endian(&p, stage, 4);
+    return meta_put(io, w, 'M', vshard, b, 4 + encode_vshard_header(p, head));
 }
 
-static int merge_read(const MDB_val *v, uint32_t *stage, nd_vshard_head *head)
+static int decode_merge_record(const MDB_val *v, uint32_t *stage, nd_vshard_head *head)
 {
     if (v->mv_size < 4)
         return -EUCLEAN;
     const uint8_t *p = v->mv_data;
-    *stage = (uint32_t)get_le(&p, 4);
-    return head_read(p, v->mv_size - 4, head);
+    *stage = (uint32_t)get_little_endian(&p, 4);
+    return decode_vshard_header(p, v->mv_size - 4, head);
 }
 
-int nd_lmdb_merge_first(nd_lmdb *io, MDB_txn *txn, uint32_t *vshard, uint32_t *stage, nd_vshard_head *head)
+int nd_lmdb_pending_merge_first(nd_lmdb *io, MDB_txn *txn, uint32_t *vshard, uint32_t *stage, nd_vshard_head *head)
 {
     MDB_val v;
     const int rc = meta_first(io, txn, 'M', vshard, &v);
-    return rc <= 0 ? rc : merge_read(&v, stage, head);
+    return rc <= 0 ? rc : decode_merge_record(&v, stage, head);
 }
 
-int nd_lmdb_merge_get(nd_lmdb *io, MDB_txn *txn, uint32_t vshard, uint32_t *stage, nd_vshard_head *head)
+int nd_lmdb_pending_merge_get(nd_lmdb *io, MDB_txn *txn, uint32_t vshard, uint32_t *stage, nd_vshard_head *head)
 {
     MDB_val v;
     const int rc = meta_get(io, txn, 'M', vshard, &v);
-    return rc <= 0 ? rc : merge_read(&v, stage, head);
+    return rc <= 0 ? rc : decode_merge_record(&v, stage, head);
 }
 
-int nd_lmdb_merge_has(nd_lmdb *io, MDB_txn *txn, uint32_t vshard)
+int nd_lmdb_pending_merge_has(nd_lmdb *io, MDB_txn *txn, uint32_t vshard)
 {
     MDB_val v;
     return meta_get(io, txn, 'M', vshard, &v);
 }
 
-int nd_lmdb_merge_del(nd_lmdb *io, nd_wtx *w, uint32_t vshard) { return meta_del(io, w, 'M', vshard); }
+int nd_lmdb_pending_merge_del(nd_lmdb *io, nd_wtx *w, uint32_t vshard) { return meta_del(io, w, 'M', vshard); }
 
-int nd_lmdb_drop_del(nd_lmdb *io, nd_wtx *w, uint32_t slice) { return meta_del(io, w, 'D', slice); }
+int nd_lmdb_dropped_slice_del(nd_lmdb *io, nd_wtx *w, uint32_t slice) { return meta_del(io, w, 'D', slice); }
+
+#define QUARANTINE_BYTES 9
+
+int nd_lmdb_quarantine_get(nd_lmdb *io, MDB_txn *txn, uint32_t vshard, nd_quarantine *out)
+{
+    MDB_val v;
+    const int rc = meta_get(io, txn, 'Q', vshard, &v);
+    *out = (nd_quarantine){0};
+    if (rc <= 0 || v.mv_size != QUARANTINE_BYTES)
+        return rc <= 0 ? rc : -EUCLEAN;
+    const uint8_t *p = v.mv_data;
+    out->spilled_bytes = get_little_endian(&p, 8);
+    out->flags = *p;
+    return 1;
+}
+
+int nd_lmdb_quarantine_put(nd_lmdb *io, nd_wtx *w, uint32_t vshard, const nd_quarantine *state)
+{
+    uint8_t b[QUARANTINE_BYTES], *p = b;
+    put_little_endian(&p, state->spilled_bytes, 8);
+    *p = state->flags;
+    return meta_put(io, w, 'Q', vshard, b, sizeof b);
+}
+
+int nd_lmdb_quarantine_del(nd_lmdb *io, nd_wtx *w, uint32_t vshard) { return meta_del(io, w, 'Q', vshard); }
 
 #define UNINDEXED_BYTES 9
 
-int nd_lmdb_unindexed_put(nd_lmdb *io, nd_wtx *w, uint32_t slice, const nd_unindexed *state)
+int nd_lmdb_unindexed_slice_put(nd_lmdb *io, nd_wtx *w, uint32_t slice, const nd_unindexed *state)
 {
     uint8_t b[UNINDEXED_BYTES], *p = b;
-    put_le(&p, state->cleared, 1);
-    put_le(&p, state->hash, 8);
+    put_little_endian(&p, state->cleared, 1);
+    put_little_endian(&p, state->hash, 8);
     return meta_put(io, w, 'X', slice, b, sizeof b);
 }
 
-int nd_lmdb_unindexed_first(nd_lmdb *io, MDB_txn *txn, uint32_t *slice, nd_unindexed *state)
+int nd_lmdb_unindexed_slice_first(nd_lmdb *io, MDB_txn *txn, uint32_t *slice, nd_unindexed *state)
 {
     MDB_val v;
     int rc = meta_first(io, txn, 'X', slice, &v);
@@ -246,33 +416,34 @@ int nd_lmdb_unindexed_first(nd_lmdb *io, MDB_txn *txn, uint32_t *slice, nd_unind
         return -EUCLEAN;
     const uint8_t *p = v.mv_data;
     state->cleared = *p++;
-    state->hash = get_le(&p, 8);
+    state->hash = get_little_endian(&p, 8);
     return 1;
 }
 
-int nd_lmdb_unindexed_has(nd_lmdb *io, MDB_txn *txn, uint32_t slice)
+int nd_lmdb_unindexed_slice_has(nd_lmdb *io, MDB_txn *txn, uint32_t slice)
 {
     MDB_val v;
     return meta_get(io, txn, 'X', slice, &v);
 }
 
-int nd_lmdb_unindexed_del(nd_lmdb *io, nd_wtx *w, uint32_t slice) { return meta_del(io, w, 'X', slice); }
+int nd_lmdb_unindexed_slice_del(nd_lmdb *io, nd_wtx *w, uint32_t slice) { return meta_del(io, w, 'X', slice); }
 
-/* name: that of a meta row with a vShard's header `skip` bytes into its value. */
+/* Marks a slice as unindexed if it has expiring rows. Its header is `skip` bytes into the metadata row `name`. */
 static int mark_unindexed(nd_lmdb *io, nd_wtx *w, uint8_t name, uint32_t vshard, size_t skip)
 {
     MDB_val v;
     nd_vshard_head head = {0};
     int rc = meta_get(io, w->txn, name, vshard, &v);
     if (rc == 1)
-        rc = v.mv_size < skip ? -EUCLEAN : head_read((const uint8_t *)v.mv_data + skip, v.mv_size - skip, &head);
+        rc = v.mv_size < skip ? -EUCLEAN
+                              : decode_vshard_header((const uint8_t *)v.mv_data + skip, v.mv_size - skip, &head);
     if (rc <= 0)
         return rc;
     const nd_unindexed start = {0};
-    return head.expiring ? nd_lmdb_unindexed_put(io, w, head.slice, &start) : 0;
+    return head.expiring ? nd_lmdb_unindexed_slice_put(io, w, head.slice, &start) : 0;
 }
 
-int nd_lmdb_unindexed_all(nd_lmdb *io, MDB_txn *txn)
+int nd_lmdb_mark_all_unindexed(nd_lmdb *io, MDB_txn *txn)
 {
     nd_wtx w = {.txn = txn};
     int rc = 0;
@@ -284,12 +455,12 @@ int nd_lmdb_unindexed_all(nd_lmdb *io, MDB_txn *txn)
     return rc;
 }
 
-int nd_lmdb_slice_next_put(nd_lmdb *io, nd_wtx *w, uint32_t slice_next)
+int nd_lmdb_save_next_slice_number(nd_lmdb *io, nd_wtx *w, uint32_t slice_next)
 {
     uint8_t b[4], *p = b, name = 'N';
     if (slice_next > io->slice_next)
         io->slice_next = slice_next;
-    put_le(&p, io->slice_next, 4);
+    put_little_endian(&p, io->slice_next, 4);
     MDB_val k = {1, &name}, v = {sizeof b, b};
-    return from_mdb(mdb_put(w->txn, io->meta, &k, &v, 0));
+    return nd_lmdb_meta_put(io, w->txn, k, v);
 }

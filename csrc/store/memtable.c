@@ -4,6 +4,7 @@
  * directory has used up 0 to 4 of them, the lowest 5 choose the bucket (8 slots, one cache line) where probing starts, and the
  * 11 or more between tell keys apart. Probing goes on slot by slot until it meets an empty one.
  */
+#include "base/long_work.h"
 #include "store/due.h"
 
 #include <errno.h>
@@ -16,9 +17,9 @@
 _Static_assert(sizeof(nd_seg) == ND_SLAB_SEGMENT, "a segment is the slab's segment class");
 _Static_assert(sizeof(nd_rec) == 16, "a record header is 16 bytes");
 
-static unsigned shift_of(unsigned depth) { return depth / RETAG_DEPTHS * RETAG_DEPTHS; }
+static unsigned hash_shift_for_depth(unsigned depth) { return depth / RETAG_DEPTHS * RETAG_DEPTHS; }
 
-/* The 20 bits at their places in a slot: the upper 16 on top, the lower 4 at the bottom. */
+/* Returns a slot's 20 hash bits: the upper 16 at the top of the word, and the lower 4 at the bottom. */
 static uint64_t slot_bits(uint64_t hash, unsigned shift)
 {
     uint64_t top = hash << shift;
@@ -29,9 +30,9 @@ static unsigned slot_bucket(uint64_t bits) { return (unsigned)((bits & 15) | ((b
 
 static size_t dir_index(const nd_table *t, uint64_t hash) { return t->dir_bits == 0 ? 0 : hash >> (64 - t->dir_bits); }
 
-static nd_seg *entry_seg(uintptr_t entry) { return (nd_seg *)(entry & ~(uintptr_t)DEPTH_MASK); }
+static nd_seg *segment_of_dir_entry(uintptr_t entry) { return (nd_seg *)(entry & ~(uintptr_t)DEPTH_MASK); }
 
-static bool rec_is(const nd_rec *r, const nd_arg *key)
+static bool record_has_key(const nd_rec *r, const nd_arg *key)
 {
     return r->klen == key->len && memcmp(nd_rec_key(r), key->ptr, key->len) == 0;
 }
@@ -41,14 +42,14 @@ bool nd_table_find(const nd_table *t, uint64_t hash, const nd_arg *key, nd_pos *
     if (!t->dir)
         return false;
     uintptr_t entry = t->dir[dir_index(t, hash)];
-    nd_seg *seg = entry_seg(entry);
-    uint64_t bits = slot_bits(hash, shift_of(entry & DEPTH_MASK));
+    nd_seg *seg = segment_of_dir_entry(entry);
+    uint64_t bits = slot_bits(hash, hash_shift_for_depth(entry & DEPTH_MASK));
     uint32_t at = slot_bucket(bits) * 8;
     for (unsigned n = 0; n < ND_SEG_SLOTS; n++, at = (at + 1) % ND_SEG_SLOTS) {
         uint64_t slot = seg->slot[at];
         if (slot == 0)
             return false;
-        if (((slot ^ bits) & HASH_MASK) == 0 && nd_slot_live(slot) && rec_is(nd_slot_rec(slot), key)) {
+        if (((slot ^ bits) & HASH_MASK) == 0 && nd_slot_live(slot) && record_has_key(nd_slot_rec(slot), key)) {
             *pos = (nd_pos){seg, at, nd_slot_rec(slot)};
             return true;
         }
@@ -61,17 +62,18 @@ void nd_table_prefetch(const nd_table *t, uint64_t hash)
     if (!t->dir)
         return;
     uintptr_t entry = t->dir[dir_index(t, hash)];
-    __builtin_prefetch(&entry_seg(entry)->slot[slot_bucket(slot_bits(hash, shift_of(entry & DEPTH_MASK))) * 8]);
+    __builtin_prefetch(
+        &segment_of_dir_entry(entry)->slot[slot_bucket(slot_bits(hash, hash_shift_for_depth(entry & DEPTH_MASK))) * 8]);
 }
 
-/* The record that find would compare first; reads the slots, so they should have been fetched a while ago. */
+/* Prefetches the record that a lookup would compare first. It reads the slots, so prefetch those earlier. */
 void nd_table_prefetch_record(const nd_table *t, uint64_t hash)
 {
     if (!t->dir)
         return;
     uintptr_t entry = t->dir[dir_index(t, hash)];
-    const nd_seg *seg = entry_seg(entry);
-    uint64_t bits = slot_bits(hash, shift_of(entry & DEPTH_MASK));
+    const nd_seg *seg = segment_of_dir_entry(entry);
+    uint64_t bits = slot_bits(hash, hash_shift_for_depth(entry & DEPTH_MASK));
     uint32_t at = slot_bucket(bits) * 8;
     for (uint32_t end = at + 8; at < end && seg->slot[at] != 0; at++) {
         if (((seg->slot[at] ^ bits) & HASH_MASK) == 0 && nd_slot_live(seg->slot[at])) {
@@ -83,7 +85,7 @@ void nd_table_prefetch_record(const nd_table *t, uint64_t hash)
 }
 
 /* Put a slot at the first free place of its probe; the segment has one. */
-static uint32_t seg_place(nd_seg *seg, uint64_t slot)
+static uint32_t segment_insert_slot(nd_seg *seg, uint64_t slot)
 {
     uint32_t at = slot_bucket(slot & HASH_MASK) * 8;
     while (nd_slot_live(seg->slot[at]))
@@ -95,8 +97,8 @@ static uint32_t seg_place(nd_seg *seg, uint64_t slot)
     return at;
 }
 
-/* Empty the segment into out[]: its live slots. */
-static unsigned seg_drain(nd_seg *seg, uint64_t out[ND_SEG_SLOTS])
+/* Moves the segment's live slots to out[], and returns their number. */
+static unsigned segment_take_live_slots(nd_seg *seg, uint64_t out[ND_SEG_SLOTS])
 {
     unsigned n = 0;
     for (unsigned i = 0; i < ND_SEG_SLOTS; i++)
@@ -117,7 +119,7 @@ static nd_seg *seg_new(nd_slab *slab)
     return seg;
 }
 
-static int dir_double(nd_table *t)
+static int double_directory(nd_table *t)
 {
     if (t->dir_bits == ND_DIR_BITS_MAX)
         return -ENOMEM;
@@ -138,7 +140,7 @@ static int seg_split(nd_table *t, nd_slab *slab, const nd_sip *sip, uint64_t has
 {
     unsigned depth = t->dir[dir_index(t, hash)] & DEPTH_MASK;
     if (depth == t->dir_bits) {
-        int rc = dir_double(t);
+        int rc = double_directory(t);
         if (rc < 0)
             return rc;
     }
@@ -146,26 +148,26 @@ static int seg_split(nd_table *t, nd_slab *slab, const nd_sip *sip, uint64_t has
     if (!high)
         return -ENOMEM;
     size_t span = (size_t)1 << (t->dir_bits - depth), first = dir_index(t, hash) & ~(span - 1);
-    nd_seg *low = entry_seg(t->dir[first]);
-    unsigned shift = shift_of(depth), shift_new = shift_of(depth + 1);
+    nd_seg *low = segment_of_dir_entry(t->dir[first]);
+    unsigned shift = hash_shift_for_depth(depth), shift_new = hash_shift_for_depth(depth + 1);
     uint64_t half = 1ull << (63 - (depth - shift)), old[ND_SEG_SLOTS];
-    unsigned n = seg_drain(low, old);
+    unsigned n = segment_take_live_slots(low, old);
     for (unsigned i = 0; i < n; i++) {
         nd_seg *to = old[i] & half ? high : low;
         if (shift_new != shift) {
             nd_rec *r = nd_slot_rec(old[i]);
             old[i] = (old[i] & ~HASH_MASK) | slot_bits(nd_sip13(sip, nd_rec_key(r), r->klen), shift_new);
         }
-        seg_place(to, old[i]);
+        segment_insert_slot(to, old[i]);
     }
-    nd_due_split(low, high);
+    nd_expiry_heap_split_segment(low, high);
     for (size_t i = 0; i < span; i++)
         t->dir[first + i] = (uintptr_t)(i < span / 2 ? low : high) | (depth + 1);
     t->segments++;
     return 0;
 }
 
-static int table_start(nd_table *t, nd_slab *slab)
+static int create_first_segment(nd_table *t, nd_slab *slab)
 {
     uintptr_t *dir = malloc(sizeof *dir);
     nd_seg *seg = dir ? seg_new(slab) : NULL;
@@ -179,50 +181,50 @@ static int table_start(nd_table *t, nd_slab *slab)
 }
 
 /* Make room in the segment that covers `hash`: sweep out dead slots where they are many, else split. */
-static int seg_relieve(nd_table *t, nd_slab *slab, const nd_sip *sip, uint64_t hash)
+static int seg_make_room(nd_table *t, nd_slab *slab, const nd_sip *sip, uint64_t hash)
 {
-    nd_seg *seg = entry_seg(t->dir[dir_index(t, hash)]);
+    nd_seg *seg = segment_of_dir_entry(t->dir[dir_index(t, hash)]);
     if (seg->dead <= DEAD_MAX)
         return seg_split(t, slab, sip, hash);
     uint64_t live[ND_SEG_SLOTS];
-    unsigned n = seg_drain(seg, live);
+    unsigned n = segment_take_live_slots(seg, live);
     for (unsigned i = 0; i < n; i++)
-        seg_place(seg, live[i]);
+        segment_insert_slot(seg, live[i]);
     return 0;
 }
 
-/* The slot of a record, beside its hash: its address, and whether it expires. */
-static uint64_t slot_of(const nd_rec *r)
+/* Returns the bits of a slot other than the hash: the record's address, and whether it expires. */
+static uint64_t encode_slot(const nd_rec *r)
 {
-    return (uint64_t)(uintptr_t)r | (nd_rec_expire(r) != 0 ? ND_SLOT_EXPIRES : 0);
+    return (uint64_t)(uintptr_t)r | (nd_rec_expiry_ms(r) != 0 ? ND_SLOT_EXPIRES : 0);
 }
 
 int nd_table_insert(nd_table *t, nd_slab *slab, const nd_sip *sip, uint64_t hash, nd_rec *rec, nd_pos *pos)
 {
-    int rc = t->dir ? 0 : table_start(t, slab);
+    int rc = t->dir ? 0 : create_first_segment(t, slab);
     uintptr_t entry = 0;
     while (rc == 0) {
         entry = t->dir[dir_index(t, hash)];
-        if (entry_seg(entry)->live + entry_seg(entry)->dead < ND_SEG_FULL)
+        if (segment_of_dir_entry(entry)->live + segment_of_dir_entry(entry)->dead < ND_SEG_FULL)
             break;
-        rc = seg_relieve(t, slab, sip, hash);
+        rc = seg_make_room(t, slab, sip, hash);
     }
     if (rc < 0)
         return rc;
-    nd_seg *seg = entry_seg(entry);
-    uint64_t slot = slot_of(rec) | slot_bits(hash, shift_of(entry & DEPTH_MASK));
-    *pos = (nd_pos){seg, seg_place(seg, slot), rec};
+    nd_seg *seg = segment_of_dir_entry(entry);
+    uint64_t slot = encode_slot(rec) | slot_bits(hash, hash_shift_for_depth(entry & DEPTH_MASK));
+    *pos = (nd_pos){seg, segment_insert_slot(seg, slot), rec};
     return 0;
 }
 
 void nd_table_replace(nd_pos *pos, nd_rec *rec)
 {
     uint64_t *slot = &pos->seg->slot[pos->slot];
-    *slot = (*slot & HASH_MASK) | slot_of(rec);
+    *slot = (*slot & HASH_MASK) | encode_slot(rec);
     pos->rec = rec;
 }
 
-/* A slot before an empty one can be empty itself; any other must keep probes going. */
+/* Removes a record. Its slot becomes empty if the next one is, and otherwise a tombstone, so that probing continues. */
 void nd_table_remove(nd_pos *pos)
 {
     nd_seg *seg = pos->seg;
@@ -247,16 +249,16 @@ nd_seg *nd_table_segment(const nd_table *t, uint64_t hash, uint64_t *next)
     unsigned depth = entry & DEPTH_MASK;
     if (depth > 0)
         *next = ((hash >> (64 - depth)) + 1) << (64 - depth);
-    return entry_seg(entry);
+    return segment_of_dir_entry(entry);
 }
 
-nd_rec *nd_table_pick(const nd_table *t, uint64_t random)
+nd_rec *nd_table_random_record(const nd_table *t, uint64_t random)
 {
     if (!t->dir)
         return NULL;
     size_t at = random & (((size_t)1 << t->dir_bits) - 1);
     size_t span = (size_t)1 << (t->dir_bits - (t->dir[at] & DEPTH_MASK));
-    uint64_t slot = entry_seg(t->dir[at])->slot[random >> 56];
+    uint64_t slot = segment_of_dir_entry(t->dir[at])->slot[random >> 56];
     return at % span == 0 && nd_slot_live(slot) ? nd_slot_rec(slot)
                                                 : NULL; /* a segment counts once, at its first entry */
 }
@@ -266,15 +268,15 @@ void nd_table_free(nd_table *t, nd_slab *slab, nd_seg **due)
     size_t n = t->dir ? (size_t)1 << t->dir_bits : 0;
     for (size_t i = 0; i < n;) {
         size_t span = (size_t)1 << (t->dir_bits - (t->dir[i] & DEPTH_MASK));
-        nd_due_remove(due, entry_seg(t->dir[i]));
-        nd_slab_free(slab, entry_seg(t->dir[i]), ND_SLAB_SEGMENT);
+        nd_expiry_heap_remove(due, segment_of_dir_entry(t->dir[i]));
+        nd_slab_free(slab, segment_of_dir_entry(t->dir[i]), ND_SLAB_SEGMENT);
         i += span;
     }
     free(t->dir);
     *t = (nd_table){0};
 }
 
-static void href_swap(nd_href *a, nd_href *b)
+static void swap_hash_refs(nd_href *a, nd_href *b)
 {
     nd_href x = *a;
     *a = *b;
@@ -282,7 +284,7 @@ static void href_swap(nd_href *a, nd_href *b)
 }
 
 /* Quicksort that recurses into the smaller half only, insertion sort below 16; hashes are uniform, the middle is a fair pivot. */
-void nd_href_sort(nd_href *a, size_t n)
+void nd_sort_hash_refs(nd_href *a, size_t n)
 {
     while (n > 16) {
         uint64_t pivot = a[n / 2].hash;
@@ -294,18 +296,19 @@ void nd_href_sort(nd_href *a, size_t n)
                 j--;
             if (i >= j)
                 break;
-            href_swap(&a[i], &a[j]);
+            swap_hash_refs(&a[i], &a[j]);
         }
         size_t left = j + 1;
+        nd_long_work_report_progress();
         if (left < n - left) {
-            nd_href_sort(a, left);
+            nd_sort_hash_refs(a, left);
             a += left, n -= left;
         } else {
-            nd_href_sort(a + left, n - left);
+            nd_sort_hash_refs(a + left, n - left);
             n = left;
         }
     }
     for (size_t i = 1; i < n; i++)
         for (size_t j = i; j > 0 && a[j - 1].hash > a[j].hash; j--)
-            href_swap(&a[j - 1], &a[j]);
+            swap_hash_refs(&a[j - 1], &a[j]);
 }

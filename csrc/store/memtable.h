@@ -15,7 +15,7 @@
 #define ND_REC_EXPIRY 1 /* flags: data starts with an i64 (0 = never) */
 #define ND_REC_TOMB 2   /* flags: the row is deleted, LMDB may hold it */
 
-#define ND_REC_CLEAN UINT32_MAX /* dirty: in no vector */
+#define ND_REC_CLEAN UINT32_MAX /* value of `dirty` for a record that is in no dirty vector */
 #define ND_REC_GEN 1u           /* state: lowest bit of its generation, while dirty */
 #define ND_REC_RETIRED 2u       /* state: frozen and replaced, freed when its generation is done */
 #define ND_REC_USED 4u          /* state: touched since the eviction clock passed */
@@ -36,17 +36,17 @@ typedef struct nd_rec {
 #define ND_SEG_FULL 224
 #define ND_DIR_BITS_MAX 30
 
-/* When a segment is to be looked at for rows that have expired, and its place among those that are (due.h). */
+/* When a segment must next be checked for expired rows, and its links in the heap (due.h). */
 typedef struct nd_due {
     int64_t ms;
     struct nd_seg *child, *next, *prev;
     uint32_t vshard;
-    uint32_t life; /* of the vShard's rows: a segment of an earlier one is only there to be freed */
+    uint32_t life; /* nd_vs.life of its rows; a segment with an older one only waits to be freed */
 } nd_due;
 
 typedef struct nd_seg {
     uint64_t slot[ND_SEG_SLOTS];
-    uint16_t live, dead; /* slots with a record; slots that only keep a probe going */
+    uint16_t live, dead; /* numbers of occupied slots and of tombstones */
     nd_due due;
 } __attribute__((aligned(ND_CACHE_LINE))) nd_seg;
 
@@ -88,7 +88,7 @@ static inline uint8_t *nd_rec_val(const nd_rec *r)
     return nd_rec_key(r) + r->klen;
 }
 
-static inline int64_t nd_rec_expire(const nd_rec *r)
+static inline int64_t nd_rec_expiry_ms(const nd_rec *r)
 {
     int64_t at = 0;
     if (r->flags & ND_REC_EXPIRY)
@@ -104,7 +104,7 @@ static inline nd_rec *nd_slot_rec(uint64_t slot) { return (nd_rec *)(uintptr_t)(
 
 static inline bool nd_slot_live(uint64_t slot) { return (slot & ND_SLOT_ADDRESS) > ND_SLOT_DEAD; }
 
-/* true and *pos when the table holds the key (a tombstone too). */
+/* Returns true and sets *pos if the table holds the key, even as a tombstone. */
 bool nd_table_find(const nd_table *t, uint64_t hash, const nd_arg *key, nd_pos *pos);
 void nd_table_prefetch(const nd_table *t, uint64_t hash);
 void nd_table_prefetch_record(const nd_table *t, uint64_t hash);
@@ -114,10 +114,10 @@ void nd_table_replace(nd_pos *pos, nd_rec *rec);
 void nd_table_remove(nd_pos *pos);
 /* The segment that covers `hash`, with the first hash after its range (0 = the range ends the table); NULL when empty. */
 nd_seg *nd_table_segment(const nd_table *t, uint64_t hash, uint64_t *next);
-/* A slot chosen by `random`, every slot as likely as any other: its record, or NULL (an empty slot, or try again). */
-nd_rec *nd_table_pick(const nd_table *t, uint64_t random);
-/* Free the segments, which leave the heap of those that are due, and the directory, not the records. */
+/* Picks a slot uniformly by `random`. Returns its record, or NULL if the caller should try again. */
+nd_rec *nd_table_random_record(const nd_table *t, uint64_t random);
+/* Frees the directory and the segments, and removes those from the expiry heap. Does not free the records. */
 void nd_table_free(nd_table *t, nd_slab *slab, nd_seg **due);
 /* Sort by hash, in place. */
-void nd_href_sort(nd_href *a, size_t n);
+void nd_sort_hash_refs(nd_href *a, size_t n);
 #endif

@@ -4,24 +4,27 @@
 #include <errno.h>
 #include <string.h>
 
+#include "store/damage.h"
+#include "store/quarantine.h"
+
 #define GROW_TRIES 16
 
-typedef struct held { /* rows copied out of the stage */
+typedef struct row_batch { /* rows copied out of the stage */
     nd_disk_row *row;
     uint32_t n;
-    uint32_t half; /* 0, or ND_SLICE_PAGES: which of the slice's rows */
+    uint32_t half; /* 0 for keys, or ND_SLICE_PAGES for pages */
     uint64_t bytes;
-} held;
+} row_batch;
 
-static void held_free(held *h)
+static void row_batch_free(row_batch *h)
 {
     for (uint32_t i = 0; i < h->n; i++)
         free((void *)h->row[i].key.ptr);
     free(h->row);
-    *h = (held){0};
+    *h = (row_batch){0};
 }
 
-static int held_add(held *h, const nd_disk_row *row)
+static int row_batch_add(row_batch *h, const nd_disk_row *row)
 {
     uint8_t *copy = malloc((size_t)row->key.len + row->len + 1);
     if (!copy)
@@ -35,8 +38,9 @@ static int held_add(held *h, const nd_disk_row *row)
     return 0;
 }
 
-/* The next rows of the stage: behind `after`, or from its beginning. */
-static int take(nd_lmdb *io, uint32_t stage, const nd_disk_row *after, uint32_t rows_max, uint64_t bytes_max, held *h)
+/* Copies the stage's next rows: those after `after`, or from the beginning. */
+static int read_staged_rows(nd_lmdb *io, uint32_t stage, const nd_disk_row *after, uint32_t rows_max,
+                            uint64_t bytes_max, row_batch *h)
 {
     nd_walk w;
     h->row = calloc(rows_max, sizeof *h->row);
@@ -48,9 +52,11 @@ static int take(nd_lmdb *io, uint32_t stage, const nd_disk_row *after, uint32_t 
     rc = nd_walk_open(&w, io, io->reader, stage | h->half, after ? after->hash : 0);
     if (rc == 0) {
         if (after)
-            rc = nd_walk_after(&w, after->hash, &after->key);
+            rc = nd_walk_seek_after(&w, after->hash, &after->key);
         while (rc == 0 && w.more && h->n < rows_max && h->bytes < bytes_max) {
-            rc = held_add(h, &w.row);
+            rc = nd_walk_verify(&w);
+            if (rc == 0)
+                rc = row_batch_add(h, &w.row);
             if (rc == 0)
                 rc = nd_walk_next(&w);
         }
@@ -60,7 +66,7 @@ static int take(nd_lmdb *io, uint32_t stage, const nd_disk_row *after, uint32_t 
     return rc;
 }
 
-static int rows_write(nd_lmdb *io, nd_wtx *w, uint32_t slice, const held *h)
+static int rows_write(nd_lmdb *io, nd_wtx *w, uint32_t slice, const row_batch *h)
 {
     int rc = 0;
     slice |= h->half;
@@ -72,21 +78,23 @@ static int rows_write(nd_lmdb *io, nd_wtx *w, uint32_t slice, const held *h)
     return rc;
 }
 
-static int end_write(nd_lmdb *io, nd_wtx *w, uint32_t vshard, uint32_t stage, const nd_vshard_head *head)
+static int write_merge_end(nd_lmdb *io, nd_wtx *w, uint32_t vshard, uint32_t stage, const nd_vshard_head *head)
 {
     nd_vshard_head old;
     int rc = nd_lmdb_vshard_get(io, w->txn, vshard, &old);
     if (rc == 1 && old.slice != head->slice)
-        rc = nd_lmdb_drop_put(io, w, old.slice); /* it was flushed before the checkpoint */
+        rc = nd_lmdb_dropped_slice_put(io, w, old.slice); /* the vShard was flushed before the checkpoint */
     if (rc >= 0)
         rc = nd_lmdb_vshard_put(io, w, vshard, head);
+    if (rc == 0 && nd_is_quarantined(io, vshard))
+        rc = nd_spill_mark_vshard_incomplete(io, w, vshard, ND_ROWS_DOUBTFUL);
     if (rc == 0)
-        rc = nd_lmdb_merge_del(io, w, vshard);
-    return rc < 0 ? rc : nd_lmdb_drop_put(io, w, stage);
+        rc = nd_lmdb_pending_merge_del(io, w, vshard);
+    return rc < 0 ? rc : nd_lmdb_dropped_slice_put(io, w, stage);
 }
 
-/* h = NULL: the end. */
-static int txn(nd_lmdb *io, uint32_t vshard, uint32_t stage, const nd_vshard_head *head, const held *h)
+/* Writes the rows in h in one transaction, or ends the merge if h is NULL. */
+static int run_merge_txn(nd_lmdb *io, uint32_t vshard, uint32_t stage, const nd_vshard_head *head, const row_batch *h)
 {
     int rc = -EOVERFLOW;
     uint64_t bytes = 2 * ((64 + (uint64_t)(h ? h->n : 0)) * io->page_bytes + (h ? h->bytes : 0));
@@ -95,39 +103,63 @@ static int txn(nd_lmdb *io, uint32_t vshard, uint32_t stage, const nd_vshard_hea
         rc = nd_lmdb_write_begin(io, bytes, &w);
         if (rc < 0)
             return rc;
-        rc = h ? rows_write(io, &w, head->slice, h) : end_write(io, &w, vshard, stage, head);
-        rc = nd_lmdb_write_end(io, &w, rc);
+        rc = h ? rows_write(io, &w, head->slice, h) : write_merge_end(io, &w, vshard, stage, head);
+        rc = nd_lmdb_write_end(io, &w, nd_quarantine_if_damaged(io, vshard, rc));
     }
     return rc;
 }
 
-static int merge_half(nd_lmdb *io, uint32_t vshard, uint32_t stage, uint32_t half, const nd_vshard_head *head,
-                      uint32_t rows_max, uint64_t bytes_max)
+static int spill_damaged_rows(nd_lmdb *io, uint32_t vshard, const nd_vshard_head *head, const row_batch *h)
 {
-    held before = {0};
+    nd_spill to;
+    const int rc = nd_spill_begin(&to, io, vshard, head->applied_index);
+    for (uint32_t i = 0; rc == 0 && i < h->n; i++)
+        nd_spill_add(&to, head->slice | h->half, &h->row[i]);
+    return rc < 0 ? rc : nd_spill_end(&to);
+}
+
+static int skip_row(void *ctx, uint32_t slice, const nd_disk_row *row)
+{
+    (void)ctx;
+    (void)slice;
+    (void)row;
+    return 0;
+}
+
+/* Merges the staged keys or pages into the vShard. If the stage is damaged, its remaining rows are lost and the vShard
+ * is marked. */
+static int merge_key_space(nd_lmdb *io, uint32_t vshard, uint32_t stage, uint32_t half, const nd_vshard_head *head,
+                           uint32_t rows_max, uint64_t bytes_max)
+{
+    row_batch before = {0};
     int rc;
     for (;;) {
-        held h = {.half = half};
-        rc = take(io, stage, before.n ? &before.row[before.n - 1] : NULL, rows_max, bytes_max, &h);
-        held_free(&before);
+        row_batch h = {.half = half};
+        rc = read_staged_rows(io, stage, before.n ? &before.row[before.n - 1] : NULL, rows_max, bytes_max, &h);
+        row_batch_free(&before);
         before = h;
         if (rc < 0 || h.n == 0)
             break;
-        rc = txn(io, vshard, stage, head, &h);
+        rc = nd_is_quarantined(io, vshard) ? ND_STORE_DAMAGED : run_merge_txn(io, vshard, stage, head, &h);
+        if (rc == ND_STORE_DAMAGED)
+            rc = spill_damaged_rows(io, vshard, head, &h);
         if (rc < 0)
             break;
     }
-    held_free(&before);
-    return rc;
+    row_batch_free(&before);
+    rc = nd_quarantine_if_damaged(io, vshard, rc);
+    return rc == ND_STORE_DAMAGED ? nd_damage_marks_sync(io) : rc;
 }
 
-static int merge(nd_lmdb *io, uint32_t vshard, uint32_t stage, const nd_vshard_head *head, uint32_t rows_max,
-                 uint64_t bytes_max)
+static int merge_vshard(nd_lmdb *io, uint32_t vshard, uint32_t stage, const nd_vshard_head *head, uint32_t rows_max,
+                        uint64_t bytes_max)
 {
-    int rc = merge_half(io, vshard, stage, 0, head, rows_max, bytes_max);
+    int rc = nd_spill_read(io, vshard, head, skip_row, NULL); /* cuts off a torn row */
     if (rc == 0)
-        rc = merge_half(io, vshard, stage, ND_SLICE_PAGES, head, rows_max, bytes_max);
-    return rc < 0 ? rc : txn(io, vshard, stage, head, NULL);
+        rc = merge_key_space(io, vshard, stage, 0, head, rows_max, bytes_max);
+    if (rc == 0)
+        rc = merge_key_space(io, vshard, stage, ND_SLICE_PAGES, head, rows_max, bytes_max);
+    return rc < 0 ? rc : run_merge_txn(io, vshard, stage, head, NULL);
 }
 
 int nd_merge_finish(nd_lmdb *io, uint32_t rows_max, uint64_t bytes_max)
@@ -138,10 +170,10 @@ int nd_merge_finish(nd_lmdb *io, uint32_t rows_max, uint64_t bytes_max)
         int rc = nd_lmdb_read_begin(io);
         if (rc < 0)
             return rc;
-        rc = nd_lmdb_merge_first(io, io->reader, &vshard, &stage, &head);
+        rc = nd_lmdb_pending_merge_first(io, io->reader, &vshard, &stage, &head);
         nd_lmdb_read_end(io);
         if (rc == 1)
-            rc = merge(io, vshard, stage, &head, rows_max, bytes_max);
+            rc = merge_vshard(io, vshard, stage, &head, rows_max, bytes_max);
         else
             return rc;
         if (rc < 0)

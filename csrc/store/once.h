@@ -1,7 +1,7 @@
-/* once.h: the rows in which ONCE keeps answers (cmd_once.c), as clients see them: not at all.
+/* once.h: the hidden rows in which ONCE stores replies (cmd_once.c).
  *
- * Such a row's key is a prefix and the token's 16 bytes. Clients cannot name keys that begin so, and the store does not count
- * rows of this type among the keys, nor give them out when it is asked for some.
+ * Such a row's key is a reserved prefix and the token's 16 bytes. Clients cannot name these keys, and the store leaves
+ * them out of key counts, scans and random picks.
  */
 #ifndef ND_ONCE_H
 #define ND_ONCE_H

@@ -8,7 +8,7 @@
 #include "store/store.h"
 
 /* cffi:begin */
-/* Whether the slices that are begun from now on have the second order. A store opens with false. */
-void nd_store_adjacent_pages(nd_store *s, bool adjacent);
+/* Sets whether new slices keep a collection's pages adjacent. The default is false. */
+void nd_store_set_adjacent_pages(nd_store *s, bool adjacent);
 /* cffi:end */
 #endif

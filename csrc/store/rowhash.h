@@ -9,7 +9,7 @@
 #define ND_ROWHASH_H
 #include "base/hash.h"
 
-static inline uint64_t nd_fold(uint64_t a, uint64_t b)
+static inline uint64_t nd_folded_multiply(uint64_t a, uint64_t b)
 {
     unsigned __int128 m = (unsigned __int128)a * b;
     return (uint64_t)m ^ (uint64_t)(m >> 64);
@@ -30,8 +30,8 @@ static inline uint64_t nd_rowhash_key(const uint8_t *key, uint32_t len)
     uint64_t h = 0x243f6a8885a308d3 + len;
     uint32_t n = len;
     for (; n >= 8; n -= 8, key += 8)
-        h = nd_rotl(h, 27) + nd_fold(h ^ 0x13198a2e03707344, nd_load64(key) ^ 0xa4093822299f31d1);
-    h = nd_rotl(h, 27) + nd_fold(h ^ 0x082efa98ec4e6c89, nd_load_tail(key, n) ^ 0x452821e638d01377);
+        h = nd_rotl(h, 27) + nd_folded_multiply(h ^ 0x13198a2e03707344, nd_load64(key) ^ 0xa4093822299f31d1);
+    h = nd_rotl(h, 27) + nd_folded_multiply(h ^ 0x082efa98ec4e6c89, nd_load_partial_word(key, n) ^ 0x452821e638d01377);
     return nd_mix64(h);
 }
 
@@ -44,7 +44,7 @@ static inline uint64_t nd_rowhash_head(uint64_t key_hash, uint8_t type, int64_t 
 static inline uint64_t nd_rowhash_word(uint64_t seed, uint64_t word)
 {
     uint64_t k = (seed ^ (seed >> 32)) * 0xd1342543de82ef95;
-    return nd_fold(word, (k ^ (k >> 29)) | 1);
+    return nd_folded_multiply(word, (k ^ (k >> 29)) | 1);
 }
 
 /* Sum of the terms of words [first, end) of a value of `len` bytes; words past its end add nothing. */
@@ -57,7 +57,7 @@ static inline uint64_t nd_rowhash_words(uint64_t key_hash, const uint8_t *val, u
     for (const uint8_t *p = val + (size_t)first * 8, *to = val + (size_t)whole * 8; p < to; p += 8, seed += step)
         sum += nd_rowhash_word(seed, nd_load64(p));
     if (first <= whole && whole < end && (len & 7))
-        sum += nd_rowhash_word(seed, nd_load_tail(val + (size_t)whole * 8, len & 7));
+        sum += nd_rowhash_word(seed, nd_load_partial_word(val + (size_t)whole * 8, len & 7));
     return sum;
 }
 

@@ -1,16 +1,15 @@
-/* store_ckpt.c: freezing, the pass over what was frozen, flushing, background work of the loop. See store_impl.h.
+/* store_ckpt.c: the loop thread's side of checkpoints, flushes and eviction. See store_impl.h.
  *
- * Life of a generation: begin hands each changed vShard's dirty vector to the thread as a job; as jobs become durable, the pass
- * makes their records clean, frees retired ones and removes tombstones; when the thread fails on a full disk, the pass makes the
- * records of the jobs left dirty again. All of it goes a bounded number of rows at a time, but for begin, which finishes
- * a pass that housekeeping did not.
- */
+ * A checkpoint hands each changed vShard's dirty vector to the checkpoint thread as a job. Once a job is durable, a
+ * cleanup pass marks its records clean, frees replaced ones and removes tombstones. If the disk was full, the pass
+ * marks the unwritten records dirty again. The pass runs in bounded steps, but the next checkpoint first finishes
+ * it. */
 #include <errno.h>
 #include <unistd.h>
 
 #include "store/store_impl.h"
 
-#define EVICT_HUGE 32 /* rows looked at in one call */
+#define EVICT_HUGE 32 /* rows examined per call */
 
 /* ---- freeze ---- */
 
@@ -31,7 +30,7 @@ void nd_jobs_free(nd_store *s)
     groups_free(&s->ckpt);
 }
 
-/* The groups and their states in one allocation. */
+/* Copies the groups and their states into one allocation. */
 static int groups_copy(nd_ckpt *c, const nd_store_group *groups, uint32_t n)
 {
     size_t bytes = n * sizeof *groups;
@@ -58,9 +57,9 @@ static const nd_store_group *group_find(const nd_ckpt *c, const uint16_t at[ND_G
     return &c->groups[at[group] - 1];
 }
 
-static bool vs_changed(const nd_vs *v) { return v->owned && (v->dirty.count > 0 || v->slice_drop != 0); }
+static bool vshard_is_dirty(const nd_vs *v) { return v->owned && (v->dirty.count > 0 || v->slice_drop != 0); }
 
-static void vs_freeze(nd_store *s, nd_vs *v, nd_job *job, const nd_store_group *g)
+static void freeze_vshard(nd_store *s, nd_vs *v, nd_job *job, const nd_store_group *g)
 {
     if (v->slice == 0) {
         v->slice = s->slice_next++ | s->slice_order;
@@ -90,13 +89,13 @@ int nd_store_checkpoint_begin(nd_store *s, const nd_store_group *groups, uint32_
     nd_ckpt *c = &s->ckpt;
     uint16_t at[ND_STORE_SPLITS + 1] = {0};
     uint32_t jobs = 0;
-    ND_ASSERT(!nd_store_is_trying(s)); /* uncommitted changes must never be stored */
+    ND_ASSERT(!nd_store_has_savepoint(s)); /* uncommitted changes must never be stored */
     int rc = nd_ckpt_poll(c);
     if (s->awaiting_end)
         return -EBUSY;
     if (rc < 0 && rc != -ENOSPC)
         return rc;
-    rc = nd_pass_finish(s);
+    rc = nd_checkpoint_cleanup_finish(s);
     if (rc < 0)
         return rc;
     for (uint32_t i = 0; i < n; i++) {
@@ -104,7 +103,7 @@ int nd_store_checkpoint_begin(nd_store *s, const nd_store_group *groups, uint32_
         at[groups[i].group] = (uint16_t)(i + 1);
     }
     for (uint32_t i = 0; i < ND_VSHARDS; i++)
-        jobs += vs_changed(&s->vs[i]);
+        jobs += vshard_is_dirty(&s->vs[i]);
     c->jobs = calloc(jobs + 1, sizeof *c->jobs);
     if (!c->jobs)
         return -ENOMEM;
@@ -115,8 +114,8 @@ int nd_store_checkpoint_begin(nd_store *s, const nd_store_group *groups, uint32_
         return rc;
     }
     for (uint32_t i = 0; i < ND_VSHARDS; i++)
-        if (vs_changed(&s->vs[i]))
-            vs_freeze(s, &s->vs[i], &c->jobs[c->job_count++], group_find(c, at, s->vs[i].group));
+        if (vshard_is_dirty(&s->vs[i]))
+            freeze_vshard(s, &s->vs[i], &c->jobs[c->job_count++], group_find(c, at, s->vs[i].group));
     c->slice_next = s->slice_next;
     s->gen++;
     s->frozen_rows = s->dirty_rows;
@@ -132,8 +131,8 @@ int nd_store_checkpoint_fd(nd_store *s) { return s->ckpt.event_fd; }
 
 int nd_store_checkpoint_thread(nd_store *s) { return s->ckpt.thread_id; }
 
-/* Everything up to the groups' indexes is durable, also on vShards that had nothing to write. */
-static void applied_note(nd_store *s)
+/* Raises each vShard's applied index to its group's after a checkpoint, even if it had nothing to write. */
+static void advance_applied_indexes(nd_store *s)
 {
     uint64_t index[ND_STORE_SPLITS + 1] = {0};
     for (uint32_t i = 0; i < s->ckpt.group_count; i++)
@@ -152,12 +151,12 @@ int nd_store_checkpoint_end(nd_store *s)
     ssize_t got = read(s->ckpt.event_fd, &events, sizeof events);
     ND_ASSERT(got == sizeof events || errno == EAGAIN);
     if (!s->awaiting_end)
-        return rc == -ENOSPC ? 1 : rc; /* that one was told */
+        return rc == -ENOSPC ? 1 : rc; /* a full disk was already reported */
     s->awaiting_end = false;
     s->checkpoint_last_us = s->ckpt.duration_us;
     if (rc == 1) {
         s->checkpoints++;
-        applied_note(s);
+        advance_applied_indexes(s);
     }
     groups_free(&s->ckpt);
     return rc;
@@ -177,60 +176,61 @@ int nd_store_is_full(const nd_store *s)
     return changed > s->cfg.memory_bytes_max || changed > s->room;
 }
 
-void nd_store_room(nd_store *s, uint64_t bytes) { s->room = bytes; }
+void nd_store_set_disk_budget(nd_store *s, uint64_t bytes) { s->room = bytes; }
 
-void nd_store_limit(nd_store *s, uint64_t bytes) { s->cfg.memory_bytes_max = bytes; }
+void nd_store_set_memory_limit(nd_store *s, uint64_t bytes) { s->cfg.memory_bytes_max = bytes; }
 
-int nd_store_changed(nd_store *s)
+int nd_store_is_dirty(nd_store *s)
 {
     for (uint32_t i = 0; i < ND_VSHARDS; i++)
-        if (vs_changed(&s->vs[i]))
+        if (vshard_is_dirty(&s->vs[i]))
             return 1;
     return 0;
 }
 
-/* ---- the pass ---- */
+/* ---- cleanup after a checkpoint ---- */
 
-static void frozen_forget(nd_store *s, const nd_rec *r)
+static void uncount_frozen_record(nd_store *s, const nd_rec *r)
 {
     s->frozen_rows--;
-    s->frozen_bytes -= nd_rec_held(r);
+    s->frozen_bytes -= nd_rec_allocated_bytes(r);
 }
 
-/* The row is in LMDB as the record says. */
-static void pass_clean(nd_store *s, nd_vs *v, nd_rec *r)
+/* Marks a record clean, now that LMDB has it. */
+static void mark_record_clean(nd_store *s, nd_vs *v, nd_rec *r)
 {
     nd_arg key = {nd_rec_key(r), r->klen};
     nd_pos pos;
     r->dirty = ND_REC_CLEAN;
     r->state |= ND_REC_DISK;
-    if (nd_rec_live(r))
+    if (nd_rec_live(r) || nd_vs_is_pinned(s, v))
         return;
-    ND_ASSERT(nd_table_find(&nd_space_of(v, r->type)->table, nd_key_place(s, &key), &key, &pos) && pos.rec == r);
+    ND_ASSERT(nd_table_find(&nd_key_space_for_type(v, r->type)->table, nd_key_table_hash(s, &key), &key, &pos) &&
+              pos.rec == r);
     nd_table_remove(&pos);
     s->era++;
     nd_rec_free(s, r);
 }
 
-/* false = no memory, nothing done. */
-static bool pass_row(nd_store *s, nd_vs *v, const nd_job *job, nd_rec *r, bool committed)
+/* Cleans up one record of a finished job. Returns false, and changes nothing, if there is no memory. */
+static bool clean_up_frozen_record(nd_store *s, nd_vs *v, const nd_job *job, nd_rec *r, bool committed)
 {
     if (!(r->state & ND_REC_RETIRED) && !job->orphan && !committed && nd_vec_reserve(s, &v->dirty) < 0)
         return false;
-    frozen_forget(s, r);
+    uncount_frozen_record(s, r);
     if (r->state & ND_REC_RETIRED)
         nd_rec_free(s, r);
     else if (job->orphan)
-        return true; /* it is in a grave */
+        return true; /* the record is freed with its flushed table */
     else if (committed)
-        pass_clean(s, v, r);
+        mark_record_clean(s, v, r);
     else
         nd_vec_push(s, v, r);
     return true;
 }
 
-/* Settles the job's slice, and the one that it was to drop, by whether the job was committed. */
-static void pass_job_over(nd_store *s, nd_vs *v, nd_job *job, bool committed)
+/* Ends a job's cleanup: records whether its slice is now on disk, and which slice remains to be deleted. */
+static void finish_job_cleanup(nd_store *s, nd_vs *v, nd_job *job, bool committed)
 {
     if (committed && v->applied_index < job->head.applied_index)
         v->applied_index = job->head.applied_index;
@@ -244,7 +244,7 @@ static void pass_job_over(nd_store *s, nd_vs *v, nd_job *job, bool committed)
     nd_vec_free(s, &job->rows);
 }
 
-uint32_t nd_pass(nd_store *s, uint32_t rows_max)
+uint32_t nd_checkpoint_cleanup(nd_store *s, uint32_t rows_max)
 {
     nd_ckpt *c = &s->ckpt;
     uint32_t rows = 0, committed = atomic_load_explicit(&c->committed, memory_order_acquire);
@@ -254,9 +254,9 @@ uint32_t nd_pass(nd_store *s, uint32_t rows_max)
         nd_vs *v = &s->vs[job->vshard];
         bool durable = s->pass_job < committed;
         for (; s->pass_row < job->rows.count; s->pass_row++, rows++)
-            if (rows == rows_max || !pass_row(s, v, job, *nd_vec_at(&job->rows, s->pass_row), durable))
+            if (rows == rows_max || !clean_up_frozen_record(s, v, job, *nd_vec_at(&job->rows, s->pass_row), durable))
                 return rows;
-        pass_job_over(s, v, job, durable);
+        finish_job_cleanup(s, v, job, durable);
         s->pass_job++;
         s->pass_row = 0;
     }
@@ -268,41 +268,42 @@ uint32_t nd_pass(nd_store *s, uint32_t rows_max)
     return rows;
 }
 
-int nd_pass_finish(nd_store *s)
+int nd_checkpoint_cleanup_finish(nd_store *s)
 {
-    nd_pass(s, UINT32_MAX);
+    nd_checkpoint_cleanup(s, UINT32_MAX);
     return s->ckpt.jobs ? -ENOMEM : 0;
 }
 
 /* ---- flush ---- */
 
-int nd_vs_bury(nd_store *s, nd_vs *v)
+int nd_vs_detach_rows(nd_store *s, nd_vs *v)
 {
-    nd_grave *g = malloc(sizeof *g), *pages = malloc(sizeof *pages);
+    nd_flushed_table *g = malloc(sizeof *g), *pages = malloc(sizeof *pages);
     if (!g || !pages) {
         free(g);
         free(pages);
         return -ENOMEM;
     }
     uint64_t gen_wait = v->job ? s->gen - 1 : 0;
-    *pages = (nd_grave){.next = s->graves, .table = v->pages.table, .gen_wait = gen_wait};
-    *g = (nd_grave){.next = pages, .table = v->keys.table, .dirty = v->dirty, .gen_wait = gen_wait};
+    *pages = (nd_flushed_table){.next = s->graves, .table = v->pages.table, .gen_wait = gen_wait};
+    *g = (nd_flushed_table){.next = pages, .table = v->keys.table, .dirty = v->dirty, .gen_wait = gen_wait};
     s->graves = g;
     s->era++;
     s->dirty_rows -= v->dirty.count;
     s->dirty_bytes -= v->dirty.bytes;
     v->keys = v->pages = (nd_space){0};
     v->dirty = (nd_vec){0};
-    nd_count_bytes(s, v, -v->bytes);
+    nd_adjust_data_bytes(s, v, -v->bytes);
     v->hash = v->expiring = v->resident_expiring = v->answers = 0;
     v->numbered = (nd_numbered){0};
     v->life++;
     v->fence = 0;
+    v->lacks_rows = false;
     nd_orphans_count(s, v, -v->orphans);
     v->cold_due = ND_COLD_DUE_NONE;
-    nd_filter_forget(s, v);
+    nd_discard_vshard_filter(s, v);
     if (v->job)
-        v->job->orphan = true; /* its pass says which slice is to be dropped */
+        v->job->orphan = true; /* the job's cleanup decides which slice to delete */
     else if (v->slice_durable)
         v->slice_drop = v->slice;
     v->slice = 0;
@@ -310,16 +311,16 @@ int nd_vs_bury(nd_store *s, nd_vs *v)
     return 0;
 }
 
-int nd_store_flush(nd_store *s, uint32_t vshard)
+int nd_store_clear_vshard(nd_store *s, uint32_t vshard)
 {
-    nd_vs *v = nd_vs_of(s, vshard);
+    nd_vs *v = nd_vshard_state(s, vshard);
     if (v->keys.count + v->pages.count == 0 && !v->keys.table.dir && !v->pages.table.dir)
         return 0;
-    int rc = nd_may_change(s);
-    return rc < 0 ? rc : nd_vs_bury(s, v);
+    int rc = nd_check_writable(s);
+    return rc < 0 ? rc : nd_vs_detach_rows(s, v);
 }
 
-static uint32_t grave_segment(nd_store *s, nd_grave *g)
+static uint32_t free_flushed_segment(nd_store *s, nd_flushed_table *g)
 {
     uint64_t next;
     uint32_t rows = 0;
@@ -335,18 +336,18 @@ static uint32_t grave_segment(nd_store *s, nd_grave *g)
     return rows + 1;
 }
 
-/* Free flushed rows, a segment at a time. A grave whose rows the thread may still read waits for their generation's end. */
-static uint32_t graves_dig(nd_store *s, uint32_t rows_max)
+/* Frees flushed rows, a segment at a time. Rows that the checkpoint thread may read wait for their generation's end. */
+static uint32_t free_flushed_tables(nd_store *s, uint32_t rows_max)
 {
     uint32_t rows = 0;
-    for (nd_grave **at = &s->graves; *at && rows < rows_max;) {
-        nd_grave *g = *at;
+    for (nd_flushed_table **at = &s->graves; *at && rows < rows_max;) {
+        nd_flushed_table *g = *at;
         if (g->gen_wait > s->gen_done) {
             at = &g->next;
             continue;
         }
         while (!g->rows_freed && rows < rows_max)
-            rows += grave_segment(s, g);
+            rows += free_flushed_segment(s, g);
         if (!g->rows_freed)
             break;
         *at = g->next;
@@ -361,13 +362,13 @@ static uint32_t graves_dig(nd_store *s, uint32_t rows_max)
 
 static void evict_row(nd_store *s, nd_vs *v, nd_space *space, nd_pos *pos)
 {
-    int64_t expire_ms = nd_rec_expire(pos->rec);
+    int64_t expire_ms = nd_rec_expiry_ms(pos->rec);
     if (space == &v->keys)
-        nd_filter_evicting(s, v, pos->rec);
+        nd_filter_add_evicted_key(s, v, pos->rec);
     space->resident--;
     if (expire_ms != 0) {
         v->resident_expiring--;
-        nd_cold_due_note(v, expire_ms);
+        nd_schedule_disk_expiry(v, expire_ms);
     }
     nd_table_remove(pos);
     s->era++;
@@ -375,16 +376,17 @@ static void evict_row(nd_store *s, nd_vs *v, nd_space *space, nd_pos *pos)
     s->evictions++;
 }
 
-/* The clock passes one segment: clean rows used since it last passed stay once more. */
+/* Runs CLOCK eviction over one segment: clean rows used since the last pass get a second chance. */
 static uint32_t evict_segment(nd_store *s, nd_vs *v, nd_space *space, nd_seg *seg)
 {
+    const uint32_t live = seg->live;
     uint32_t rows = 0;
-    for (uint32_t i = 0; i < ND_SEG_SLOTS; i++) {
+    for (uint32_t i = 0; i < ND_SEG_SLOTS && rows < live; i++) {
         if (!nd_slot_live(seg->slot[i]))
             continue;
         nd_pos pos = {seg, i, nd_slot_rec(seg->slot[i])};
         rows++;
-        if (pos.rec->dirty != ND_REC_CLEAN || pos.rec->vlen >= ND_SLAB_HUGE) /* nd_evict_huge looks at those */
+        if (pos.rec->dirty != ND_REC_CLEAN || pos.rec->vlen >= ND_SLAB_HUGE) /* nd_evict_huge handles huge rows */
             continue;
         if (pos.rec->state & ND_REC_USED)
             pos.rec->state &= ~ND_REC_USED;
@@ -394,16 +396,16 @@ static uint32_t evict_segment(nd_store *s, nd_vs *v, nd_space *space, nd_seg *se
     return rows;
 }
 
-static bool nothing_clean(const nd_store *s) { return s->slab.bytes_used <= s->dirty_bytes + s->frozen_bytes; }
+static bool has_no_evictable_rows(const nd_store *s) { return s->slab.bytes_used <= s->dirty_bytes + s->frozen_bytes; }
 
-/* The clock goes on to the next segment that has rows: how many were looked at. */
+/* Advances the eviction clock to the next segment with rows. Returns the number of rows examined. */
 static uint32_t evict_step(nd_store *s)
 {
     for (uint32_t passed = 0; passed < 2 * ND_VSHARDS; passed++) {
         nd_vs *v = &s->vs[s->evict_space / 2];
         nd_space *space = s->evict_space % 2 ? &v->pages : &v->keys;
         uint64_t next = 0;
-        nd_seg *seg = nd_table_segment(&space->table, s->evict_hash, &next);
+        nd_seg *seg = nd_vs_is_pinned(s, v) ? NULL : nd_table_segment(&space->table, s->evict_hash, &next);
         uint32_t rows = seg ? evict_segment(s, v, space, seg) : 0;
         s->evict_hash = next;
         s->evict_space = (s->evict_space + (next == 0)) % (2 * ND_VSHARDS);
@@ -418,7 +420,7 @@ uint32_t nd_evict(nd_store *s, uint32_t rows_max)
 {
     const uint64_t round = s->evict_rounds;
     uint32_t rows = 0;
-    while (nd_over_budget(s) && rows < rows_max && !nothing_clean(s) && s->evict_rounds == round) {
+    while (nd_over_budget(s) && rows < rows_max && !has_no_evictable_rows(s) && s->evict_rounds == round) {
         uint32_t step = evict_step(s);
         if (step == 0)
             break;
@@ -427,12 +429,12 @@ uint32_t nd_evict(nd_store *s, uint32_t rows_max)
     return rows;
 }
 
-/* Where the record is in its table; false: it is in none any more. */
-static bool huge_find(nd_store *s, const nd_large *l, nd_rec *r, nd_pos *pos)
+/* Finds the record in its table. Returns false if it is no longer in one. */
+static bool find_huge_record(nd_store *s, const nd_large *l, nd_rec *r, nd_pos *pos)
 {
     nd_arg key = {nd_rec_key(r), r->klen};
-    nd_space *space = nd_space_of(&s->vs[l->owner - 1], r->type);
-    return nd_table_find(&space->table, nd_key_place(s, &key), &key, pos) && pos->rec == r;
+    nd_space *space = nd_key_space_for_type(&s->vs[l->owner - 1], r->type);
+    return nd_table_find(&space->table, nd_key_table_hash(s, &key), &key, pos) && pos->rec == r;
 }
 
 void nd_evict_huge(nd_store *s)
@@ -440,14 +442,14 @@ void nd_evict_huge(nd_store *s)
     nd_pos pos;
     uint32_t n = s->slab.huge_n < EVICT_HUGE ? s->slab.huge_n : EVICT_HUGE;
     for (; n > 0 && nd_over_budget(s); n--) {
-        const nd_large *l = nd_slab_huge_next(&s->slab);
+        const nd_large *l = nd_slab_next_huge_object(&s->slab);
         nd_rec *r = (nd_rec *)(l + 1);
         if (r->vlen < ND_SLAB_HUGE || l->owner == 0 || r->dirty != ND_REC_CLEAN)
             continue;
         if (r->state & ND_REC_USED)
             r->state &= ~ND_REC_USED;
-        else if (huge_find(s, l, r, &pos))
-            evict_row(s, &s->vs[l->owner - 1], nd_space_of(&s->vs[l->owner - 1], r->type), &pos);
+        else if (!nd_vs_is_pinned(s, &s->vs[l->owner - 1]) && find_huge_record(s, l, r, &pos))
+            evict_row(s, &s->vs[l->owner - 1], nd_key_space_for_type(&s->vs[l->owner - 1], r->type), &pos);
     }
 }
 
@@ -456,9 +458,9 @@ int nd_store_housekeep(nd_store *s, uint32_t rows_max)
     ND_ASSERT(!s->edit.vs);
     nd_clock_advance(s);
     nd_filters_housekeep(s);
-    uint32_t rows = nd_pass(s, rows_max);
+    uint32_t rows = nd_checkpoint_cleanup(s, rows_max);
     if (rows < rows_max)
-        rows += graves_dig(s, rows_max - rows);
+        rows += free_flushed_tables(s, rows_max - rows);
     nd_evict_huge(s);
     if (rows < rows_max)
         rows += nd_evict(s, rows_max - rows);

@@ -8,10 +8,10 @@
 #include "store/store_impl.h"
 
 #define BITS_PER_KEY 16
-#define BITS_PER_KEY_GOOD 10 /* a filter with so many is not replaced */
+#define BITS_PER_KEY_GOOD 10 /* a filter with this many bits per key is not rebuilt */
 #define BITS_PER_KEY_MIN 2   /* a filter with fewer would not be worth its memory */
-#define BUDGET_SHARE 4       /* filters are sized for this part of the memory budget */
-#define BUDGET_SHARE_MAX 3   /* and the oversized ones are dropped when all take this part */
+#define BUDGET_SHARE 4       /* filters are sized for 1/4 of the memory budget */
+#define BUDGET_SHARE_MAX 3   /* oversized filters are dropped when all filters exceed 1/3 of the budget */
 #define OVERSIZE_MAX 4       /* a filter is dropped anyway if it is so many times too large */
 
 /* The bits that each key can have within the budget. */
@@ -25,7 +25,7 @@ static double bits_per_key(const nd_store *s)
 }
 
 /* The size of a new filter for the vShard; 0 = it gets none. */
-static uint64_t blocks_for(const nd_vs *v, double bits)
+static uint64_t filter_size_in_blocks(const nd_vs *v, double bits)
 {
     return bits < BITS_PER_KEY_MIN ? 0 : 1 + (uint64_t)(bits * (double)v->keys.count) / ND_FILTER_BLOCK_BITS;
 }
@@ -43,7 +43,7 @@ static void filter_free(nd_store *s, nd_filter *f)
     free(f);
 }
 
-static void filter_set(nd_store *s, nd_vs *v, nd_filter *f)
+static void replace_vshard_filter(nd_store *s, nd_vs *v, nd_filter *f)
 {
     s->filters.bytes_in_use -= v->filter ? nd_filter_bytes(v->filter->blocks) : 0;
     s->filters.bytes_in_use += f ? nd_filter_bytes(f->blocks) : 0;
@@ -51,16 +51,16 @@ static void filter_set(nd_store *s, nd_vs *v, nd_filter *f)
     v->filter = f;
 }
 
-void nd_filter_forget(nd_store *s, nd_vs *v)
+void nd_discard_vshard_filter(nd_store *s, nd_vs *v)
 {
-    filter_set(s, v, NULL);
-    v->filter_next = NULL; /* the build owns it */
+    replace_vshard_filter(s, v, NULL);
+    v->filter_next = NULL; /* the running build frees this filter */
 }
 
-void nd_filter_evicting(nd_store *s, nd_vs *v, const nd_rec *r)
+void nd_filter_add_evicted_key(nd_store *s, nd_vs *v, const nd_rec *r)
 {
-    if (!v->filter && nd_space_cold(&v->keys) == 0)
-        filter_set(s, v, filter_new(s, blocks_for(v, bits_per_key(s))));
+    if (!v->filter && nd_space_disk_only_rows(&v->keys) == 0)
+        replace_vshard_filter(s, v, filter_new(s, filter_size_in_blocks(v, bits_per_key(s))));
     const uint64_t place = nd_sip13(&s->io.sip, nd_rec_key(r), r->klen);
     if (v->filter)
         nd_filter_add(v->filter, place);
@@ -70,7 +70,7 @@ void nd_filter_evicting(nd_store *s, nd_vs *v, const nd_rec *r)
 
 /* ---- builds ---- */
 
-static void take_builds(nd_store *s)
+static void adopt_finished_filters(nd_store *s)
 {
     const uint32_t done = atomic_load_explicit(&s->ckpt.builds_done, memory_order_acquire);
     for (; s->filters.builds_taken != done; s->filters.builds_taken++) {
@@ -79,8 +79,8 @@ static void take_builds(nd_store *s)
         const bool awaited = v->filter_next == b->filter;
         if (awaited)
             v->filter_next = NULL;
-        if (awaited && !b->failed) {
-            filter_set(s, v, b->filter);
+        if (awaited && nd_quarantine_if_damaged(&s->io, b->vshard, b->error) == 0) {
+            replace_vshard_filter(s, v, b->filter);
             s->filters.builds++;
         } else {
             filter_free(s, b->filter);
@@ -88,24 +88,24 @@ static void take_builds(nd_store *s)
     }
 }
 
-/* The size of a filter that would be at least a quarter better than the vShard's; 0 = there is none, or no need. */
-static uint64_t blocks_to_build(const nd_store *s, const nd_vs *v)
+/* Returns the size for a new filter with at least 25 % more bits per key, or 0 if none is needed or affordable. */
+static uint64_t rebuilt_filter_block_count(const nd_store *s, const nd_vs *v)
 {
     const double has = v->filter ? (double)v->filter->blocks * ND_FILTER_BLOCK_BITS / (double)(v->filter->keys + 1) : 0;
     if (has >= BITS_PER_KEY_GOOD)
         return 0;
     const double bits = bits_per_key(s);
-    return bits >= 1.25 * has ? blocks_for(v, bits) : 0;
+    return bits >= 1.25 * has ? filter_size_in_blocks(v, bits) : 0;
 }
 
-void nd_filter_missed(nd_store *s, nd_vs *v)
+void nd_filter_on_absent_key_read(nd_store *s, nd_vs *v)
 {
     s->filters.absent_reads++;
-    take_builds(s);
-    if (v->filter_next || nd_space_cold(&v->keys) == 0 ||
+    adopt_finished_filters(s);
+    if (v->filter_next || nd_vs_is_pinned(s, v) || nd_space_disk_only_rows(&v->keys) == 0 ||
         s->ckpt.builds_asked - s->filters.builds_taken == ND_FILTER_BUILDS)
         return;
-    v->filter_next = filter_new(s, blocks_to_build(s, v));
+    v->filter_next = filter_new(s, rebuilt_filter_block_count(s, v));
     if (v->filter_next)
         nd_ckpt_build_filter(
             &s->ckpt, &(nd_filter_build){.filter = v->filter_next, .vshard = (uint32_t)(v - s->vs), .slice = v->slice});
@@ -115,12 +115,12 @@ void nd_filter_missed(nd_store *s, nd_vs *v)
 
 static bool is_oversized(const nd_vs *v, double bits, uint64_t factor)
 {
-    return v->filter && v->filter->blocks > factor * blocks_for(v, bits);
+    return v->filter && v->filter->blocks > factor * filter_size_in_blocks(v, bits);
 }
 
 void nd_filters_housekeep(nd_store *s)
 {
-    take_builds(s);
+    adopt_finished_filters(s);
     if (s->filters.bytes_in_use == 0)
         return;
     const double bits = bits_per_key(s);
@@ -130,7 +130,7 @@ void nd_filters_housekeep(nd_store *s)
             break;
         nd_vs *v = &s->vs[s->filters.next_vshard++ % ND_VSHARDS];
         if (is_oversized(v, bits, too_much ? 1 : OVERSIZE_MAX))
-            filter_set(s, v, NULL);
+            replace_vshard_filter(s, v, NULL);
     }
 }
 

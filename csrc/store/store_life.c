@@ -1,4 +1,4 @@
-/* store_life.c: opening, owning vShards, figures, closing. See store.h. */
+/* store_life.c: opening, owning vShards, statistics, closing. See store.h. */
 #include <errno.h>
 #include <malloc.h>
 #include <sys/random.h>
@@ -56,7 +56,7 @@ int nd_store_open(const nd_store_cfg *cfg, nd_store **out)
     return 0;
 }
 
-nd_store *nd_store_private(void)
+nd_store *nd_store_new_private(void)
 {
     nd_store *s = aligned_alloc(ND_CACHE_LINE, sizeof *s);
     if (!s)
@@ -77,25 +77,26 @@ nd_store *nd_store_private(void)
 
 uint64_t nd_store_bytes(const nd_store *s) { return s->slab.bytes_allocated; }
 
-static void vs_free(nd_vs *v)
+static void free_vshard(nd_vs *v)
 {
     free(v->keys.table.dir);
     free(v->pages.table.dir);
     free(v->dirty.block);
 }
 
-/* The slab frees every record, segment and block at once; the rest is what malloc gave. */
+/* Destroying the slab frees all records, segments and blocks, so only the allocations from malloc are freed one by
+ * one. */
 void nd_store_close(nd_store *s)
 {
     nd_fetch_stop(s);
     nd_ckpt_stop(&s->ckpt);
     nd_jobs_free(s);
     nd_filters_free(s);
-    nd_try_free(s);
+    nd_undo_free(s);
     for (uint32_t i = 0; i <= ND_VSHARDS; i++)
-        vs_free(&s->vs[i]);
+        free_vshard(&s->vs[i]);
     while (s->graves) {
-        nd_grave *g = s->graves;
+        nd_flushed_table *g = s->graves;
         s->graves = g->next;
         free(g->table.dir);
         free(g->dirty.block);
@@ -107,7 +108,7 @@ void nd_store_close(nd_store *s)
     free(s);
 }
 
-static int own_read(nd_store *s, nd_vs *v, uint32_t vshard, uint32_t group)
+static int load_vshard_header(nd_store *s, nd_vs *v, uint32_t vshard, uint32_t group)
 {
     nd_vshard_head head;
     uint64_t index, term;
@@ -131,39 +132,42 @@ static int own_read(nd_store *s, nd_vs *v, uint32_t vshard, uint32_t group)
         v->cold_due = ND_COLD_DUE_UNKNOWN;
     }
     rc = nd_lmdb_group_get(&s->io, s->io.reader, group, &index, &term, &state);
-    /* The group's header goes into a checkpoint's last transaction: a vShard with no job had nothing new until there. */
+    /* A checkpoint writes the group's header last, so an unchanged vShard is also current up to the group's index. */
     if (rc == 1 && index > v->applied_index)
         v->applied_index = index;
     return rc < 0 ? rc : 0;
 }
 
-int nd_store_own(nd_store *s, uint32_t vshard, uint32_t group) { return nd_store_own_split(s, vshard, group, group); }
-
-void nd_store_regroup(nd_store *s, uint32_t vshard, uint32_t group, uint64_t applied_index)
+int nd_store_acquire_vshard(nd_store *s, uint32_t vshard, uint32_t group)
 {
-    nd_vs *v = nd_vs_of(s, vshard);
+    return nd_store_acquire_split_vshard(s, vshard, group, group);
+}
+
+void nd_store_set_vshard_group(nd_store *s, uint32_t vshard, uint32_t group, uint64_t applied_index)
+{
+    nd_vs *v = nd_vshard_state(s, vshard);
     v->group = group;
     v->applied_index = applied_index > v->applied_index ? applied_index : v->applied_index;
 }
 
-int nd_store_own_split(nd_store *s, uint32_t vshard, uint32_t founder, uint32_t group)
+int nd_store_acquire_split_vshard(nd_store *s, uint32_t vshard, uint32_t founder, uint32_t group)
 {
     ND_ASSERT(vshard < ND_VSHARDS && group < ND_GROUPS_MAX && !s->vs[vshard].owned);
     nd_vs v = {.founder = (uint16_t)founder, .group = group, .owned = true, .cold_due = ND_COLD_DUE_NONE};
     int rc = nd_lmdb_read_begin(&s->io);
     if (rc < 0)
         return rc;
-    rc = own_read(s, &v, vshard, group);
+    rc = load_vshard_header(s, &v, vshard, group);
     const uint64_t each = rc == 0 && v.keys.count + v.pages.count ? nd_lmdb_row_bytes(&s->io, s->io.reader) : 0;
     nd_lmdb_read_end(&s->io);
     if (rc < 0)
         return rc;
     s->vs[vshard] = v;
-    nd_count_bytes(s, &s->vs[vshard], (v.keys.count + v.pages.count) * each);
-    return 0;
+    nd_adjust_data_bytes(s, &s->vs[vshard], (v.keys.count + v.pages.count) * each);
+    return nd_load_quarantine(s, vshard);
 }
 
-uint64_t nd_store_applied_index(nd_store *s, uint32_t vshard) { return nd_vs_of(s, vshard)->applied_index; }
+uint64_t nd_store_applied_index(nd_store *s, uint32_t vshard) { return nd_vshard_state(s, vshard)->applied_index; }
 
 int nd_store_group_get(nd_store *s, uint32_t group, uint64_t *applied_index, uint64_t *applied_term, uint8_t *state,
                        uint32_t state_cap, uint32_t *state_len)
@@ -206,19 +210,19 @@ int nd_store_group_put(nd_store *s, const nd_store_group *g)
 
 uint64_t nd_store_count(nd_store *s, uint32_t vshard)
 {
-    const nd_vs *v = nd_vs_of(s, vshard);
+    const nd_vs *v = nd_vshard_state(s, vshard);
     return v->keys.count - v->answers;
 }
 
-uint64_t nd_store_answers(nd_store *s, uint32_t vshard) { return nd_vs_of(s, vshard)->answers; }
+uint64_t nd_store_saved_reply_count(nd_store *s, uint32_t vshard) { return nd_vshard_state(s, vshard)->answers; }
 
-uint64_t nd_store_db_count(nd_store *s, uint32_t vshard, uint32_t db, uint64_t *expiring)
+uint64_t nd_store_db_key_count(nd_store *s, uint32_t vshard, uint32_t db, uint64_t *expiring)
 {
-    const nd_vs *v = nd_vs_of(s, vshard);
+    const nd_vs *v = nd_vshard_state(s, vshard);
     const nd_numbered *n = &v->numbered;
     uint64_t rows = n->rows[db];
     *expiring = n->expiring[db];
-    if (db == 0) { /* the rest, behind the others */
+    if (db == 0) { /* database 0 has all rows that no other has */
         rows = v->keys.count - v->answers;
         *expiring = v->expiring - v->answers;
         for (uint32_t i = 1; i <= ND_DB_HIDDEN; i++) {
@@ -229,20 +233,20 @@ uint64_t nd_store_db_count(nd_store *s, uint32_t vshard, uint32_t db, uint64_t *
     return rows;
 }
 
-void nd_store_adjacent_pages(nd_store *s, bool adjacent) { s->slice_order = adjacent ? ND_SLICE_ADJACENT : 0; }
+void nd_store_set_adjacent_pages(nd_store *s, bool adjacent) { s->slice_order = adjacent ? ND_SLICE_ADJACENT : 0; }
 
-void nd_store_hold(nd_store *s, bool held) { s->held = held; }
+void nd_store_hold_writes(nd_store *s, bool held) { s->held = held; }
 
-void nd_store_bar(nd_store *s, bool barred) { s->barred = barred; }
+void nd_store_forbid_writes(nd_store *s, bool barred) { s->barred = barred; }
 
-bool nd_store_touched(nd_store *s)
+bool nd_store_take_modified_flag(nd_store *s)
 {
     bool touched = s->touched;
     s->touched = false;
     return touched;
 }
 
-uint64_t nd_store_changes(const nd_store *s) { return s->changes; }
+uint64_t nd_store_change_count(const nd_store *s) { return s->changes; }
 
 uint64_t nd_store_data_bytes(const nd_store *s) { return (int64_t)s->data_bytes > 0 ? s->data_bytes : 0; }
 
@@ -252,14 +256,14 @@ uint64_t nd_store_vshard_bytes(const nd_store *s, uint32_t vshard)
     return (int64_t)s->vs[vshard].bytes > 0 ? s->vs[vshard].bytes : 0;
 }
 
-uint64_t nd_store_hash(nd_store *s, uint32_t vshard) { return nd_vs_of(s, vshard)->hash; }
+uint64_t nd_store_hash(nd_store *s, uint32_t vshard) { return nd_vshard_state(s, vshard)->hash; }
 
 void nd_store_trim_heap(void) { malloc_trim(0); }
 
 void nd_store_punch_free_pages(nd_store *s)
 {
     s->ckpt.punches = true;
-    nd_ckpt_drops_added(&s->ckpt);
+    nd_ckpt_notify_dropped_slices(&s->ckpt);
 }
 
 void nd_store_stats_get(nd_store *s, nd_store_stats *out)

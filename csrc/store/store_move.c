@@ -5,21 +5,33 @@
  * install never ended; commit is one transaction that names it and drops the old slice.
  */
 #include <errno.h>
+#include <sys/mman.h>
+#include <unistd.h>
 
 #include "store/install.h"
 #include "store/store_impl.h"
+#include "store/tree_tail.h"
 
 #define CHUNK_ROW_BYTES 20 /* u32 key_len, u32 val_len, u8 type, u8 pad[3], i64 expire_ms */
 #define GROW_TRIES 16
 #define RUN_TXN_BYTES_MAX (16u << 20) /* the log's syncs may wait behind a transaction's */
-#define RUN_TXN_DISK_SHARE 32         /* of the free disk space */
+#define RUN_TXN_DISK_SHARE 32         /* a transaction's largest share of the free disk space */
+#define TAIL_SHARE 16            /* an install moves at most 1/16 as many bytes aside as it appends (tree_tail.h) */
+#define NEARBY_BYTES (64u << 10) /* rows that are this close in the file count as a sequential read */
+#define READAHEAD_STEP_BYTES (64u << 10)
+#define READAHEAD_BYTES_MAX (1u << 20)
 
-struct nd_cut {
+struct nd_vshard_export {
+    nd_store *s;
     nd_lmdb *io;
     MDB_txn *txn;
-    uint32_t slice; /* 0 = no row; after its last row that of its pages */
+    uint32_t vshard;
+    uint64_t rows_left, sum_left; /* what remains of the header's count and state hash */
+    uint32_t slice;               /* the slice being read, keys and then pages; 0 = no rows */
     bool started;
-    uint64_t hash; /* of the last row given */
+    uintptr_t read_end, readahead_end; /* addresses in the map: the ends of the last row and of the readahead */
+    uint64_t sequential_bytes;         /* size of the rows since the last jump in the file */
+    uint64_t hash;                     /* hash of the last row returned */
     uint32_t key_len;
     uint8_t key[ND_KEY_BYTES_MAX];
 };
@@ -30,8 +42,7 @@ struct nd_install {
     bool registered;      /* LMDB has rows of the slice */
     bool has_earlier_run; /* it had some before the current run */
     uint64_t unwritten;   /* rows that are counted below, and not in LMDB yet */
-    uint64_t count, hash, expiring, answers, pages, orphans;
-    nd_numbered numbered;
+    nd_vshard_head head;
 };
 
 typedef struct run_row {
@@ -48,31 +59,34 @@ struct nd_run {
 
 /* ---- cut ---- */
 
-static int cut_head(nd_store *s, MDB_txn *txn, uint32_t vshard, nd_vshard_head *head)
+static int export_read_header(nd_store *s, MDB_txn *txn, uint32_t vshard, nd_vshard_head *head)
 {
     uint64_t index, term;
     nd_arg state;
     int rc = nd_lmdb_vshard_get(&s->io, txn, vshard, head);
     if (rc < 0)
         return rc;
-    rc = nd_lmdb_group_get(&s->io, txn, nd_vs_of(s, vshard)->group, &index, &term, &state);
+    rc = nd_lmdb_group_get(&s->io, txn, nd_vshard_state(s, vshard)->group, &index, &term, &state);
     if (rc == 1 && index > head->applied_index)
         head->applied_index = index;
     return rc < 0 ? rc : 0;
 }
 
-int nd_cut_open(nd_store *s, uint32_t vshard, nd_cut **out, uint64_t *applied_index, uint64_t *count, uint64_t *hash)
+int nd_vshard_export_open(nd_store *s, uint32_t vshard, nd_vshard_export **out, uint64_t *applied_index,
+                          uint64_t *count, uint64_t *hash)
 {
     nd_vshard_head head = {0};
-    nd_cut *c = malloc(sizeof *c);
+    if (nd_store_is_damaged(s, vshard))
+        return ND_STORE_DAMAGED;
+    nd_vshard_export *c = malloc(sizeof *c);
     if (!c)
         return -ENOMEM;
-    *c = (nd_cut){.io = &s->io};
+    *c = (nd_vshard_export){.s = s, .io = &s->io, .vshard = vshard};
     int rc = nd_lmdb_snapshot(&s->io, &c->txn);
     if (rc == 0) {
         pthread_mutex_lock(&s->io.map_lock);
-        rc = nd_lmdb_merge_has(&s->io, c->txn, vshard);
-        rc = rc == 1 ? -EAGAIN : rc < 0 ? rc : cut_head(s, c->txn, vshard, &head);
+        rc = nd_lmdb_pending_merge_has(&s->io, c->txn, vshard);
+        rc = rc == 1 ? -EAGAIN : rc < 0 ? rc : export_read_header(s, c->txn, vshard, &head);
         pthread_mutex_unlock(&s->io.map_lock);
         if (rc < 0)
             mdb_txn_abort(c->txn);
@@ -82,6 +96,8 @@ int nd_cut_open(nd_store *s, uint32_t vshard, nd_cut **out, uint64_t *applied_in
         return rc;
     }
     c->slice = head.slice;
+    c->rows_left = head.count + head.pages;
+    c->sum_left = head.hash;
     *applied_index = head.applied_index;
     *count = head.count;
     *hash = head.hash;
@@ -89,12 +105,8 @@ int nd_cut_open(nd_store *s, uint32_t vshard, nd_cut **out, uint64_t *applied_in
     return 0;
 }
 
-/* The row at buf: bytes written, 0 = it does not fit. */
-static uint64_t chunk_row(uint8_t *buf, uint64_t cap, const nd_disk_row *row)
+static void chunk_encode_row(uint8_t *buf, const nd_disk_row *row)
 {
-    uint64_t bytes = CHUNK_ROW_BYTES + (uint64_t)row->key.len + row->len;
-    if (bytes > cap)
-        return 0;
     memcpy(buf, &row->key.len, 4);
     memcpy(buf + 4, &row->len, 4);
     memcpy(buf + 8, (uint8_t[4]){row->type}, 4);
@@ -102,17 +114,39 @@ static uint64_t chunk_row(uint8_t *buf, uint64_t cap, const nd_disk_row *row)
     memcpy(buf + CHUNK_ROW_BYTES, row->key.ptr, row->key.len);
     if (row->len)
         memcpy(buf + CHUNK_ROW_BYTES + row->key.len, row->val, row->len);
-    return bytes;
 }
 
-static int64_t cut_fill(nd_cut *c, nd_walk *w, uint8_t *buf, uint64_t cap)
+/* Reads ahead while the rows lie in sequence in the file. The map has no readahead of its own, so every uncached page would
+ * wait for the disk. The window grows with the sequence, so scattered rows cause few needless reads. */
+static void export_read_ahead(nd_vshard_export *c, const nd_disk_row *row, uint64_t bytes)
+{
+    const uintptr_t at = (uintptr_t)row->val;
+    if (at + NEARBY_BYTES < c->read_end || at > c->read_end + NEARBY_BYTES)
+        c->sequential_bytes = c->readahead_end = 0;
+    const uint64_t window =
+        4 * c->sequential_bytes < READAHEAD_BYTES_MAX ? 4 * c->sequential_bytes : READAHEAD_BYTES_MAX;
+    c->read_end = at + row->len;
+    c->sequential_bytes += bytes;
+    if (c->readahead_end < at)
+        c->readahead_end = at & ~((uintptr_t)getpagesize() - 1);
+    for (; c->readahead_end + READAHEAD_STEP_BYTES <= at + window; c->readahead_end += READAHEAD_STEP_BYTES)
+        (void)madvise((void *)c->readahead_end, READAHEAD_STEP_BYTES, MADV_WILLNEED);
+}
+
+static int64_t export_fill_chunk(nd_vshard_export *c, nd_walk *w, uint8_t *buf, uint64_t cap)
 {
     uint64_t used = 0;
     int rc = 0;
     while (rc == 0 && w->more) {
-        uint64_t bytes = chunk_row(buf + used, cap - used, &w->row);
-        if (bytes == 0)
+        const uint64_t bytes = CHUNK_ROW_BYTES + (uint64_t)w->row.key.len + w->row.len;
+        if (bytes > cap - used)
             return used > 0 ? (int64_t)used : -ENOBUFS;
+        export_read_ahead(c, &w->row, bytes);
+        if ((rc = nd_walk_verify(w)) < 0)
+            break;
+        chunk_encode_row(buf + used, &w->row);
+        c->rows_left--;
+        c->sum_left -= nd_disk_row_hash(&w->row);
         used += bytes;
         c->started = true;
         c->hash = w->row.hash;
@@ -123,7 +157,7 @@ static int64_t cut_fill(nd_cut *c, nd_walk *w, uint8_t *buf, uint64_t cap)
     return rc < 0 ? rc : (int64_t)used;
 }
 
-static int64_t cut_rows(nd_cut *c, uint8_t *buf, uint64_t cap)
+static int64_t export_next_rows(nd_vshard_export *c, uint8_t *buf, uint64_t cap)
 {
     nd_walk w;
     int64_t rc = 0;
@@ -132,28 +166,34 @@ static int64_t cut_rows(nd_cut *c, uint8_t *buf, uint64_t cap)
     if (rc == 0) {
         nd_arg key = {c->key, c->key_len};
         if (c->started)
-            rc = nd_walk_after(&w, c->hash, &key);
+            rc = nd_walk_seek_after(&w, c->hash, &key);
         if (rc == 0)
-            rc = cut_fill(c, &w, buf, cap);
+            rc = export_fill_chunk(c, &w, buf, cap);
         nd_walk_close(&w);
     }
     pthread_mutex_unlock(&c->io->map_lock);
     return rc;
 }
 
-int64_t nd_cut_next(nd_cut *c, uint8_t *buf, uint64_t cap)
+int64_t nd_vshard_export_next_chunk(nd_vshard_export *c, uint8_t *buf, uint64_t cap)
 {
-    int64_t rc = c->slice == 0 ? 0 : cut_rows(c, buf, cap);
-    if (rc == 0 && c->slice != 0 && !(c->slice & ND_SLICE_PAGES)) {
+    int64_t rc = c->rows_left == 0 ? 0 : export_next_rows(c, buf, cap);
+    if (rc == 0 && c->rows_left != 0 && !(c->slice & ND_SLICE_PAGES)) {
         c->slice |= ND_SLICE_PAGES;
         c->started = false;
         c->hash = 0;
-        rc = cut_rows(c, buf, cap);
+        rc = export_next_rows(c, buf, cap);
     }
-    return rc;
+    if (rc == 0 && (c->rows_left || c->sum_left))
+        rc = c->rows_left ? ND_LMDB_BAD_TREE : ND_LMDB_BAD_VALUE;
+    if (rc >= 0 || !nd_lmdb_is_damage((int)rc))
+        return rc;
+    const nd_vs *v = &c->s->vs[c->vshard]; /* it may have other rows by now */
+    return v->slice == (c->slice & ~ND_SLICE_PAGES) ? nd_quarantine_if_read_damaged(c->s, v, (int)rc)
+                                                    : ND_STORE_DAMAGED;
 }
 
-void nd_cut_close(nd_cut *c)
+void nd_vshard_export_close(nd_vshard_export *c)
 {
     mdb_txn_abort(c->txn);
     free(c);
@@ -161,7 +201,7 @@ void nd_cut_close(nd_cut *c)
 
 /* ---- install ---- */
 
-int nd_store_sync_late(nd_store *s, bool late) { return nd_lmdb_sync_late(&s->io, late); }
+int nd_store_defer_syncs(nd_store *s, bool late) { return nd_lmdb_defer_syncs(&s->io, late); }
 
 int nd_install_begin(nd_store *s, uint32_t vshard, uint32_t group, nd_install **out)
 {
@@ -178,7 +218,7 @@ int nd_install_begin(nd_store *s, uint32_t vshard, uint32_t group, nd_install **
 }
 
 /* The next row of a chunk: bytes taken, or 0 when it is malformed. */
-static uint64_t chunk_take(const uint8_t *buf, uint64_t len, nd_disk_row *row)
+static uint64_t chunk_decode_row(const uint8_t *buf, uint64_t len, nd_disk_row *row)
 {
     if (len < CHUNK_ROW_BYTES)
         return 0;
@@ -194,20 +234,7 @@ static uint64_t chunk_take(const uint8_t *buf, uint64_t len, nd_disk_row *row)
     return bytes <= len ? bytes : 0;
 }
 
-/* Adds a row to the sums that the install's seal is compared with. */
-static void install_count(nd_install *in, const nd_disk_row *row)
-{
-    *(row->type >= ND_TYPE_PAGE ? &in->pages : &in->count) += 1;
-    in->orphans += row->type == ND_TYPE_ORPHAN;
-    in->expiring += row->expire_ms != 0;
-    in->answers += row->type == ND_TYPE_ANSWER;
-    if (row->type < ND_TYPE_PAGE)
-        nd_numbered_count(&in->numbered, &row->key, row->expire_ms, 1);
-    in->hash += nd_rowhash(nd_rowhash_key(row->key.ptr, row->key.len), row->type, row->expire_ms, row->val, row->len);
-    in->unwritten++;
-}
-
-static int run_add(nd_run *run, const run_row *row)
+static int install_run_add_row(nd_run *run, const run_row *row)
 {
     if (run->count == run->capacity) {
         const size_t capacity = run->capacity ? 2 * run->capacity : 1024;
@@ -221,7 +248,7 @@ static int run_add(nd_run *run, const run_row *row)
     return 0;
 }
 
-static int run_add_piece(nd_run *run, uint32_t number)
+static int install_run_add_piece(nd_run *run, uint32_t number)
 {
     const nd_run_piece *piece = &run->pieces[number];
     nd_install *in = piece->install;
@@ -229,21 +256,22 @@ static int run_add_piece(nd_run *run, uint32_t number)
     int rc = 0;
     for (uint64_t used = 0; rc == 0 && used < piece->len;) {
         nd_disk_row row;
-        const uint64_t bytes = chunk_take(piece->rows + used, piece->len - used, &row);
+        const uint64_t bytes = chunk_decode_row(piece->rows + used, piece->len - used, &row);
         if (bytes == 0)
             return -EBADMSG;
-        install_count(in, &row);
-        /* Not nd_key_place: what that remembers belongs to the loop's thread. */
+        nd_header_account_row(&in->head, &row);
+        in->unwritten++;
+        /* Not nd_key_table_hash: what that remembers belongs to the loop's thread. */
         const uint64_t hash = nd_sip13(&in->s->io.sip, row.key.ptr, row.key.len);
-        const uint32_t slice = nd_slice_of(in->slice, row.type);
-        const uint64_t order = nd_lmdb_order(&in->s->io, slice, hash, &row.key);
-        rc = run_add(run, &(run_row){order, piece->rows + used, slice, number});
+        const uint32_t slice = nd_slice_for_row_type(in->slice, row.type);
+        const uint64_t order = nd_lmdb_row_sort_key(&in->s->io, slice, hash, &row.key);
+        rc = install_run_add_row(run, &(run_row){order, piece->rows + used, slice, number});
         used += bytes;
     }
     return rc;
 }
 
-static int run_row_order(const void *left, const void *right)
+static int compare_install_rows(const void *left, const void *right)
 {
     const run_row *a = left, *b = right;
     if (a->slice != b->slice)
@@ -251,7 +279,7 @@ static int run_row_order(const void *left, const void *right)
     return (a->hash > b->hash) - (a->hash < b->hash);
 }
 
-int nd_run_open(const nd_run_piece *pieces, uint32_t n, nd_run **out)
+int nd_install_run_open(const nd_run_piece *pieces, uint32_t n, nd_run **out)
 {
     nd_run *run = malloc(sizeof *run);
     if (!run)
@@ -259,30 +287,30 @@ int nd_run_open(const nd_run_piece *pieces, uint32_t n, nd_run **out)
     *run = (nd_run){.pieces = pieces};
     int rc = 0;
     for (uint32_t i = 0; rc == 0 && i < n; i++)
-        rc = run_add_piece(run, i);
+        rc = install_run_add_piece(run, i);
     if (rc < 0) {
-        nd_run_close(run);
+        nd_install_run_close(run);
         return rc;
     }
     if (run->count > 0)
-        qsort(run->rows, run->count, sizeof *run->rows, run_row_order);
+        qsort(run->rows, run->count, sizeof *run->rows, compare_install_rows);
     *out = run;
     return 0;
 }
 
-void nd_run_close(nd_run *run)
+void nd_install_run_close(nd_run *run)
 {
     free(run->rows);
     free(run);
 }
 
-static nd_install *run_install(const nd_run *run, size_t i) { return run->pieces[run->rows[i].piece].install; }
+static nd_install *install_of_row(const nd_run *run, size_t i) { return run->pieces[run->rows[i].piece].install; }
 
-/* Decodes a row that nd_run_open has checked, and returns its size. */
-static uint64_t run_take(const nd_run *run, size_t i, nd_disk_row *row)
+/* Decodes a row that nd_install_run_open has checked, and returns its size. */
+static uint64_t install_run_decode_row(const nd_run *run, size_t i, nd_disk_row *row)
 {
     row->hash = run->rows[i].hash;
-    return chunk_take(run->rows[i].at, UINT64_MAX, row);
+    return chunk_decode_row(run->rows[i].at, UINT64_MAX, row);
 }
 
 /* Returns where the next transaction ends, and in *bytes about what it writes. A row among those of an earlier run may copy a
@@ -296,37 +324,55 @@ static size_t run_txn_end(const nd_run *run, const nd_store *s, uint64_t *bytes)
     *bytes = 0;
     do {
         nd_disk_row row;
-        *bytes += run_take(run, end, &row) + (run_install(run, end)->has_earlier_run ? s->io.page_bytes : 0);
+        *bytes +=
+            install_run_decode_row(run, end, &row) + (install_of_row(run, end)->has_earlier_run ? s->io.page_bytes : 0);
     } while (++end < run->count && *bytes < most);
     return end;
 }
 
 /* Keeps the next opening from giving the slice's number away, and has it drop the slice if the install never ends. */
-static int install_register(nd_lmdb *io, nd_wtx *w, const nd_install *in)
+static int record_pending_install(nd_lmdb *io, nd_wtx *w, const nd_install *in)
 {
-    const int rc = nd_lmdb_slice_next_put(io, w, (in->slice & ~ND_SLICE_ADJACENT) + 1);
-    return rc < 0 ? rc : nd_lmdb_install_put(io, w, in->slice);
+    const int rc = nd_lmdb_save_next_slice_number(io, w, (in->slice & ~ND_SLICE_ADJACENT) + 1);
+    return rc < 0 ? rc : nd_lmdb_pending_install_put(io, w, in->slice);
 }
 
-static int run_put(const nd_run *run, nd_lmdb *io, nd_wtx *w, size_t end)
+/* Writes the run's rows from `first` to before `end`, which belong to one slice and take `bytes`. */
+static int install_run_write_slice(const nd_run *run, nd_wtx *w, size_t first, size_t end, uint64_t bytes)
+{
+    const nd_install *in = install_of_row(run, first);
+    const uint32_t slice = run->rows[first].slice;
+    nd_lmdb *io = &in->s->io;
+    nd_tree_tail *tail = NULL;
+    int rc = record_pending_install(io, w, in);
+    if (rc == 0 && !in->has_earlier_run)
+        rc = nd_tree_tail_remove(io, w, slice, bytes / TAIL_SHARE, &tail);
+    for (size_t i = first; rc == 0 && i < end; i++) {
+        nd_disk_row row;
+        install_run_decode_row(run, i, &row);
+        rc = nd_lmdb_row_put(io, w, slice, &row, true);
+    }
+    return nd_tree_tail_restore(w, tail, rc);
+}
+
+static int install_run_write_rows(const nd_run *run, nd_lmdb *io, nd_wtx *w, size_t end)
 {
     int rc = 0;
-    for (size_t i = run->written; rc == 0 && i < end; i++) {
-        nd_disk_row row;
-        run_take(run, i, &row);
-        if (i == run->written || run->rows[i].slice != run->rows[i - 1].slice)
-            rc = install_register(io, w, run_install(run, i));
-        if (rc == 0)
-            rc = nd_lmdb_row_put(io, w, run->rows[i].slice, &row, true);
+    for (size_t next = run->written; rc == 0 && next < end;) {
+        const size_t first = next;
+        uint64_t bytes = 0;
+        for (; next < end && run->rows[next].slice == run->rows[first].slice; next++)
+            bytes += install_run_decode_row(run, next, &(nd_disk_row){0});
+        rc = install_run_write_slice(run, w, first, next, bytes);
     }
-    return rc == -EEXIST ? -EBADMSG : rc;
+    return rc == -EEXIST ? -EBADMSG : nd_quarantine_if_damaged(io, ND_MARK_FILE, rc);
 }
 
-int nd_run_write(nd_run *run)
+int nd_install_run_write(nd_run *run)
 {
     if (run->written == run->count)
         return 0;
-    nd_store *s = run_install(run, 0)->s;
+    nd_store *s = install_of_row(run, 0)->s;
     uint64_t bytes;
     const size_t end = run_txn_end(run, s, &bytes);
     int rc = -EOVERFLOW;
@@ -335,10 +381,10 @@ int nd_run_write(nd_run *run)
         rc = nd_lmdb_write_begin(&s->io, 4 * bytes + 256 * (uint64_t)s->io.page_bytes, &w);
         if (rc < 0)
             return rc;
-        rc = nd_lmdb_write_end(&s->io, &w, run_put(run, &s->io, &w, end));
+        rc = nd_lmdb_write_end(&s->io, &w, install_run_write_rows(run, &s->io, &w, end));
     }
     for (; rc == 0 && run->written < end; run->written++) {
-        nd_install *in = run_install(run, run->written);
+        nd_install *in = install_of_row(run, run->written);
         in->registered = true;
         in->unwritten--;
     }
@@ -349,38 +395,42 @@ int nd_install_chunk(nd_install *in, const uint8_t *buf, uint64_t len)
 {
     const nd_run_piece piece = {in, buf, len};
     nd_run *run;
-    int rc = nd_run_open(&piece, 1, &run);
+    int rc = nd_install_run_open(&piece, 1, &run);
     if (rc < 0)
         return rc;
-    while ((rc = nd_run_write(run)) == 1)
+    while ((rc = nd_install_run_write(run)) == 1)
         ;
-    nd_run_close(run);
+    nd_install_run_close(run);
     return rc;
 }
 
-static int drop_old(nd_store *s, nd_wtx *w, uint32_t vshard)
+static int drop_replaced_slices(nd_store *s, nd_wtx *w, uint32_t vshard)
 {
     nd_vshard_head old;
     int rc = nd_lmdb_vshard_get(&s->io, w->txn, vshard, &old);
     if (rc == 1)
-        rc = nd_lmdb_drop_put(&s->io, w, old.slice);
+        rc = nd_lmdb_dropped_slice_put(&s->io, w, old.slice);
     if (rc == 0 && s->vs[vshard].slice_drop)
-        rc = nd_lmdb_drop_put(&s->io, w, s->vs[vshard].slice_drop);
+        rc = nd_lmdb_dropped_slice_put(&s->io, w, s->vs[vshard].slice_drop);
     return rc;
 }
 
-static int install_switch(nd_wtx *w, const nd_install *in, uint64_t applied_index)
+static int switch_to_installed_slice(nd_wtx *w, const nd_install *in, uint64_t applied_index)
 {
     nd_store *s = in->s;
-    nd_vshard_head head = {in->slice,    in->group,   applied_index, 0,           in->count,   in->hash,
-                           in->expiring, in->answers, in->pages,     in->orphans, in->numbered};
-    int rc = drop_old(s, w, in->vshard);
+    nd_vshard_head head = in->head;
+    head.slice = in->slice;
+    head.group = in->group;
+    head.applied_index = applied_index;
+    int rc = drop_replaced_slices(s, w, in->vshard);
+    if (rc == 0)
+        rc = nd_lmdb_quarantine_del(&s->io, w, in->vshard);
     if (rc == 0)
         rc = nd_lmdb_vshard_put(&s->io, w, in->vshard, &head);
-    return rc < 0 ? rc : nd_lmdb_install_del(&s->io, w, in->slice);
+    return rc < 0 ? rc : nd_lmdb_pending_install_del(&s->io, w, in->slice);
 }
 
-static int installs_switch(nd_store *s, const nd_install_seal *seals, uint32_t n)
+static int switch_to_installed_slices(nd_store *s, const nd_install_seal *seals, uint32_t n)
 {
     int rc = -EOVERFLOW;
     for (int tries = 0; rc == -EOVERFLOW && tries < GROW_TRIES; tries++) {
@@ -388,47 +438,49 @@ static int installs_switch(nd_store *s, const nd_install_seal *seals, uint32_t n
         rc = nd_lmdb_write_begin(&s->io, (256 + (uint64_t)n) * s->io.page_bytes, &w);
         if (rc < 0)
             return rc;
-        rc = nd_lmdb_slice_next_put(&s->io, &w, s->slice_next);
+        rc = nd_lmdb_save_next_slice_number(&s->io, &w, s->slice_next);
         for (uint32_t i = 0; rc == 0 && i < n; i++)
-            rc = install_switch(&w, seals[i].install, seals[i].applied_index);
+            rc = switch_to_installed_slice(&w, seals[i].install, seals[i].applied_index);
         rc = nd_lmdb_write_end(&s->io, &w, rc);
     }
     return rc;
 }
 
-/* The vShard in memory becomes what the header now says: all rows cold. */
-static int install_adopt(const nd_install *in, uint64_t applied_index)
+/* Resets the vShard in memory to the new header, with all rows on disk only. */
+static int reset_vshard_after_install(const nd_install *in, uint64_t applied_index)
 {
     nd_vs *v = &in->s->vs[in->vshard];
     if (!v->owned)
-        return 0;
-    int rc = nd_vs_bury(in->s, v);
+        return nd_quarantine_lift(&in->s->io, in->vshard);
+    int rc = nd_vs_detach_rows(in->s, v);
     if (rc < 0)
         return rc;
     v->slice = in->slice;
     v->slice_durable = true;
     v->slice_drop = 0;
-    v->keys.count = in->count;
-    v->pages.count = in->pages;
-    nd_orphans_count(in->s, v, in->orphans);
-    v->hash = in->hash;
-    v->expiring = in->expiring;
-    v->answers = in->answers;
-    v->numbered = in->numbered;
+    v->keys.count = in->head.count;
+    v->pages.count = in->head.pages;
+    nd_orphans_count(in->s, v, in->head.orphans);
+    v->hash = in->head.hash;
+    v->expiring = in->head.expiring;
+    v->answers = in->head.answers;
+    v->numbered = in->head.numbered;
     v->cold_due = ND_COLD_DUE_UNKNOWN;
     v->applied_index = applied_index;
-    rc = nd_lmdb_read_begin(&in->s->io);
+    rc = nd_quarantine_lift(&in->s->io, in->vshard);
+    if (rc == 0)
+        rc = nd_lmdb_read_begin(&in->s->io);
     if (rc < 0)
         return rc;
-    nd_count_bytes(in->s, v, (in->count + in->pages) * nd_lmdb_row_bytes(&in->s->io, in->s->io.reader));
+    nd_adjust_data_bytes(in->s, v, (in->head.count + in->head.pages) * nd_lmdb_row_bytes(&in->s->io, in->s->io.reader));
     nd_lmdb_read_end(&in->s->io);
     return 0;
 }
 
-static bool seal_fits(const nd_install_seal *seal)
+static bool install_matches_count_and_hash(const nd_install_seal *seal)
 {
     const nd_install *in = seal->install;
-    return in->unwritten == 0 && in->count == seal->count && in->hash == seal->hash;
+    return in->unwritten == 0 && in->head.count == seal->count && in->head.hash == seal->hash;
 }
 
 int nd_installs_commit(const nd_install_seal *seals, uint32_t n)
@@ -436,25 +488,25 @@ int nd_installs_commit(const nd_install_seal *seals, uint32_t n)
     nd_store *s = seals[0].install->s;
     int rc = 0;
     for (uint32_t i = 0; rc == 0 && i < n; i++)
-        rc = seal_fits(&seals[i]) ? 0 : -EBADMSG;
+        rc = install_matches_count_and_hash(&seals[i]) ? 0 : -EBADMSG;
     if (rc == 0) {
         nd_ckpt_wait(&s->ckpt);
-        nd_pass(s, UINT32_MAX);
+        nd_checkpoint_cleanup(s, UINT32_MAX);
     }
     for (uint32_t i = 0; rc == 0 && i < n; i++)
         rc = s->vs[seals[i].install->vshard].job ? -EBUSY : 0;
     if (rc == 0)
-        rc = installs_switch(s, seals, n);
+        rc = switch_to_installed_slices(s, seals, n);
     if (rc < 0) {
         nd_installs_abort(seals, n);
         return rc;
     }
     for (uint32_t i = 0; i < n; i++) {
-        const int adopted = install_adopt(seals[i].install, seals[i].applied_index);
+        const int adopted = reset_vshard_after_install(seals[i].install, seals[i].applied_index);
         rc = rc < 0 ? rc : adopted;
         free(seals[i].install);
     }
-    nd_ckpt_drops_added(&s->ckpt);
+    nd_ckpt_notify_dropped_slices(&s->ckpt);
     return rc;
 }
 
@@ -465,8 +517,8 @@ int nd_install_commit(nd_install *in, uint64_t applied_index, uint64_t count, ui
 
 static int install_drop(nd_wtx *w, const nd_install *in)
 {
-    const int rc = nd_lmdb_install_del(&in->s->io, w, in->slice);
-    return rc < 0 ? rc : nd_lmdb_drop_put(&in->s->io, w, in->slice);
+    const int rc = nd_lmdb_pending_install_del(&in->s->io, w, in->slice);
+    return rc < 0 ? rc : nd_lmdb_dropped_slice_put(&in->s->io, w, in->slice);
 }
 
 /* Best effort: what a failed transaction leaves registered is dropped at the next opening. */
@@ -482,7 +534,7 @@ void nd_installs_abort(const nd_install_seal *seals, uint32_t n)
         for (uint32_t i = 0; rc == 0 && i < n; i++)
             rc = seals[i].install->registered ? install_drop(&w, seals[i].install) : 0;
         if (nd_lmdb_write_end(&s->io, &w, rc) == 0)
-            nd_ckpt_drops_added(&s->ckpt);
+            nd_ckpt_notify_dropped_slices(&s->ckpt);
     }
     for (uint32_t i = 0; i < n; i++)
         free(seals[i].install);

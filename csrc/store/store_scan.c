@@ -8,7 +8,7 @@
 #include "store/store_impl.h"
 
 #define RANDOM_TRIES 100
-#define RANDOM_ROWS_MAX 100000 /* hidden ones that are passed over: some 10 ms */
+#define RANDOM_ROWS_MAX 100000 /* most hidden rows to skip, about 10 ms of work */
 #define DUE_AGAIN_MS 1000
 #define CURSOR_STEP (ND_SCAN_FREE_BITS + 1) /* 2^24 steps in a vShard */
 
@@ -19,7 +19,7 @@ typedef struct merge {
     uint32_t at, n;
     uint64_t mem_next; /* where the next segment starts */
     bool mem_more;     /* there is a next segment */
-    bool cold;         /* disk is open */
+    bool cold;         /* the walk over LMDB is open */
     nd_walk disk;
 } merge;
 
@@ -29,8 +29,8 @@ typedef struct merged {
     nd_row row;
 } merged;
 
-/* Live rows of the next segments, until one has some. */
-static void mem_fill(merge *m)
+/* Loads the live rows of the next segment that has any. */
+static void load_next_segment(merge *m)
 {
     m->at = m->n = 0;
     while (m->n == 0 && m->mem_more) {
@@ -46,19 +46,19 @@ static void mem_fill(merge *m)
         }
         m->mem_more = seg && m->mem_next != 0;
     }
-    nd_href_sort(m->mem, m->n);
+    nd_sort_hash_refs(m->mem, m->n);
 }
 
-static bool disk_hidden(const merge *m)
+static bool is_disk_row_shadowed(const merge *m)
 {
     nd_pos pos;
     return nd_table_find(&m->v->keys.table, m->disk.row.hash, &m->disk.row.key, &pos);
 }
 
-static int disk_skip_hidden(merge *m)
+static int skip_shadowed_disk_rows(merge *m)
 {
     int rc = 0;
-    while (rc == 0 && m->disk.more && disk_hidden(m))
+    while (rc == 0 && m->disk.more && is_disk_row_shadowed(m))
         rc = nd_walk_next(&m->disk);
     return rc;
 }
@@ -80,8 +80,8 @@ static int merge_open(merge *m, nd_store *s, nd_vs *v, uint64_t hash)
     m->mem_more = true;
     m->cold = false;
     m->disk.more = false;
-    mem_fill(m);
-    if (nd_space_cold(&v->keys) == 0)
+    load_next_segment(m);
+    if (nd_space_disk_only_rows(&v->keys) == 0)
         return 0;
     int rc = nd_lmdb_read_begin(&s->io);
     if (rc < 0)
@@ -89,17 +89,17 @@ static int merge_open(merge *m, nd_store *s, nd_vs *v, uint64_t hash)
     m->cold = true;
     rc = nd_walk_open(&m->disk, &s->io, s->io.reader, v->slice, hash);
     if (rc == 0)
-        rc = disk_skip_hidden(m);
+        rc = skip_shadowed_disk_rows(m);
     if (rc < 0)
         merge_close(m);
-    return rc;
+    return nd_quarantine_if_read_damaged(s, v, rc);
 }
 
-/* 1 = *out is the next row, 0 = end, -errno. The row that *out points to lives until the next call. */
+/* Returns 1 with the next row in *out, which is valid until the next call, 0 at the end, or -errno. */
 static int merge_next(merge *m, merged *out)
 {
     if (m->at == m->n)
-        mem_fill(m);
+        load_next_segment(m);
     bool mem = m->at < m->n, disk = m->disk.more;
     if (!mem && !disk)
         return 0;
@@ -107,23 +107,26 @@ static int merge_next(merge *m, merged *out)
         nd_rec *r = m->mem[m->at].rec;
         out->hash = m->mem[m->at++].hash;
         out->key = (nd_arg){nd_rec_key(r), r->klen};
-        nd_row_fill(m->s, r, &out->row);
+        nd_row_from_record(m->s, r, &out->row);
         return 1;
     }
     const nd_disk_row *d = &m->disk.row;
     *out = (merged){d->hash, d->key, {d->val, d->len, d->type, d->expire_ms, 0}};
-    int rc = nd_walk_next(&m->disk);
+    /* Callers look only into the values of collections. Others may be large, and are left unread. */
+    int rc = d->type == ND_TYPE_STRING || d->type == ND_TYPE_JSON ? 0 : nd_walk_verify(&m->disk);
     if (rc == 0)
-        rc = disk_skip_hidden(m);
-    return rc < 0 ? rc : 1;
+        rc = nd_walk_next(&m->disk);
+    if (rc == 0)
+        rc = skip_shadowed_disk_rows(m);
+    return rc < 0 ? nd_quarantine_if_read_damaged(m->s, m->v, rc) : 1;
 }
 
-static bool hidden(const nd_row *row, int64_t now_ms)
+static bool is_expired_or_internal(const nd_row *row, int64_t now_ms)
 {
     return row->type == ND_TYPE_ANSWER || (row->expire_ms != 0 && row->expire_ms <= now_ms);
 }
 
-uint64_t nd_store_scan_tag(const nd_store *s)
+uint64_t nd_store_scan_cursor_tag(const nd_store *s)
 {
     static const uint8_t label[] = "\xff scan tag";
     const uint64_t tag = nd_sip13(&s->io.sip, label, sizeof label) & ND_SCAN_FREE_BITS;
@@ -133,14 +136,14 @@ uint64_t nd_store_scan_tag(const nd_store *s)
 int nd_store_scan(nd_store *s, uint32_t vshard, uint64_t *cursor, uint32_t rows_max, int64_t now_ms, nd_scan_fn fn,
                   void *ctx)
 {
-    nd_vs *v = nd_vs_of(s, vshard);
+    nd_vs *v = nd_vshard_state(s, vshard);
     merge m;
     merged next;
     uint64_t step = 0;
     uint32_t rows = 0;
     const uint64_t from = *cursor & ~(uint64_t)(CURSOR_STEP - 1);
     nd_fetch_read read = {.vshard = vshard, .slice = v->slice, .place = from, .rows = rows_max ? rows_max : 1};
-    if (nd_space_cold(&v->keys) && nd_fetch_defers(s, &read))
+    if (nd_space_disk_only_rows(&v->keys) && nd_fetch_try_defer_read(s, &read))
         return ND_STORE_DEFERRED;
     int rc = merge_open(&m, s, v, from);
     if (rc < 0)
@@ -150,7 +153,7 @@ int nd_store_scan(nd_store *s, uint32_t vshard, uint64_t *cursor, uint32_t rows_
             break;
         step = next.hash / CURSOR_STEP;
         rows++;
-        if (!hidden(&next.row, now_ms))
+        if (!is_expired_or_internal(&next.row, now_ms))
             fn(ctx, &next.key, &next.row);
     }
     merge_close(&m);
@@ -163,7 +166,7 @@ int nd_store_scan(nd_store *s, uint32_t vshard, uint64_t *cursor, uint32_t rows_
 
 /* ---- random ---- */
 
-static int random_from(nd_store *s, nd_vs *v, uint64_t hash, int64_t now_ms, nd_arg *key)
+static int first_visible_key_from(nd_store *s, nd_vs *v, uint64_t hash, int64_t now_ms, nd_arg *key)
 {
     merge m;
     merged next;
@@ -171,7 +174,7 @@ static int random_from(nd_store *s, nd_vs *v, uint64_t hash, int64_t now_ms, nd_
     if (rc < 0)
         return rc;
     uint32_t rows = 0;
-    while ((rc = merge_next(&m, &next)) == 1 && hidden(&next.row, now_ms)) {
+    while ((rc = merge_next(&m, &next)) == 1 && is_expired_or_internal(&next.row, now_ms)) {
         if (++rows == RANDOM_ROWS_MAX) {
             rc = 0;
             break;
@@ -185,27 +188,28 @@ static int random_from(nd_store *s, nd_vs *v, uint64_t hash, int64_t now_ms, nd_
     return rc;
 }
 
-int nd_store_random(nd_store *s, uint32_t vshard, uint64_t seed, int64_t now_ms, nd_arg *key)
+int nd_store_random_key(nd_store *s, uint32_t vshard, uint64_t seed, int64_t now_ms, nd_arg *key)
 {
-    nd_vs *v = nd_vs_of(s, vshard);
+    nd_vs *v = nd_vshard_state(s, vshard);
     if (v->keys.count == v->answers)
         return 0;
-    for (uint64_t i = 0; nd_space_cold(&v->keys) == 0 && v->keys.resident > 0 && i < RANDOM_TRIES; i++) {
-        nd_rec *r = nd_table_pick(&v->keys.table, nd_mix64(seed + i * 0x9e3779b97f4a7c15));
-        if (!r || !nd_rec_live(r) || r->type == ND_TYPE_ANSWER || (nd_rec_expire(r) != 0 && nd_rec_expire(r) <= now_ms))
+    for (uint64_t i = 0; nd_space_disk_only_rows(&v->keys) == 0 && v->keys.resident > 0 && i < RANDOM_TRIES; i++) {
+        nd_rec *r = nd_table_random_record(&v->keys.table, nd_mix64(seed + i * 0x9e3779b97f4a7c15));
+        if (!r || !nd_rec_live(r) || r->type == ND_TYPE_ANSWER ||
+            (nd_rec_expiry_ms(r) != 0 && nd_rec_expiry_ms(r) <= now_ms))
             continue;
         r->state |= ND_REC_USED;
         *key = (nd_arg){nd_rec_key(r), r->klen};
         return 1;
     }
-    int rc = random_from(s, v, nd_mix64(seed), now_ms, key);
-    return rc == 0 ? random_from(s, v, 0, now_ms, key) : rc;
+    int rc = first_visible_key_from(s, v, nd_mix64(seed), now_ms, key);
+    return rc == 0 ? first_visible_key_from(s, v, 0, now_ms, key) : rc;
 }
 
 /* ---- expired rows ---- */
 
-/* The expired rows of a segment; it is due again when its next one is, or when these should have been deleted. */
-static uint32_t due_segment(nd_store *s, nd_seg *seg, int64_t now_ms, nd_expired_fn fn, void *ctx)
+/* Reports a segment's expired rows. Reschedules it for its next expiry, or for when these should have been deleted. */
+static uint32_t report_expired_in_segment(nd_store *s, nd_seg *seg, int64_t now_ms, nd_expired_fn fn, void *ctx)
 {
     int64_t next = ND_DUE_NEVER;
     uint32_t found = 0;
@@ -213,7 +217,7 @@ static uint32_t due_segment(nd_store *s, nd_seg *seg, int64_t now_ms, nd_expired
         if (!(seg->slot[i] & ND_SLOT_EXPIRES) || !nd_slot_live(seg->slot[i]))
             continue;
         const nd_rec *r = nd_slot_rec(seg->slot[i]);
-        int64_t at = nd_rec_expire(r);
+        int64_t at = nd_rec_expiry_ms(r);
         if (at == 0) {
             seg->slot[i] &= ~ND_SLOT_EXPIRES;
             continue;
@@ -225,19 +229,19 @@ static uint32_t due_segment(nd_store *s, nd_seg *seg, int64_t now_ms, nd_expired
         }
         next = at < next ? at : next;
     }
-    nd_due_by(&s->due, seg, next);
+    nd_expiry_heap_schedule(&s->due, seg, next);
     return found;
 }
 
-uint32_t nd_store_due(nd_store *s, int64_t now_ms, uint32_t rows_max, nd_expired_fn fn, void *ctx)
+uint32_t nd_store_find_expired(nd_store *s, int64_t now_ms, uint32_t rows_max, nd_expired_fn fn, void *ctx)
 {
     ND_ASSERT(!s->edit.vs);
     uint32_t found = 0;
     while (s->due && s->due->due.ms <= now_ms && found < rows_max) {
         nd_seg *seg = s->due;
-        nd_due_remove(&s->due, seg);
+        nd_expiry_heap_remove(&s->due, seg);
         if (seg->due.life == s->vs[seg->due.vshard].life)
-            found += due_segment(s, seg, now_ms, fn, ctx);
+            found += report_expired_in_segment(s, seg, now_ms, fn, ctx);
     }
     return found;
 }

@@ -118,9 +118,9 @@ static uint64_t used_bytes(const nd_wal_rec *recs, uint32_t n)
     return bytes;
 }
 
-/* Bytes of the probe that fills the append up to the end of a sector, 0 = none. The mark of a clean end stays alone, since readers
- * know it by that; nothing is ever written behind it but a new segment. */
-static uint64_t fill_bytes(const nd_wal_append *at, const nd_wal_rec *recs, uint32_t n, uint64_t used)
+/* Returns the size of the probe record that pads the append to a sector boundary, or 0. A clean-shutdown mark is not
+ * padded, because readers recognize it by being alone; the next write always goes to a new segment. */
+static uint64_t sector_padding_bytes(const nd_wal_append *at, const nd_wal_rec *recs, uint32_t n, uint64_t used)
 {
     bool clean_end = n == 1 && recs[0].type == ND_WAL_MARK && !(at->flags & ND_WAL_FLAG_AGAIN);
     if (at->sector <= ND_WAL_ALIGN || clean_end || round_up(used, ND_WAL_ALIGN) % at->sector == 0)
@@ -131,10 +131,10 @@ static uint64_t fill_bytes(const nd_wal_append *at, const nd_wal_rec *recs, uint
 uint64_t nd_wal_append_bytes(const nd_wal_append *at, const nd_wal_rec *recs, uint32_t n)
 {
     uint64_t used = used_bytes(recs, n);
-    return round_up(used + fill_bytes(at, recs, n, used), ND_WAL_ALIGN);
+    return round_up(used + sector_padding_bytes(at, recs, n, used), ND_WAL_ALIGN);
 }
 
-uint32_t nd_wal_append_fit(const nd_wal_rec *recs, uint32_t n, uint64_t bytes_max)
+uint32_t nd_wal_count_fitting_records(const nd_wal_rec *recs, uint32_t n, uint64_t bytes_max)
 {
     uint64_t bytes = ND_WAL_APPEND_HEADER_BYTES;
     for (uint32_t i = 0; i < n; i++) {
@@ -170,7 +170,7 @@ int64_t nd_wal_append_encode(uint8_t *buf, uint64_t cap, nd_wal_append *at, cons
         return -ENOBUFS;
     for (uint32_t i = 0; i < n; i++)
         used += encode_record(buf + used, &recs[i]);
-    uint64_t fill = fill_bytes(at, recs, n, used);
+    uint64_t fill = sector_padding_bytes(at, recs, n, used);
     if (fill != 0) {
         nd_wal_rec probe = {.type = ND_WAL_PROBE, .data = zeros, .len = (uint32_t)(fill - ND_WAL_RECORD_HEADER_BYTES)};
         used += encode_record(buf + used, &probe);
@@ -198,7 +198,7 @@ int64_t nd_wal_append_encode(uint8_t *buf, uint64_t cap, nd_wal_append *at, cons
 
 /* ---- check ---- */
 
-/* Records from 64 to `used`: headers folded into *crc, payloads checked against their headers. */
+/* Checks the payload CRCs of the records from offset 64 to `used`, and folds their headers into *crc. */
 static bool records_valid(const uint8_t *p, uint64_t used, uint32_t records, uint32_t *crc)
 {
     uint64_t pos = ND_WAL_APPEND_HEADER_BYTES;
@@ -227,7 +227,7 @@ int nd_wal_append_check(const uint8_t *seg, uint64_t len, uint64_t off, uint64_t
         return 0;
     const uint8_t *p = seg + off;
     if (get64(p + 8) != segment_id)
-        return 0; /* zeros, or an earlier use of the file; an id damaged in the middle shows by the appends after it */
+        return 0; /* zeros, or data from an earlier use of the file; later appends reveal a damaged id */
     uint64_t used = get64(p + 32);
     if (memcmp(p, APPEND_MAGIC, 4) != 0 || get64(p + 24) != off)
         return -EBADMSG;
@@ -257,7 +257,7 @@ int nd_wal_append_find(const uint8_t *seg, uint64_t len, uint64_t off, uint64_t 
     return 0;
 }
 
-static bool record_raw(const uint8_t *append, uint64_t *pos, nd_wal_rec *rec)
+static bool decode_raw_record(const uint8_t *append, uint64_t *pos, nd_wal_rec *rec)
 {
     if (*pos == 0)
         *pos = ND_WAL_APPEND_HEADER_BYTES;
@@ -292,7 +292,7 @@ int nd_wal_record_open(nd_wal_rec *rec, int *rewritten)
 
 int nd_wal_record_next(const uint8_t *seg, const nd_wal_append *at, uint64_t *pos, nd_wal_rec *rec, int *rewritten)
 {
-    if (!record_raw(seg + at->off, pos, rec))
+    if (!decode_raw_record(seg + at->off, pos, rec))
         return 0;
     int rc = nd_wal_record_open(rec, rewritten);
     return rc < 0 ? rc : 1;
@@ -303,7 +303,7 @@ uint32_t nd_wal_append_raw(const uint8_t *seg, const nd_wal_append *at, nd_wal_r
     nd_wal_rec rec;
     uint64_t pos = 0;
     uint32_t n = 0;
-    for (; record_raw(seg + at->off, &pos, &rec); n++)
+    for (; decode_raw_record(seg + at->off, &pos, &rec); n++)
         if (n < cap)
             recs[n] = rec;
     return n;
@@ -326,7 +326,7 @@ int nd_wal_record_at(const uint8_t *seg, uint64_t len, uint64_t off, nd_wal_rec 
     return nd_crc32c(0, p + 4, ND_WAL_RECORD_HEADER_BYTES - 4 + rec->len) == get32(p) ? 0 : -EBADMSG;
 }
 
-void nd_wal_assign(nd_wal_rec *recs, uint32_t n, uint32_t n_groups, const uint64_t *term, uint64_t *last)
+void nd_wal_assign_indexes(nd_wal_rec *recs, uint32_t n, uint32_t n_groups, const uint64_t *term, uint64_t *last)
 {
     for (uint32_t i = 0; i < n; i++) {
         uint32_t group = recs[i].group;
@@ -336,7 +336,7 @@ void nd_wal_assign(nd_wal_rec *recs, uint32_t n, uint32_t n_groups, const uint64
     }
 }
 
-uint32_t nd_wal_commits(const nd_wal_rec *recs, uint32_t n, nd_commit *out)
+uint32_t nd_wal_commit_ranges(const nd_wal_rec *recs, uint32_t n, nd_commit *out)
 {
     uint32_t commits = 0;
     for (uint32_t i = 0; i < n; i++) {

@@ -40,7 +40,7 @@
 
 typedef struct nd_wal_rec {
     uint8_t type;
-    uint8_t kind; /* of an entry, rewritten ones too; else 0 */
+    uint8_t kind; /* the kind of an entry, even a rewritten one; otherwise 0 */
     uint32_t group;
     uint64_t term;
     uint64_t index;
@@ -53,16 +53,16 @@ typedef struct nd_wal_segment {
     uint64_t log_id;     /* random, the same in all segments of one log */
     uint64_t number;     /* rises by one per segment; also in the file's name */
     uint64_t segment_id; /* random per use of a file: stale bytes of an earlier use never validate */
-    uint64_t bytes;      /* of the file */
+    uint64_t bytes;      /* size of the file */
 } nd_wal_segment;
 
-/* Where and after what an append is encoded (input), or what a checked one says (output). */
+/* An append's position and predecessor: the input of encoding, and the output of checking. */
 typedef struct nd_wal_append {
     uint64_t segment_id;
-    uint64_t sequence; /* first append of a log: 1 */
-    uint64_t off;      /* of the append header in the segment */
+    uint64_t sequence; /* 1 for the first append of a log */
+    uint64_t off;      /* offset of the append header in the segment */
     uint64_t bytes;    /* output: header to the end of padding; the next append begins at off + bytes */
-    uint32_t prev_crc; /* of the append before, 0 for the first */
+    uint32_t prev_crc; /* CRC of the previous append; 0 for the first */
     uint32_t crc;      /* output */
     uint32_t flags;
     uint32_t records; /* output */
@@ -72,44 +72,48 @@ typedef struct nd_wal_append {
 
 /* ---- segment header: exactly ND_WAL_SEGMENT_HEADER_BYTES ---- */
 void nd_wal_segment_encode(uint8_t *buf, const nd_wal_segment *seg);
-/* 0, -EBADMSG (not a header, or damaged), -ENOTSUP (valid, but another version: only seg->version is filled). */
+/* Parses a segment header. Returns 0, -EBADMSG if it is invalid, or -ENOTSUP for another format version (only
+ * seg->version is set). */
 int nd_wal_segment_read(const uint8_t *buf, uint64_t len, nd_wal_segment *seg);
 
 /* ---- encode ---- */
-/* Encoded size, padding and filling included; at->flags and at->sector matter. */
+/* Returns an append's encoded size with all padding, which depends on at->flags and at->sector. */
 uint64_t nd_wal_append_bytes(const nd_wal_append *at, const nd_wal_rec *recs, uint32_t n);
-/* How many records from the first on fit in one append of at most bytes_max, a multiple of the sector. */
-uint32_t nd_wal_append_fit(const nd_wal_rec *recs, uint32_t n, uint64_t bytes_max);
-uint64_t nd_wal_record_bytes(uint32_t payload); /* of one record: where the next one begins */
-/* Fills bytes, crc and records of *at. Bytes written, or -ENOBUFS when cap is too small (nothing written). */
+/* Returns how many records from the first on fit in one append of at most bytes_max, a multiple of the sector. */
+uint32_t nd_wal_count_fitting_records(const nd_wal_rec *recs, uint32_t n, uint64_t bytes_max);
+uint64_t nd_wal_record_bytes(uint32_t payload); /* encoded size of one record, with padding */
+/* Encodes an append, and sets bytes, crc and records in *at. Returns the bytes written, or -ENOBUFS, with nothing
+ * written, if cap is too small. */
 int64_t nd_wal_append_encode(uint8_t *buf, uint64_t cap, nd_wal_append *at, const nd_wal_rec *recs, uint32_t n);
 
 /* ---- check and read; seg points at the segment's first byte, len bytes of it are there ---- */
-/* 1 = a valid append begins at off, 0 = nothing of this segment's use begins there, -EBADMSG = one begins but is torn or damaged. */
+/* Returns 1 if a valid append begins at off, 0 if none with this segment id does, or -EBADMSG if it is torn or
+ * damaged. */
 int nd_wal_append_check(const uint8_t *seg, uint64_t len, uint64_t off, uint64_t segment_id, nd_wal_append *out);
-/* 1 = found the first valid append at or after off, 0 = none. */
+/* Finds the first valid append at or after off. Returns 1, or 0 if there is none. */
 int nd_wal_append_find(const uint8_t *seg, uint64_t len, uint64_t off, uint64_t segment_id, nd_wal_append *out);
-/* A rewritten record becomes what it carries, and *rewritten 1. 0, -ENOTSUP = its type (rec->type) is from a later version,
- * -EBADMSG = a rewrite without content, a kind where there is none to be, an entry without one. An entry's kind may be any: one
- * above ND_WAL_KIND_MAX stops its group, not the log. */
+/* Unwraps a rewritten record, and sets *rewritten to 1 if it was one. Returns 0; -ENOTSUP if rec->type is from a later
+ * version; or -EBADMSG for an empty rewrite, an entry without a kind, or another record with one. Any kind of entry is
+ * accepted: one above ND_WAL_KIND_MAX stops its group, not the log. */
 int nd_wal_record_open(nd_wal_rec *rec, int *rewritten);
-/* Next record of a checked append, opened; *pos starts at 0. 1 = filled, 0 = end, or what nd_wal_record_open found. */
+/* Reads and unwraps the next record of a checked append; *pos starts at 0. Returns 1, 0 at the end, or
+ * nd_wal_record_open's error. */
 int nd_wal_record_next(const uint8_t *seg, const nd_wal_append *at, uint64_t *pos, nd_wal_rec *rec, int *rewritten);
 
-/* The records of a checked append as they were encoded, rewritten ones closed: how many (at most cap are filled). */
+/* Gets the records of a checked append without unwrapping rewritten ones. Returns their number; fills at most cap. */
 uint32_t nd_wal_append_raw(const uint8_t *seg, const nd_wal_append *at, nd_wal_rec *recs, uint32_t cap);
 
-/* The record whose header is at off of a checked segment, as encoded. 0, or -EBADMSG when it does not check. */
+/* Reads the record at off in a checked segment, without unwrapping it. Returns 0, or -EBADMSG if it is invalid. */
 int nd_wal_record_at(const uint8_t *seg, uint64_t len, uint64_t off, nd_wal_rec *rec);
 
-/* ---- what the log says is committed; a sole member's share of a turn ---- */
+/* ---- indexes and commits of groups with a single member ---- */
 typedef struct nd_commit {
     uint32_t group;
     uint64_t first, last; /* indexes, inclusive */
 } nd_commit;
 /* Make each record the next entry of its group: last[group] is raised, term[group] is given; groups must be < n_groups. */
-void nd_wal_assign(nd_wal_rec *recs, uint32_t n, uint32_t n_groups, const uint64_t *term, uint64_t *last);
-/* The commits in n assigned records, neighbours of one group joined: fills out (room for n), returns how many. */
-uint32_t nd_wal_commits(const nd_wal_rec *recs, uint32_t n, nd_commit *out);
+void nd_wal_assign_indexes(nd_wal_rec *recs, uint32_t n, uint32_t n_groups, const uint64_t *term, uint64_t *last);
+/* Fills out (room for n) with the index ranges of n assigned records, merging neighbours. Returns their number. */
+uint32_t nd_wal_commit_ranges(const nd_wal_rec *recs, uint32_t n, nd_commit *out);
 /* cffi:end */
 #endif

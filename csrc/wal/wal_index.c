@@ -1,7 +1,7 @@
 /* wal_index.c: the groups' WAL indexes; see wal_index.h.
  *
- * A group's live entries are a run first..last; entries[i] tells of entry first+i. An entry at or below `last` cuts the run
- * there (a new leader wrote over it); a rewritten one only moves its place.
+ * A group's live entries are a run first..last; entries[i] describes entry first+i. An entry at or below `last` cuts
+ * the run there (a new leader wrote over it); a rewritten one only moves its place.
  */
 #include "wal/wal_index.h"
 
@@ -17,15 +17,15 @@ struct group {
 };
 
 struct nd_wal_index {
-    struct group *group[ND_GROUPS_MAX]; /* NULL = the log says nothing of it */
+    struct group *group[ND_GROUPS_MAX]; /* NULL = the log has no record of the group */
     nd_wal_index_end end;
     uint32_t records_max;
 };
 
 nd_wal_index *nd_wal_index_new(void) { return calloc(1, sizeof(nd_wal_index)); }
 
-/* Configurations from number `from` on are forgotten. */
-static void configs_cut(struct group *g, uint32_t from)
+/* Removes the configurations from number `from` on. */
+static void truncate_configs(struct group *g, uint32_t from)
 {
     while (g->pub.configs > from)
         free(g->configs[--g->pub.configs].bytes);
@@ -33,7 +33,7 @@ static void configs_cut(struct group *g, uint32_t from)
 
 static void group_free(struct group *g)
 {
-    configs_cut(g, 0);
+    truncate_configs(g, 0);
     free(g->configs);
     free(g->entries);
     free(g);
@@ -49,7 +49,7 @@ void nd_wal_index_free(nd_wal_index *b)
     free(b);
 }
 
-static struct group *group_touch(nd_wal_index *b, uint32_t group)
+static struct group *get_or_create_group(nd_wal_index *b, uint32_t group)
 {
     if (b->group[group] == NULL) {
         b->group[group] = calloc(1, sizeof(struct group));
@@ -59,7 +59,7 @@ static struct group *group_touch(nd_wal_index *b, uint32_t group)
     return b->group[group];
 }
 
-/* ---- questions ---- */
+/* ---- lookups ---- */
 
 const nd_wal_index_group *nd_wal_index_group_get(const nd_wal_index *b, uint32_t group)
 {
@@ -110,7 +110,7 @@ int64_t nd_wal_index_read(const nd_wal_index *b, uint32_t group, uint64_t first,
     return n;
 }
 
-uint32_t nd_wal_index_runs(const nd_wal_index *b, uint32_t group, nd_wal_index_run *out, uint32_t cap)
+uint32_t nd_wal_index_term_runs(const nd_wal_index *b, uint32_t group, nd_wal_index_run *out, uint32_t cap)
 {
     const nd_wal_index_group *pub = nd_wal_index_group_get(b, group);
     uint32_t n = 0;
@@ -133,7 +133,7 @@ uint32_t nd_wal_index_records_max(const nd_wal_index *b) { return b->records_max
 
 /* ---- configurations ---- */
 
-static bool configs_room(struct group *g)
+static bool reserve_config(struct group *g)
 {
     if (g->pub.configs < g->configs_cap)
         return true;
@@ -146,13 +146,13 @@ static bool configs_room(struct group *g)
     return true;
 }
 
-/* Into its place by index, instead of one that is there. */
+/* Inserts a configuration in index order, replacing one with the same index. */
 static int config_put(struct group *g, const nd_wal_rec *rec)
 {
     if (rec->len > ND_WAL_INDEX_CONFIG_BYTES_MAX)
         return -EBADMSG;
     uint8_t *copy = malloc(rec->len + 1);
-    if (copy == NULL || !configs_room(g)) {
+    if (copy == NULL || !reserve_config(g)) {
         free(copy);
         return -ENOMEM;
     }
@@ -171,7 +171,7 @@ static int config_put(struct group *g, const nd_wal_rec *rec)
     return 0;
 }
 
-/* The base is the newest one at or below the compaction mark. */
+/* Drops the configurations before the base, which is the newest at or below the compaction mark. */
 static void configs_compact(struct group *g)
 {
     uint32_t gone = 0;
@@ -184,7 +184,7 @@ static void configs_compact(struct group *g)
 
 /* ---- a group's run ---- */
 
-static bool run_push(struct group *g, const nd_wal_rec *rec, uint64_t at)
+static bool append_entry(struct group *g, const nd_wal_rec *rec, uint64_t at)
 {
     if (g->head + g->count == g->cap) {
         if (g->head > g->count) {
@@ -206,9 +206,9 @@ static bool run_push(struct group *g, const nd_wal_rec *rec, uint64_t at)
     return true;
 }
 
-/* Entries from `index` on are gone, and with them the configurations they carried: all of them, as the base may have been
- * in a segment that died and be written again further on. */
-static void run_cut(struct group *g, uint64_t index)
+/* Removes the entries from `index` on, with their configurations. None may remain, because the base may have been in a
+ * deleted segment and be rewritten later in the log. */
+static void truncate_entries(struct group *g, uint64_t index)
 {
     if (index <= g->pub.compact_index)
         index = g->pub.compact_index + 1;
@@ -222,11 +222,11 @@ static void run_cut(struct group *g, uint64_t index)
     uint32_t keep = g->pub.configs;
     while (keep > 0 && g->configs[keep - 1].index >= index)
         keep--;
-    configs_cut(g, keep);
+    truncate_configs(g, keep);
 }
 
-/* Entries up to `index` are covered by a checkpoint. */
-static void run_compact(struct group *g, uint64_t index, uint64_t term)
+/* Drops the entries up to `index`, which a checkpoint covers. */
+static void compact_entries(struct group *g, uint64_t index, uint64_t term)
 {
     if (index < g->pub.compact_index)
         return;
@@ -246,9 +246,9 @@ static void run_compact(struct group *g, uint64_t index, uint64_t term)
     configs_compact(g);
 }
 
-/* A group's rewritten entries stand together, first to last. They move the run; when the originals are gone already (their
- * segments died), the first of them begins it anew. */
-static int run_rewritten(struct group *g, const nd_wal_rec *rec, uint64_t at)
+/* A group's rewritten entries are contiguous and in order. They update the run's positions. If the originals' segments
+ * were deleted, the first of them starts a new run. */
+static int index_rewritten_entry(struct group *g, const nd_wal_rec *rec, uint64_t at)
 {
     g->pub.reordered = 1;
     if (rec->index >= g->pub.first && rec->index <= g->pub.last) {
@@ -262,43 +262,43 @@ static int run_rewritten(struct group *g, const nd_wal_rec *rec, uint64_t at)
     }
     if (rec->index > g->pub.last + 1)
         return -ENOENT;
-    return run_push(g, rec, at) ? 0 : -ENOMEM;
+    return append_entry(g, rec, at) ? 0 : -ENOMEM;
 }
 
-static int run_entry(struct group *g, const nd_wal_rec *rec, uint64_t at, int rewritten)
+static int index_entry(struct group *g, const nd_wal_rec *rec, uint64_t at, int rewritten)
 {
     if (rec->index <= g->pub.compact_index)
         return 0;
     if (rewritten) {
-        int rc = run_rewritten(g, rec, at);
+        int rc = index_rewritten_entry(g, rec, at);
         return rc == 0 && rec->kind == ND_WAL_MEMBERS ? config_put(g, rec) : rc;
     }
     if (g->count == 0 && g->pub.last == g->pub.compact_index) {
-        /* The log may begin anywhere: its oldest segments died, and a mark that covers them comes later. If none does, the
-         * caller sees that `first` is not where the checkpoint ends. */
+        /* The log may begin anywhere: its oldest segments were deleted, and a mark that covers them comes later. If
+         * none does, the caller sees that `first` is not where the checkpoint ends. */
         g->pub.first = rec->index;
         g->pub.last = rec->index - 1;
     }
     if (rec->index > g->pub.last + 1)
         return -ENOENT;
-    run_cut(g, rec->index);
-    if (!run_push(g, rec, at))
+    truncate_entries(g, rec->index);
+    if (!append_entry(g, rec, at))
         return -ENOMEM;
     return rec->kind == ND_WAL_MEMBERS ? config_put(g, rec) : 0;
 }
 
 /* ---- records ---- */
 
-/* Takes in a configuration of a snapshot just installed (its mark stands before it), or one written again: older ones
- * below the mark are history. */
-static int take_config(struct group *g, const nd_wal_rec *rec)
+/* Indexes the configuration of a newly installed snapshot (which follows its mark), or a rewritten one. Older ones
+ * below the mark are dropped. */
+static int index_config(struct group *g, const nd_wal_rec *rec)
 {
     int rc = config_put(g, rec);
     configs_compact(g);
     return rc;
 }
 
-static int take_hard_state(struct group *g, const nd_wal_rec *rec)
+static int index_hard_state(struct group *g, const nd_wal_rec *rec)
 {
     if (rec->len != sizeof(g->pub.hard_vote))
         return -EBADMSG;
@@ -308,15 +308,15 @@ static int take_hard_state(struct group *g, const nd_wal_rec *rec)
     return 0;
 }
 
-/* A new replica begins with nothing; a removed one leaves nothing but its id, so that only a newer one may come after it.
- * Written again by compaction it says what was so all along: entries found before it stay. */
-static int take_replica(struct group *g, const nd_wal_rec *rec, int rewritten)
+/* A new replica starts empty. A removed one leaves only its id, so that only a newer replica may follow. A record
+ * rewritten by compaction changes nothing, so entries found before it stay. */
+static int index_replica_record(struct group *g, const nd_wal_rec *rec, int rewritten)
 {
     if (rec->len != 1)
         return -EBADMSG;
     bool removed = rec->data[0] == 0;
     if (!rewritten && !(g->pub.has_replica && g->pub.replica == rec->index && g->pub.removed == removed)) {
-        configs_cut(g, 0);
+        truncate_configs(g, 0);
         g->head = g->count = 0;
         g->pub = (nd_wal_index_group){.first = 1};
     }
@@ -328,30 +328,30 @@ static int take_replica(struct group *g, const nd_wal_rec *rec, int rewritten)
     return 0;
 }
 
-static int take_record(nd_wal_index *b, const nd_wal_rec *rec, uint64_t pos, int rewritten)
+static int index_record(nd_wal_index *b, const nd_wal_rec *rec, uint64_t pos, int rewritten)
 {
     if (rec->type == ND_WAL_MARK || rec->type == ND_WAL_PROBE)
         return 0;
     if (rec->group >= ND_GROUPS_MAX)
         return -EBADMSG;
-    struct group *g = group_touch(b, rec->group);
+    struct group *g = get_or_create_group(b, rec->group);
     if (g == NULL)
         return -ENOMEM;
     switch (rec->type) {
     case ND_WAL_ENTRY:
-        return run_entry(g, rec, pos, rewritten);
+        return index_entry(g, rec, pos, rewritten);
     case ND_WAL_TRUNCATE:
-        run_cut(g, rec->index);
+        truncate_entries(g, rec->index);
         return 0;
     case ND_WAL_COMPACT:
-        run_compact(g, rec->index, rec->term);
+        compact_entries(g, rec->index, rec->term);
         return 0;
     case ND_WAL_HARD_STATE:
-        return take_hard_state(g, rec);
+        return index_hard_state(g, rec);
     case ND_WAL_CONFIG:
-        return take_config(g, rec);
+        return index_config(g, rec);
     case ND_WAL_REPLICA:
-        return take_replica(g, rec, rewritten);
+        return index_replica_record(g, rec, rewritten);
     case ND_WAL_QUARANTINE:
         g->pub.quarantined = rec->len == 1 && rec->data[0] != 0;
         return rec->len == 1 ? 0 : -EBADMSG;
@@ -360,8 +360,8 @@ static int take_record(nd_wal_index *b, const nd_wal_rec *rec, uint64_t pos, int
     }
 }
 
-static int take_append(nd_wal_index *b, const nd_wal_segment *seg, const uint8_t *bytes, const nd_wal_append *at,
-                       uint64_t *last)
+static int index_append(nd_wal_index *b, const nd_wal_segment *seg, const uint8_t *bytes, const nd_wal_append *at,
+                        uint64_t *last)
 {
     nd_wal_rec rec = {0};
     uint64_t pos = 0, begin = ND_WAL_APPEND_HEADER_BYTES;
@@ -369,7 +369,7 @@ static int take_append(nd_wal_index *b, const nd_wal_segment *seg, const uint8_t
     b->end.clean = 0;
     while ((rc = nd_wal_record_next(bytes, at, &pos, &rec, &rewritten)) == 1) {
         b->end.clean = rec.type == ND_WAL_MARK && at->records == 1;
-        rc = take_record(b, &rec, seg->number << 32 | (at->off + begin), rewritten);
+        rc = index_record(b, &rec, seg->number << 32 | (at->off + begin), rewritten);
         if (rc < 0)
             break;
         if (rec.type == ND_WAL_ENTRY && rec.index > last[rec.group])
@@ -382,8 +382,8 @@ static int take_append(nd_wal_index *b, const nd_wal_segment *seg, const uint8_t
     return rc;
 }
 
-int nd_wal_index_take(nd_wal_index *b, const nd_wal_rec *recs, uint32_t n, uint64_t segment, uint64_t off,
-                      uint64_t *last)
+int nd_wal_index_add_append(nd_wal_index *b, const nd_wal_rec *recs, uint32_t n, uint64_t segment, uint64_t off,
+                            uint64_t *last)
 {
     ND_ASSERT(segment <= UINT32_MAX && off <= UINT32_MAX);
     off += ND_WAL_APPEND_HEADER_BYTES;
@@ -391,7 +391,7 @@ int nd_wal_index_take(nd_wal_index *b, const nd_wal_rec *recs, uint32_t n, uint6
         nd_wal_rec rec = recs[i];
         int rewritten, rc = nd_wal_record_open(&rec, &rewritten);
         if (rc == 0)
-            rc = take_record(b, &rec, segment << 32 | off, rewritten);
+            rc = index_record(b, &rec, segment << 32 | off, rewritten);
         if (rc < 0)
             return rc;
         if (rec.type == ND_WAL_ENTRY && rec.index > last[rec.group])
@@ -401,8 +401,8 @@ int nd_wal_index_take(nd_wal_index *b, const nd_wal_rec *recs, uint32_t n, uint6
     return 0;
 }
 
-/* May `at` follow the chain as it stands? `fresh`: it is the first append of its segment. */
-static bool chain_fits(const nd_wal_index_end *end, const nd_wal_append *at, bool fresh)
+/* Whether the append `at` continues the chain of appends. `fresh` means that it is the first of its segment. */
+static bool follows_previous_append(const nd_wal_index_end *end, const nd_wal_append *at, bool fresh)
 {
     if (end->sequence == 0)
         return true; /* the oldest append there is: its predecessors were compacted away */
@@ -431,11 +431,11 @@ static int read_appends(nd_wal_index *b, const nd_wal_segment *seg, const uint8_
     end->stop_off = ND_WAL_SEGMENT_HEADER_BYTES;
     end->later_off = 0;
     while ((rc = nd_wal_append_check(bytes, len, end->stop_off, seg->segment_id, &at)) == 1) {
-        if (!chain_fits(end, &at, end->appends == 0))
+        if (!follows_previous_append(end, &at, end->appends == 0))
             return -EBADMSG;
-        /* The copy of an append that was read already says nothing new; taken twice, an append that appends and truncates
-         * would not follow on itself. */
-        rc = at.sequence == end->sequence ? 0 : take_append(b, seg, bytes, &at, last);
+        /* Skip recovery's copy of an append that was already read. One that both appends and truncates cannot be
+         * applied twice. */
+        rc = at.sequence == end->sequence ? 0 : index_append(b, seg, bytes, &at, last);
         if (rc < 0)
             return rc;
         chain_advance(end, seg, &at);
@@ -458,9 +458,9 @@ int nd_wal_index_segment(nd_wal_index *b, const nd_wal_segment *seg, const uint8
     return rc;
 }
 
-/* ---- giving out ---- */
+/* ---- reading entries ---- */
 
-static bool entry_wanted(const nd_wal_index *b, const nd_wal_rec *rec, uint64_t pos, const uint64_t *after)
+static bool should_replay_entry(const nd_wal_index *b, const nd_wal_rec *rec, uint64_t pos, const uint64_t *after)
 {
     if (rec->type != ND_WAL_ENTRY)
         return false;
@@ -485,7 +485,7 @@ int64_t nd_wal_index_entries(const nd_wal_index *b, const nd_wal_segment *seg, c
         uint64_t pos = 0, begin = ND_WAL_APPEND_HEADER_BYTES;
         int rewritten;
         while (nd_wal_record_next(bytes, &at, &pos, &recs[n], &rewritten) == 1) {
-            n += entry_wanted(b, &recs[n], seg->number << 32 | (at.off + begin), after);
+            n += should_replay_entry(b, &recs[n], seg->number << 32 | (at.off + begin), after);
             begin = pos;
         }
         *off += at.bytes;

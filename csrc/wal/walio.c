@@ -20,12 +20,12 @@
 #include "wal/walio_impl.h"
 #include "wal/walprep.h"
 
-#define SPACE_CHECK_BYTES (4u * 1024 * 1024) /* appended between two looks at the free space */
-#define SPACE_CHECK_US 100000                /* or this much later */
+#define SPACE_CHECK_BYTES (4u * 1024 * 1024) /* bytes appended between checks of the free space */
+#define SPACE_CHECK_US 100000                /* longest time between those checks */
 
 struct segment {
     nd_wal_segment head;
-    int fd; /* -1 = still being made */
+    int fd; /* -1 while the segment is being prepared */
 };
 
 struct nd_walio {
@@ -35,13 +35,13 @@ struct nd_walio {
     void *backend;
     nd_walprep *prep;
     struct segment current;
-    nd_wal_segment next; /* asked for, perhaps made */
-    uint64_t used;       /* bytes of current */
+    nd_wal_segment next; /* the requested next segment, which may not be ready */
+    uint64_t used;       /* bytes used in the current segment */
     uint8_t *buf;        /* registered; buf_bytes long */
-    uint8_t *big;        /* of one append above buf_bytes, NULL otherwise */
+    uint8_t *big;        /* buffer for an append larger than buf_bytes, or NULL */
     uint64_t big_bytes;
-    nd_wal_append at;  /* in flight, or durable */
-    uint64_t sequence; /* of the next append */
+    nd_wal_append at;  /* the latest append, in flight or durable */
+    uint64_t sequence; /* sequence of the next append */
     uint32_t prev_crc, flags;
     bool in_flight, parked;
     int fatal;
@@ -72,7 +72,7 @@ static void space_check(nd_walio *io)
     io->stats.nospace = free_bytes < io->cfg.free_floor_bytes;
     io->spare_bytes = io->stats.nospace ? 0 : free_bytes - io->cfg.free_floor_bytes;
     if (io->stats.nospace != before)
-        nd_walprep_keep(io->prep, io->stats.nospace ? 0 : io->cfg.spares_max);
+        nd_walprep_set_spares_max(io->prep, io->stats.nospace ? 0 : io->cfg.spares_max);
 }
 
 int nd_walio_nospace(nd_walio *io)
@@ -89,33 +89,33 @@ uint64_t nd_walio_spare_bytes(nd_walio *io) { return io->spare_bytes; }
 static int segment_describe(nd_walio *io, uint64_t number, uint64_t bytes, nd_wal_segment *seg)
 {
     *seg = (nd_wal_segment){.version = ND_WAL_VERSION, .log_id = io->cfg.log_id, .number = number, .bytes = bytes};
-    while (seg->segment_id == 0) /* 0 is what unwritten bytes say */
+    while (seg->segment_id == 0) /* 0 would match unwritten bytes */
         if (getrandom(&seg->segment_id, sizeof(seg->segment_id), 0) != sizeof(seg->segment_id))
             return -errno;
     return 0;
 }
 
-static int next_request(nd_walio *io)
+static int request_next_segment(nd_walio *io)
 {
     ND_ASSERT(io->current.head.number < UINT32_MAX);
     int rc = segment_describe(io, io->current.head.number + 1, io->cfg.segment_bytes, &io->next);
     if (rc == 0)
-        nd_walprep_want(io->prep, &io->next);
+        nd_walprep_request_segment(io->prep, &io->next);
     return rc;
 }
 
-/* The next segment becomes the current one, made or not, for an append of that size; another is asked for once it is made. */
-static int rotate(nd_walio *io, uint64_t append_bytes)
+/* Switches to the next segment, ready or not, for an append of this size. Another is requested once it is ready. */
+static int rotate_segment(nd_walio *io, uint64_t append_bytes)
 {
-    int fd = -1, rc = nd_walprep_take(io->prep, &fd, &io->next.bytes);
+    int fd = -1, rc = nd_walprep_take_segment(io->prep, &fd, &io->next.bytes);
     if (rc < 0)
         return rc;
     close(io->current.fd);
     io->current = (struct segment){.head = io->next, .fd = fd};
     io->used = ND_WAL_SEGMENT_HEADER_BYTES;
     if (rc == 1)
-        return next_request(io);
-    nd_walprep_hurry(io->prep, append_bytes);
+        return request_next_segment(io);
+    nd_walprep_expedite_segment(io->prep, append_bytes);
     io->stats.waits++;
     return 0;
 }
@@ -140,14 +140,14 @@ static uint8_t *append_buffer(nd_walio *io, uint64_t bytes)
     return p;
 }
 
-static void big_free(nd_walio *io)
+static void free_large_buffer(nd_walio *io)
 {
     if (io->big != NULL)
         munmap(io->big, io->big_bytes);
     io->big = NULL;
 }
 
-static void write_faults(nd_walio *io, nd_walio_write *w)
+static void inject_write_faults(nd_walio *io, nd_walio_write *w)
 {
     const nd_walio_fault *f = io->cfg.fault;
     uint64_t n = io->stats.appends + 1;
@@ -157,7 +157,7 @@ static void write_faults(nd_walio *io, nd_walio_write *w)
     w->len_first = f->short_write_at == n ? w->len / 2 / ND_WAL_ALIGN * ND_WAL_ALIGN : 0;
 }
 
-static int submit(nd_walio *io)
+static int submit_write(nd_walio *io)
 {
     nd_walio_write w = {.fd = io->current.fd,
                         .buf = io->big != NULL ? io->big : io->buf,
@@ -166,18 +166,18 @@ static int submit(nd_walio *io)
                         .registered = io->big == NULL,
                         .sync = io->stats.direct == 0};
     if (io->cfg.fault != NULL)
-        write_faults(io, &w);
+        inject_write_faults(io, &w);
     return io->ops->submit(io->backend, &w);
 }
 
 /* -ENOSPC means "refused, nothing written" to callers; a write that was begun and found no space is a failed disk. */
-static int64_t fail(nd_walio *io, int rc)
+static int64_t record_failure(nd_walio *io, int rc)
 {
     io->fatal = rc == -ENOSPC ? -EIO : rc;
     return io->fatal;
 }
 
-static int encode(nd_walio *io, const nd_wal_rec *recs, uint32_t n, uint64_t bytes)
+static int encode_append(nd_walio *io, const nd_wal_rec *recs, uint32_t n, uint64_t bytes)
 {
     uint8_t *buf = append_buffer(io, bytes);
     if (buf == NULL)
@@ -210,29 +210,29 @@ int64_t nd_walio_append(nd_walio *io, const nd_wal_rec *recs, uint32_t n, int re
         return -EMSGSIZE;
     if (!reserve && nd_walio_nospace(io))
         return -ENOSPC;
-    int rc = bytes > io->current.head.bytes - io->used ? rotate(io, bytes) : 0;
+    int rc = bytes > io->current.head.bytes - io->used ? rotate_segment(io, bytes) : 0;
     if (rc == 0)
-        rc = encode(io, recs, n, bytes);
+        rc = encode_append(io, recs, n, bytes);
     if (rc < 0)
-        return fail(io, rc);
+        return record_failure(io, rc);
     io->space_bytes += bytes;
     io->in_flight = true;
     io->submitted_us = now_us();
     io->parked = io->current.fd < 0;
-    if (!io->parked && (rc = submit(io)) < 0)
-        return fail(io, rc);
+    if (!io->parked && (rc = submit_write(io)) < 0)
+        return record_failure(io, rc);
     return (int64_t)io->at.sequence;
 }
 
-/* The parked append's segment may be ready by now. */
-static int unpark(nd_walio *io)
+/* Submits the append that waits for its segment, if that is ready now. */
+static int submit_if_segment_ready(nd_walio *io)
 {
-    int rc = nd_walprep_take(io->prep, &io->current.fd, &io->current.head.bytes);
+    int rc = nd_walprep_take_segment(io->prep, &io->current.fd, &io->current.head.bytes);
     if (rc <= 0)
         return rc;
     io->parked = false;
-    rc = next_request(io);
-    return rc < 0 ? rc : submit(io);
+    rc = request_next_segment(io);
+    return rc < 0 ? rc : submit_write(io);
 }
 
 int nd_walio_reap(nd_walio *io, uint64_t *seq)
@@ -244,15 +244,15 @@ int nd_walio_reap(nd_walio *io, uint64_t *seq)
         return io->fatal;
     if (!io->in_flight)
         return 0;
-    int rc = io->parked ? unpark(io) : 0;
+    int rc = io->parked ? submit_if_segment_ready(io) : 0;
     if (rc == 0 && !io->parked)
         rc = io->ops->poll(io->backend);
     if (rc < 0)
-        return (int)fail(io, rc);
+        return (int)record_failure(io, rc);
     if (rc == 0)
         return 0;
     io->in_flight = false;
-    big_free(io);
+    free_large_buffer(io);
     io->stats.appends++;
     io->stats.bytes += io->at.bytes;
     io->stats.last_us = now_us() - io->submitted_us;
@@ -271,18 +271,18 @@ int nd_walio_wait(nd_walio *io, uint64_t *seq, uint32_t timeout_ms)
         if (rc != 0 || !io->in_flight || now >= end)
             return rc;
         struct pollfd pfd = {.fd = io->eventfd, .events = POLLIN};
-        (void)poll(&pfd, 1, (int)((end - now) / 1000 + 1)); /* interrupted or early: reap tells */
+        (void)poll(&pfd, 1, (int)((end - now) / 1000 + 1)); /* an early return is harmless: the loop reaps again */
     }
 }
 
-/* ---- figures ---- */
+/* ---- statistics ---- */
 
 int nd_walio_fd(nd_walio *io) { return io->eventfd; }
-uint64_t nd_walio_last_us(nd_walio *io) { return io->stats.last_us; }
+uint64_t nd_walio_last_append_us(nd_walio *io) { return io->stats.last_us; }
 uint64_t nd_walio_segment(nd_walio *io) { return io->current.head.number; }
 uint64_t nd_walio_append_off(nd_walio *io) { return io->at.off; }
 
-/* A loop that comes back late finds an append that ended long ago: the descriptor tells. */
+/* Polls the eventfd, so that a stalled event loop does not mistake a finished append for a slow one. */
 uint64_t nd_walio_inflight_us(nd_walio *io)
 {
     struct pollfd pfd = {.fd = io->eventfd, .events = POLLIN};
@@ -301,14 +301,14 @@ void nd_walio_stats_get(nd_walio *io, nd_walio_stats *out)
 {
     *out = io->stats;
     out->segment = io->current.head.number;
-    out->oldest_segment = nd_walprep_oldest(io->prep);
+    out->oldest_segment = nd_walprep_oldest_segment(io->prep);
     out->segments = io->current.head.number - out->oldest_segment + 1;
     out->segment_bytes = io->current.head.bytes;
 }
 
-/* ---- life ---- */
+/* ---- opening and closing ---- */
 
-/* io_uring where it is to be had; a container that forbids it (EPERM, ENOSYS) gets the thread. */
+/* Uses io_uring if it is available, and the thread backend if a container forbids it (EPERM, ENOSYS). */
 static int backend_open(nd_walio *io)
 {
     int rc = -EPERM;
@@ -329,8 +329,9 @@ static int backend_open(nd_walio *io)
     return rc;
 }
 
-/* A disk with sectors above 512 bytes takes O_DIRECT when opening and refuses the appends: ask it with zeros where zeros are. */
-static int direct_probe(nd_walio *io, int fd)
+/* A disk with sectors above 512 bytes accepts O_DIRECT on open but refuses appends. Test by writing zeros over
+ * zeros. */
+static int probe_direct_io(nd_walio *io, int fd)
 {
     if (pwrite(fd, io->buf, ND_WAL_ALIGN, ND_WAL_SEGMENT_HEADER_BYTES) >= 0)
         return fd;
@@ -339,16 +340,16 @@ static int direct_probe(nd_walio *io, int fd)
     return rc;
 }
 
-static int first_segment(nd_walio *io)
+static int create_first_segment(nd_walio *io)
 {
     int rc = segment_describe(io, io->cfg.next_segment, io->cfg.first_segment_bytes, &io->current.head);
     if (rc < 0)
         return rc;
     io->open_flags = O_WRONLY | (io->cfg.direct ? O_DIRECT | O_DSYNC : 0);
-    int fd = nd_walprep_make(io->dirfd, &io->current.head, io->open_flags);
+    int fd = nd_walprep_create_segment(io->dirfd, &io->current.head, io->open_flags);
     if (fd >= 0 && io->cfg.direct)
-        fd = direct_probe(io, fd);
-    if (fd == -EINVAL && io->cfg.direct) { /* made, but there is no O_DIRECT for our appends: open it the other way */
+        fd = probe_direct_io(io, fd);
+    if (fd == -EINVAL && io->cfg.direct) { /* the file exists, but O_DIRECT does not work: reopen it buffered */
         io->open_flags = O_WRONLY;
         fd = nd_walprep_open_segment(io->dirfd, io->cfg.next_segment, io->open_flags);
     }
@@ -360,7 +361,7 @@ static int first_segment(nd_walio *io)
     return 0;
 }
 
-static int open_parts(nd_walio *io)
+static int open_resources(nd_walio *io)
 {
     io->eventfd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
     io->dirfd = open(io->cfg.dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -370,7 +371,7 @@ static int open_parts(nd_walio *io)
     if (buf == MAP_FAILED)
         return -ENOMEM;
     io->buf = buf;
-    int rc = first_segment(io);
+    int rc = create_first_segment(io);
     if (rc == 0)
         rc = backend_open(io);
     if (rc < 0)
@@ -386,7 +387,7 @@ static int open_parts(nd_walio *io)
     if (rc < 0)
         return rc;
     space_check(io);
-    return next_request(io);
+    return request_next_segment(io);
 }
 
 int nd_walio_open(const nd_walio_cfg *cfg, nd_walio **out)
@@ -402,7 +403,7 @@ int nd_walio_open(const nd_walio_cfg *cfg, nd_walio **out)
     io->sequence = cfg->next_sequence;
     io->prev_crc = cfg->prev_crc;
     io->flags = cfg->flags_first;
-    int rc = io->cfg.dir == NULL ? -ENOMEM : open_parts(io);
+    int rc = io->cfg.dir == NULL ? -ENOMEM : open_resources(io);
     if (rc < 0) {
         nd_walio_close(io);
         return rc;
@@ -421,7 +422,7 @@ void nd_walio_close(nd_walio *io)
     for (unsigned i = 0; i < 3; i++)
         if (fds[i] >= 0)
             close(fds[i]);
-    big_free(io);
+    free_large_buffer(io);
     if (io->buf != NULL)
         munmap(io->buf, io->cfg.buffer_bytes);
     free((char *)io->cfg.dir);

@@ -9,7 +9,7 @@
 
 typedef struct nd_walio_write {
     int fd;
-    const uint8_t *buf; /* the backend's until poll says it is done */
+    const uint8_t *buf; /* owned by the backend until poll reports completion */
     uint64_t len, off;
     bool registered; /* buf is the registered buffer */
     bool sync;       /* fdatasync after it; false when the descriptor is O_DSYNC */

@@ -1,7 +1,7 @@
-/* walio_thread.c: pwritev's plain sister and fdatasync on one thread; works on every kernel, filesystem and container.
+/* walio_thread.c: pwrite and fdatasync on one thread; works on every kernel, filesystem and container.
  *
- * The hand-over is a semaphore each way: the loop posts `work`, the thread posts the eventfd. Between the two posts the write
- * belongs to the thread, outside them to the loop, so nothing else needs a lock.
+ * The hand-over is a semaphore each way: the loop posts `work`, the thread posts the eventfd. Between the two posts the
+ * write belongs to the thread, outside them to the loop, so nothing else needs a lock.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -19,7 +19,7 @@ struct thread_backend {
     sem_t work;
     int eventfd;
     nd_walio_write write;
-    bool pending;       /* a post without it means stop */
+    bool pending;       /* a write was submitted; a wakeup without one stops the thread */
     _Atomic int result; /* 0 = under way, 1 = durable, -errno */
 };
 
@@ -83,7 +83,7 @@ static int thread_open(void **self, int eventfd, uint8_t *buf, uint64_t buf_byte
     t->eventfd = eventfd;
     sem_init(&t->work, 0, 0);
     sigfillset(&all);
-    pthread_sigmask(SIG_SETMASK, &all, &old); /* signals are the loop's */
+    pthread_sigmask(SIG_SETMASK, &all, &old); /* only the loop thread handles signals */
     int rc = pthread_create(&t->thread, NULL, thread_main, t);
     pthread_sigmask(SIG_SETMASK, &old, NULL);
     if (rc != 0) {
@@ -113,7 +113,7 @@ static int thread_poll(void *self)
 static void thread_close(void *self)
 {
     struct thread_backend *t = self;
-    sem_post(&t->work); /* taken after the post of a write that is still to be done */
+    sem_post(&t->work); /* a pending write is still done first */
     pthread_join(t->thread, NULL);
     sem_destroy(&t->work);
     free(t);

@@ -1,7 +1,8 @@
 /* walio_uring.c: a write linked to fdatasync in one io_uring submission; with an O_DSYNC descriptor the write alone.
  *
- * Completions are told through the eventfd registered with the ring. The caller clears the eventfd before it polls: a
- * completion that arrives after the poll then signals again; the other way round its signal would be eaten (seen: a hung loop).
+ * Completions are signalled through the eventfd registered with the ring. The caller clears the eventfd before it
+ * polls: a completion that arrives after the poll then signals again; the other way round its signal would be lost, and
+ * the loop would hang.
  */
 #include <errno.h>
 #include <liburing.h>
@@ -18,12 +19,12 @@ struct uring_backend {
     bool fixed; /* the buffer could be registered (RLIMIT_MEMLOCK may forbid it) */
     nd_walio_write write;
     uint64_t done;    /* bytes written so far */
-    uint64_t asked;   /* of the write under way */
+    uint64_t asked;   /* length of the write in flight */
     uint32_t pending; /* completions to come */
-    bool synced;      /* everything written so far */
+    bool synced;      /* all bytes written so far are synced */
     int result, error;
     struct __kernel_timespec delay;
-    struct iovec rest; /* what the write under way is to write */
+    struct iovec rest; /* the bytes of the write in flight */
 };
 
 static int ring_open(struct io_uring *ring)
@@ -65,7 +66,7 @@ static struct io_uring_sqe *next_sqe(struct uring_backend *u, uint64_t tag)
     return sqe;
 }
 
-static void tag(struct io_uring_sqe *sqe, uint64_t tag, uint8_t flags)
+static void tag_sqe(struct io_uring_sqe *sqe, uint64_t tag, uint8_t flags)
 {
     sqe->user_data = tag;
     sqe->flags |= flags;
@@ -77,11 +78,11 @@ static void queue_delay(struct uring_backend *u)
     u->delay.tv_nsec = (long long)(u->write.delay_us % 1000000) * 1000;
     struct io_uring_sqe *sqe = next_sqe(u, TAG_DELAY);
     io_uring_prep_timeout(sqe, &u->delay, 0, 0);
-    tag(sqe, TAG_DELAY, IOSQE_IO_HARDLINK); /* its end is -ETIME, which would break a plain link */
+    tag_sqe(sqe, TAG_DELAY, IOSQE_IO_HARDLINK); /* a timeout ends with -ETIME, which would break a plain link */
 }
 
 /* Queue the rest of the write and its sync. */
-static int submit_rest(struct uring_backend *u)
+static int submit_remaining_write(struct uring_backend *u)
 {
     const nd_walio_write *w = &u->write;
     u->synced = !w->sync;
@@ -94,11 +95,11 @@ static int submit_rest(struct uring_backend *u)
         io_uring_prep_write_fixed(sqe, w->fd, u->rest.iov_base, (unsigned)u->asked, w->off + u->done, 0);
     else /* a plain write is unknown to kernels before 5.6 */
         io_uring_prep_writev(sqe, w->fd, &u->rest, 1, w->off + u->done);
-    tag(sqe, TAG_WRITE, w->sync ? IOSQE_IO_LINK : 0);
+    tag_sqe(sqe, TAG_WRITE, w->sync ? IOSQE_IO_LINK : 0);
     if (w->sync) {
         sqe = next_sqe(u, TAG_SYNC);
         io_uring_prep_fsync(sqe, w->fd, IORING_FSYNC_DATASYNC);
-        tag(sqe, TAG_SYNC, 0);
+        tag_sqe(sqe, TAG_SYNC, 0);
     }
     int rc;
     do
@@ -115,10 +116,10 @@ static int uring_submit(void *self, const nd_walio_write *w)
     u->done = 0;
     u->result = 0;
     u->error = 0;
-    return submit_rest(u);
+    return submit_remaining_write(u);
 }
 
-static void take_completion(struct uring_backend *u, uint64_t tag, int res)
+static void handle_completion(struct uring_backend *u, uint64_t tag, int res)
 {
     u->pending--;
     if (tag == TAG_WRITE) {
@@ -143,13 +144,13 @@ static int uring_poll(void *self)
     struct uring_backend *u = self;
     struct io_uring_cqe *cqe;
     while (io_uring_peek_cqe(&u->ring, &cqe) == 0) {
-        take_completion(u, cqe->user_data, cqe->res);
+        handle_completion(u, cqe->user_data, cqe->res);
         io_uring_cqe_seen(&u->ring, cqe);
     }
     if (u->pending > 0)
         return 0;
     if (u->result == 0 && u->error == 0 && u->done < u->write.len) {
-        u->error = submit_rest(u);
+        u->error = submit_remaining_write(u);
         if (u->error == 0)
             return 0;
     }

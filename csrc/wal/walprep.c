@@ -17,8 +17,8 @@
 
 #define CHUNK_BYTES (256 * 1024)
 #define PAUSE_NS 1000000               /* between chunks: the foreground's syncs come first */
-#define RETRY_NS 50000000              /* disk full: look again */
-#define SMALL_BYTES (8u * 1024 * 1024) /* of a segment that an append waits for, and the append's */
+#define RETRY_NS 50000000              /* retry interval while the disk is full */
+#define SMALL_BYTES (8u * 1024 * 1024) /* size of a hurried segment, in addition to the waiting append */
 #define NAME_BYTES 40
 
 struct nd_walprep {
@@ -30,12 +30,12 @@ struct nd_walprep {
     bool stop, hurry, wanted;
     nd_wal_segment want;
     uint64_t waiting; /* bytes of the append that waits for it, 0 = none */
-    int fd;           /* ready: >= 0 */
+    int fd;           /* the prepared segment, if >= 0 */
     uint64_t made;    /* bytes of that segment */
     int error;
     uint64_t drop_before, oldest;
     uint32_t spares_max;
-    /* the thread's own */
+    /* private to the thread */
     uint32_t spares;
 };
 
@@ -77,22 +77,22 @@ static int write_all(int fd, const uint8_t *buf, size_t len, off_t off)
     return 0;
 }
 
-static uint64_t small_segment(uint64_t waiting)
+static uint64_t expedited_segment_size(uint64_t waiting)
 {
     return (ND_WAL_SEGMENT_HEADER_BYTES + waiting + SMALL_BYTES) & ~(uint64_t)4095;
 }
 
-/* As much as an append that waits by now needs, or all. */
-static uint64_t bytes_needed(nd_walprep *p)
+/* Returns the segment size that a waiting append needs, or UINT64_MAX if none waits. */
+static uint64_t awaited_segment_size(nd_walprep *p)
 {
     pthread_mutex_lock(&p->mutex);
-    uint64_t bytes = p->waiting != 0 ? small_segment(p->waiting) : UINT64_MAX;
+    uint64_t bytes = p->waiting != 0 ? expedited_segment_size(p->waiting) : UINT64_MAX;
     pthread_mutex_unlock(&p->mutex);
     return bytes;
 }
 
-/* Zeros everywhere, so that a later sync has no block to allocate and no extent to convert. p = NULL: no pauses. When an append
- * waits the file ends early: *bytes says where. */
+/* Fills the file with zeros, so that a later sync has no block to allocate and no extent to convert. Does not pause if
+ * p is NULL. If an append is waiting, the file ends early, at *bytes_made. */
 static int zero_fill(nd_walprep *p, int fd, const uint8_t *zeros, uint64_t *bytes_made)
 {
     const uint64_t bytes = *bytes_made;
@@ -105,7 +105,7 @@ static int zero_fill(nd_walprep *p, int fd, const uint8_t *zeros, uint64_t *byte
             return rc;
         if (p != NULL && !pause_until(p, PAUSE_NS))
             return -ECANCELED;
-        if (p != NULL && off + n < bytes && off + n >= bytes_needed(p)) {
+        if (p != NULL && off + n < bytes && off + n >= awaited_segment_size(p)) {
             *bytes_made = off + n;
             return ftruncate(fd, (off_t)*bytes_made) != 0 ? -errno : 0;
         }
@@ -114,7 +114,7 @@ static int zero_fill(nd_walprep *p, int fd, const uint8_t *zeros, uint64_t *byte
 }
 
 /* O_DIRECT keeps the zeros from pushing other data out of the page cache; some filesystems refuse it. */
-static int open_new(int dirfd, const char *name)
+static int create_file_for_direct_io(int dirfd, const char *name)
 {
     int flags = O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC;
     int fd = openat(dirfd, name, flags | O_DIRECT, 0640);
@@ -123,14 +123,13 @@ static int open_new(int dirfd, const char *name)
     return fd < 0 ? -errno : fd;
 }
 
-/* Header and contents into the file called `name`, synced. `fresh`: the file is new and must be filled, and seg->bytes may become
- * less (zero_fill). */
+/* Writes and syncs the segment file `name`. A `fresh` file is filled with zeros, which may reduce seg->bytes. */
 static int write_file(nd_walprep *p, int dirfd, const char *name, bool fresh, nd_wal_segment *seg)
 {
     uint8_t *zeros = mmap(NULL, CHUNK_BYTES, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     if (zeros == MAP_FAILED)
         return -ENOMEM;
-    int fd = fresh ? open_new(dirfd, name) : openat(dirfd, name, O_RDWR | O_CLOEXEC);
+    int fd = fresh ? create_file_for_direct_io(dirfd, name) : openat(dirfd, name, O_RDWR | O_CLOEXEC);
     int rc = fd < 0 ? (fresh ? fd : -errno) : 0;
     if (rc == 0 && fresh)
         rc = zero_fill(p, fd, zeros, &seg->bytes);
@@ -158,9 +157,9 @@ int nd_walprep_open_segment(int dirfd, uint64_t number, int open_flags)
     return rc;
 }
 
-/* Never over a file that is there. OpenZFS before 2.2, GlusterFS and others know no flags: there a look comes before the rename,
- * and the directory's lock keeps everybody else from making that name in between. */
-static int rename_new(int dirfd, const char *from, const char *to)
+/* Renames without replacing an existing file. OpenZFS before 2.2, GlusterFS and others lack RENAME_NOREPLACE. There we
+ * check first, and the directory's lock keeps others from creating the name in between. */
+static int rename_no_replace(int dirfd, const char *from, const char *to)
 {
     struct stat st;
     if (renameat2(dirfd, from, dirfd, to, RENAME_NOREPLACE) == 0)
@@ -172,13 +171,14 @@ static int rename_new(int dirfd, const char *from, const char *to)
     return errno != ENOENT || renameat(dirfd, from, dirfd, to) != 0 ? -errno : 0;
 }
 
-static int make_from(nd_walprep *p, int dirfd, const char *from, bool fresh, nd_wal_segment *seg, int open_flags)
+static int create_segment_from(nd_walprep *p, int dirfd, const char *from, bool fresh, nd_wal_segment *seg,
+                               int open_flags)
 {
     char name[NAME_BYTES];
     segment_name(name, seg->number);
     int rc = write_file(p, dirfd, from, fresh, seg);
     if (rc == 0)
-        rc = rename_new(dirfd, from, name);
+        rc = rename_no_replace(dirfd, from, name);
     if (rc < 0) {
         unlinkat(dirfd, from, 0);
         return rc;
@@ -186,46 +186,46 @@ static int make_from(nd_walprep *p, int dirfd, const char *from, bool fresh, nd_
     return fsync(dirfd) != 0 ? -errno : nd_walprep_open_segment(dirfd, seg->number, open_flags);
 }
 
-int nd_walprep_make(int dirfd, const nd_wal_segment *seg, int open_flags)
+int nd_walprep_create_segment(int dirfd, const nd_wal_segment *seg, int open_flags)
 {
     nd_wal_segment whole = *seg;
-    return make_from(NULL, dirfd, "next.tmp", true, &whole, open_flags);
+    return create_segment_from(NULL, dirfd, "next.tmp", true, &whole, open_flags);
 }
 
-/* Without it a file that finds no room in the end would take all there is for a while, again and again. */
-static bool has_room(const nd_walprep *p, uint64_t bytes)
+/* Without this check, each attempt at a file that cannot fit would briefly fill the disk. */
+static bool has_disk_space(const nd_walprep *p, uint64_t bytes)
 {
     struct statvfs fs;
     return fstatvfs(p->cfg.dirfd, &fs) != 0 || (uint64_t)fs.f_bavail * fs.f_frsize >= bytes;
 }
 
-static int make_wanted(nd_walprep *p, nd_wal_segment *seg, bool waiting)
+static int create_requested_segment(nd_walprep *p, nd_wal_segment *seg, bool waiting)
 {
     if (p->spares > 0 && seg->bytes == p->cfg.spare_bytes) {
         char spare[NAME_BYTES];
         spare_name(spare, --p->spares);
-        return make_from(p, p->cfg.dirfd, spare, false, seg, p->cfg.open_flags);
+        return create_segment_from(p, p->cfg.dirfd, spare, false, seg, p->cfg.open_flags);
     }
-    if (!has_room(p, seg->bytes + (waiting ? 0 : p->cfg.keep_free)))
+    if (!has_disk_space(p, seg->bytes + (waiting ? 0 : p->cfg.keep_free)))
         return -ENOSPC;
-    return make_from(p, p->cfg.dirfd, "next.tmp", true, seg, p->cfg.open_flags);
+    return create_segment_from(p, p->cfg.dirfd, "next.tmp", true, seg, p->cfg.open_flags);
 }
 
 /* While the directory "kept" exists and the disk has room, a segment moves there for mirrors and the archive to read. */
-static bool keep_for_receivers(const nd_walprep *p, const char *name)
+static bool retain_for_mirrors(const nd_walprep *p, const char *name)
 {
     char kept[NAME_BYTES + 8];
     snprintf(kept, sizeof kept, "kept/%s", name);
-    return has_room(p, 4 * p->cfg.keep_free) && renameat(p->cfg.dirfd, name, p->cfg.dirfd, kept) == 0;
+    return has_disk_space(p, 4 * p->cfg.keep_free) && renameat(p->cfg.dirfd, name, p->cfg.dirfd, kept) == 0;
 }
 
-static int retire_one(nd_walprep *p, uint64_t number, uint32_t spares_max)
+static int retire_segment(nd_walprep *p, uint64_t number, uint32_t spares_max)
 {
     char name[NAME_BYTES], spare[NAME_BYTES];
     struct stat st;
     int dirfd = p->cfg.dirfd;
     segment_name(name, number);
-    if (keep_for_receivers(p, name))
+    if (retain_for_mirrors(p, name))
         return fsync(dirfd) != 0 ? -errno : 0;
     spare_name(spare, p->spares);
     bool keep = p->spares < spares_max && fstatat(dirfd, name, &st, AT_SYMLINK_NOFOLLOW) == 0 &&
@@ -241,7 +241,7 @@ static int retire_one(nd_walprep *p, uint64_t number, uint32_t spares_max)
 
 /* ---- the thread ---- */
 
-static void finish(nd_walprep *p, int fd, uint64_t bytes)
+static void publish_result(nd_walprep *p, int fd, uint64_t bytes)
 {
     uint64_t one = 1;
     pthread_mutex_lock(&p->mutex);
@@ -258,33 +258,33 @@ static void finish(nd_walprep *p, int fd, uint64_t bytes)
         ND_ASSERT(errno == EAGAIN);
 }
 
-static void work_prepare(nd_walprep *p, const nd_wal_segment *want, uint64_t waiting)
+static void run_prepare_segment_job(nd_walprep *p, const nd_wal_segment *want, uint64_t waiting)
 {
     nd_wal_segment seg = *want;
-    int fd = make_wanted(p, &seg, waiting != 0);
-    uint64_t small = small_segment(waiting);
+    int fd = create_requested_segment(p, &seg, waiting != 0);
+    uint64_t small = expedited_segment_size(waiting);
     if (fd == -ENOSPC && waiting != 0 && small < seg.bytes) {
         seg.bytes = small;
-        fd = make_wanted(p, &seg, true);
+        fd = create_requested_segment(p, &seg, true);
     }
     if (fd == -ENOSPC || fd == -EDQUOT) {
         pthread_mutex_lock(&p->mutex);
-        p->hurry = false; /* or the wait would be none */
+        p->hurry = false; /* otherwise the pause would end at once */
         pthread_mutex_unlock(&p->mutex);
         pause_until(p, RETRY_NS);
     } else if (fd != -ECANCELED) {
-        finish(p, fd, seg.bytes);
+        publish_result(p, fd, seg.bytes);
     }
 }
 
-static void work_retire(nd_walprep *p, uint64_t number, uint32_t spares_max)
+static void run_retire_segment_job(nd_walprep *p, uint64_t number, uint32_t spares_max)
 {
-    int rc = retire_one(p, number, spares_max);
+    int rc = retire_segment(p, number, spares_max);
     pthread_mutex_lock(&p->mutex);
     p->oldest = number + 1;
     pthread_mutex_unlock(&p->mutex);
     if (rc < 0)
-        finish(p, rc, 0);
+        publish_result(p, rc, 0);
 }
 
 static void work_remove_spare(nd_walprep *p)
@@ -292,11 +292,11 @@ static void work_remove_spare(nd_walprep *p)
     char spare[NAME_BYTES];
     spare_name(spare, --p->spares);
     if (unlinkat(p->cfg.dirfd, spare, 0) != 0 && errno != ENOENT)
-        finish(p, -errno, 0);
+        publish_result(p, -errno, 0);
 }
 
-/* At the loop's own priority: its pauses leave the processor to others, and on a busy machine a lower one would have an append
- * wait for its segment for many seconds. */
+/* Runs at the event loop's priority. Its pauses already yield the CPU, and on a busy machine a lower priority would
+ * make an append wait many seconds for its segment. */
 static void *prep_main(void *arg)
 {
     nd_walprep *p = arg;
@@ -312,9 +312,9 @@ static void *prep_main(void *arg)
         }
         pthread_mutex_unlock(&p->mutex);
         if (retire) /* first: it frees the room that a new segment may need */
-            work_retire(p, oldest, spares_max);
-        else if (wanted) /* of a spare, if there is one: that takes no room */
-            work_prepare(p, &seg, waiting);
+            run_retire_segment_job(p, oldest, spares_max);
+        else if (wanted) /* reuses a spare file if there is one, which needs no space */
+            run_prepare_segment_job(p, &seg, waiting);
         else
             work_remove_spare(p);
         pthread_mutex_lock(&p->mutex);
@@ -325,8 +325,8 @@ static void *prep_main(void *arg)
 
 /* ---- calls ---- */
 
-/* spare-0, spare-1, … of the right size, from the life before. */
-static uint32_t spares_found(const nd_walprep_cfg *cfg)
+/* Counts the files spare-0, spare-1, … of the right size that the previous process left. */
+static uint32_t count_spare_files(const nd_walprep_cfg *cfg)
 {
     char name[NAME_BYTES];
     struct stat st;
@@ -350,14 +350,14 @@ int nd_walprep_open(const nd_walprep_cfg *cfg, nd_walprep **out)
     p->fd = -1;
     p->oldest = cfg->oldest;
     p->spares_max = cfg->spares_max;
-    p->spares = spares_found(cfg);
+    p->spares = count_spare_files(cfg);
     pthread_mutex_init(&p->mutex, NULL);
     pthread_condattr_init(&attr);
     pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
     pthread_cond_init(&p->wake, &attr);
     pthread_condattr_destroy(&attr);
     sigfillset(&all);
-    pthread_sigmask(SIG_SETMASK, &all, &old); /* signals are the loop's */
+    pthread_sigmask(SIG_SETMASK, &all, &old); /* only the loop thread handles signals */
     int rc = pthread_create(&p->thread, NULL, prep_main, p);
     pthread_sigmask(SIG_SETMASK, &old, NULL);
     if (rc != 0) {
@@ -382,7 +382,7 @@ void nd_walprep_close(nd_walprep *p)
     free(p);
 }
 
-void nd_walprep_want(nd_walprep *p, const nd_wal_segment *seg)
+void nd_walprep_request_segment(nd_walprep *p, const nd_wal_segment *seg)
 {
     pthread_mutex_lock(&p->mutex);
     ND_ASSERT(!p->wanted && p->fd < 0);
@@ -392,7 +392,7 @@ void nd_walprep_want(nd_walprep *p, const nd_wal_segment *seg)
     pthread_mutex_unlock(&p->mutex);
 }
 
-void nd_walprep_hurry(nd_walprep *p, uint64_t bytes)
+void nd_walprep_expedite_segment(nd_walprep *p, uint64_t bytes)
 {
     pthread_mutex_lock(&p->mutex);
     p->hurry = p->wanted;
@@ -401,7 +401,7 @@ void nd_walprep_hurry(nd_walprep *p, uint64_t bytes)
     pthread_mutex_unlock(&p->mutex);
 }
 
-int nd_walprep_take(nd_walprep *p, int *fd, uint64_t *bytes)
+int nd_walprep_take_segment(nd_walprep *p, int *fd, uint64_t *bytes)
 {
     pthread_mutex_lock(&p->mutex);
     int rc = p->error != 0 ? p->error : p->fd >= 0;
@@ -423,7 +423,7 @@ void nd_walprep_drop_before(nd_walprep *p, uint64_t number)
     pthread_mutex_unlock(&p->mutex);
 }
 
-void nd_walprep_keep(nd_walprep *p, uint32_t spares_max)
+void nd_walprep_set_spares_max(nd_walprep *p, uint32_t spares_max)
 {
     pthread_mutex_lock(&p->mutex);
     p->spares_max = spares_max;
@@ -431,7 +431,7 @@ void nd_walprep_keep(nd_walprep *p, uint32_t spares_max)
     pthread_mutex_unlock(&p->mutex);
 }
 
-uint64_t nd_walprep_oldest(nd_walprep *p)
+uint64_t nd_walprep_oldest_segment(nd_walprep *p)
 {
     pthread_mutex_lock(&p->mutex);
     uint64_t oldest = p->oldest;

@@ -1,7 +1,7 @@
-"""csrc/clients/access.h and acl.h: users of a worker's connections, refusals, control's messages. Does I/O.
+"""csrc/clients/access.h and acl.h: the users of a worker's connections, denials, and control's messages. Does I/O.
 
-Invariant: a compiled user lives as long as this object holds it or a connection acts as it. Nothing here runs once per
-command but for refused ones.
+Invariant: a compiled user lives as long as this object or a connection refers to it. Nothing here runs per command,
+except for denied commands.
 """
 
 import errno
@@ -16,15 +16,15 @@ DENIED_COMMAND: int = lib.ND_ACL_DENIED_COMMAND
 DENIED_CHANNEL: int = lib.ND_ACL_DENIED_CHANNEL
 
 
-class Denial(NamedTuple):
+class AclDenial(NamedTuple):
     conn: int
     gen: int
     reason: int
     object: bytes
 
 
-class Mail(NamedTuple):
-    """A message of control; type 0: control died, and what it was asked has no answer."""
+class ControlMessage(NamedTuple):
+    """A message from control. Type 0 means that control died, so pending requests will get no reply."""
 
     type: int
     request_id: int
@@ -32,7 +32,7 @@ class Mail(NamedTuple):
 
 
 class CompiledUser:
-    """Owner of one reference to an nd_acl_user."""
+    """A user's ACL rules in compiled form. It owns one reference to an nd_acl_user."""
 
     def __init__(self, form: bytes) -> None:
         handle = lib.nd_acl_user_new(ffi.from_buffer(form), len(form))
@@ -41,7 +41,7 @@ class CompiledUser:
 
 
 class AccessEngine:
-    """The engine's side of users."""
+    """The engine's functions for authentication and access control."""
 
     def __init__(self, engine: Engine, table: Any) -> None:
         self._engine, self._table = engine, table
@@ -54,36 +54,36 @@ class AccessEngine:
 
     def set_default(self, user: CompiledUser) -> None:
         """Sets the user of new connections."""
-        lib.nd_engine_default_user(self._engine.handle, user.handle)
+        lib.nd_engine_set_default_user(self._engine.handle, user.handle)
         self._default = user
 
-    def swap(self, old: CompiledUser, fresh: CompiledUser | None) -> int:
-        """Move connections over; None: close them."""
+    def replace_user(self, old: CompiledUser, fresh: CompiledUser | None) -> int:
+        """Switches the connections of `old` to `fresh`, or closes them if `fresh` is None."""
         new = ffi.NULL if fresh is None else fresh.handle
         return int(lib.nd_engine_users_swap(self._engine.handle, old.handle, new))
 
-    def authenticated(self, conn: int, gen: int, user: CompiledUser) -> bool:
-        """The connection acts as the user from now on; False: it has gone."""
-        return bool(lib.nd_engine_conn_user(self._engine.handle, conn, gen, user.handle))
+    def set_connection_user(self, conn: int, gen: int, user: CompiledUser) -> bool:
+        """Authenticates the connection as this user. Returns False if the connection has closed."""
+        return bool(lib.nd_engine_set_conn_user(self._engine.handle, conn, gen, user.handle))
 
-    def forget(self, conn: int, gen: int) -> None:
-        """The connection is as a new one."""
-        lib.nd_engine_conn_unuser(self._engine.handle, conn, gen)
+    def reset_authentication(self, conn: int, gen: int) -> None:
+        """Resets the connection's authentication to that of a new connection."""
+        lib.nd_engine_conn_reset(self._engine.handle, conn, gen)
 
     def user_of(self, conn: int, gen: int) -> tuple[bytes, bool]:
-        """(name, has it authenticated) of the connection's user."""
+        """Returns the name of the connection's user, and whether the connection has authenticated."""
         i = self._info
-        if not lib.nd_engine_conn_access(self._engine.handle, conn, gen, i):
+        if not lib.nd_engine_conn_auth_info(self._engine.handle, conn, gen, i):
             return b"", False
         return bytes(ffi.buffer(i.name, i.name_len)), bool(i.authenticated)
 
-    def speaks_tls(self, conn: int, gen: int) -> bool:
+    def uses_tls(self, conn: int, gen: int) -> bool:
         i = self._info
-        return bool(lib.nd_engine_conn_access(self._engine.handle, conn, gen, i)) and bool(i.tls)
+        return bool(lib.nd_engine_conn_auth_info(self._engine.handle, conn, gen, i)) and bool(i.tls)
 
-    def judge(self, user: CompiledUser, argv: list[bytes]) -> tuple[int, int]:
-        """(OK or DENIED_…, number of the argument that is a refused key); the command must be known, its arity
-        right."""
+    def check_permissions(self, user: CompiledUser, argv: list[bytes]) -> tuple[int, int]:
+        """Checks the user's permissions for a known command with valid arity. Returns OK or a DENIED_* code, and the
+        argument index of a denied key."""
         keep = [ffi.from_buffer(arg) for arg in argv]
         array = ffi.new("nd_arg[]", len(argv))
         for row, view in zip(array, keep, strict=True):
@@ -91,26 +91,28 @@ class AccessEngine:
         at = ffi.new("uint32_t *")
         return int(lib.nd_acl_check(user.handle, self._table, array, len(argv), at)), int(at[0])
 
-    def next_denial(self) -> Denial | None:
+    def next_denial(self) -> AclDenial | None:
         d = self._denial
         if not lib.nd_engine_denial_next(self._engine.handle, d):
             return None
-        return Denial(d.conn, d.gen, d.reason, bytes(ffi.buffer(d.object, d.object_len)))
+        return AclDenial(d.conn, d.gen, d.reason, bytes(ffi.buffer(d.object, d.object_len)))
 
-    def protect(self, text: str) -> None:
-        """Sets the text that connections from elsewhere than loopback get while the default user needs no password."""
-        lib.nd_engine_protect(self._engine.handle, text.encode())
+    def set_protected_mode_error(self, text: str) -> None:
+        """Sets the error that non-loopback connections get while the default user has no password."""
+        lib.nd_engine_set_protected_mode(self._engine.handle, text.encode())
 
-    def auth_limit(self, auth_ms: int) -> None:
-        lib.nd_engine_auth_limit(self._engine.handle, auth_ms)
+    def set_auth_timeout(self, auth_ms: int) -> None:
+        lib.nd_engine_set_auth_timeout(self._engine.handle, auth_ms)
 
     def send(self, kind: int, request_id: int, data: bytes) -> bool:
-        """A message to control; False: there is no room, or no control."""
-        code = lib.nd_engine_control_send(self._engine.handle, kind, request_id, ffi.from_buffer(data), len(data))
+        """Sends a message to control. Returns False if the ring is full or control is down."""
+        code = lib.nd_engine_send_control_message(
+            self._engine.handle, kind, request_id, ffi.from_buffer(data), len(data)
+        )
         return code != -errno.EHOSTDOWN and check(code, "message to control") == 1
 
-    def next_mail(self) -> Mail | None:
+    def next_control_message(self) -> ControlMessage | None:
         m = self._mail
-        if not lib.nd_engine_control_next(self._engine.handle, m):
+        if not lib.nd_engine_next_control_message(self._engine.handle, m):
             return None
-        return Mail(m.type, m.request_id, bytes(ffi.buffer(m.data, m.len)) if m.len else b"")
+        return ControlMessage(m.type, m.request_id, bytes(ffi.buffer(m.data, m.len)) if m.len else b"")

@@ -1,6 +1,6 @@
-"""csrc/clients/clients.h: what operators see of a worker's connections and do to them. Does I/O: it ends connections.
+"""csrc/clients/clients.h: inspects and manages a worker's connections. Does I/O: it closes connections.
 
-Invariant: nothing here runs once per command but for the slow ones.
+Invariant: nothing here runs per command, except for slow commands.
 """
 
 from typing import Any, NamedTuple
@@ -22,8 +22,8 @@ class Connection(NamedTuple):
     gen: int
     blocked: bool
     closing: bool
-    subscriptions: tuple[int, int, int]  # channels, patterns, shard channels
-    queued: int  # commands behind MULTI; -1 = none was sent
+    subscriptions: tuple[int, int, int]  # the numbers of channels, patterns and shard channels
+    queued: int  # commands queued after MULTI; -1 outside a transaction
     input: int
     input_room: int
     arguments: int
@@ -33,25 +33,26 @@ class Connection(NamedTuple):
     replies: int
     reply_bytes: int
     memory: int
-    writing: bool  # it has more to read than its socket takes
-    command: str  # the last one; empty = none, or it was refused
+    writing: bool  # output is waiting for the socket to become writable
+    command: str  # the last command; empty if there was none or it was rejected
     monitors: bool
-    owed: int  # replies that are not in its output yet, made or not
+    owed: int  # replies, ready or not, that have not reached the output buffer
+    watched: int = 0  # number of distinct watched keys
 
 
-class Slow(NamedTuple):
-    """A command that took long."""
+class SlowCommand(NamedTuple):
+    """A slow command, for SLOWLOG and LATENCY."""
 
     conn: int
-    gen: int  # 0 = it was no client's
+    gen: int  # 0 if no client sent the command
     worker: int
-    fast: bool  # it is one of those that should never be slow
+    fast: bool  # the command is flagged as fast
     argc: int
-    arguments: list[tuple[int, bytes]]  # length and beginning of the first ones
+    arguments: list[tuple[int, bytes]]  # the length and a prefix of each of the first arguments
     took_us: int
 
 
-class ClientsEngine:
+class ClientConnections:
     """The engine's side of CLIENT, SLOWLOG and live settings."""
 
     def __init__(self, engine: Engine) -> None:
@@ -64,81 +65,94 @@ class ClientsEngine:
         return self._engine.handle
 
     def next(self, first: int) -> Connection | None:
-        """The first open connection from this number on."""
+        """Returns the first open connection whose number is at least `first`."""
         c = self._client
-        if not lib.nd_engine_client(self._handle, first, c):
+        if not lib.nd_engine_client_info(self._handle, first, c):
             return None
         return Connection(
             c.conn, c.gen, bool(c.blocked), bool(c.closing), tuple(c.subscriptions)[:3], c.queued, c.input,
             c.input_room, c.argument_bytes, c.queued_bytes, c.output_room, c.output, c.replies, c.reply_bytes, c.memory,
             bool(c.writing), ffi.string(c.command).decode(), bool(c.subscriptions[3]), c.owed,
+            self._count_watched_keys(c.conn),
         )  # fmt: skip
 
+    def _count_watched_keys(self, conn: int) -> int:
+        at, key, keys = ffi.new("size_t *"), ffi.new("nd_arg *"), set[bytes]()
+        while lib.nd_engine_client_watched(self._handle, conn, at, key):
+            keys.add(bytes(ffi.buffer(key.ptr, key.len)))
+        return len(keys)
+
+    def subscriber_and_watcher_counts(self) -> tuple[int, int]:
+        """Returns how many connections have subscriptions, and how many watch keys."""
+        out = ffi.new("uint32_t[2]")
+        lib.nd_engine_client_counts(self._handle, out, out + 1)
+        return out[0], out[1]
+
     def publish(self, channel: bytes, message: bytes) -> None:
-        """The node's own message, to the subscribers of all nodes."""
+        """Publishes a message from the node itself to subscribers on all nodes."""
         lib.nd_engine_publish(self._handle, channel, len(channel), message, len(message))
 
-    def end(self, conn: int, gen: int) -> None:
-        lib.nd_engine_client_end(self._handle, conn, gen)
+    def kill_connection(self, conn: int, gen: int) -> None:
+        lib.nd_engine_client_kill(self._handle, conn, gen)
 
     def unblock(self, conn: int, gen: int, error: bool) -> bool:
-        """False: it does not wait."""
+        """Unblocks a client. Returns False if it is not blocked."""
         return bool(lib.nd_engine_client_unblock(self._handle, conn, gen, error))
 
-    def quiet(self, conn: int, gen: int, quiet: int) -> None:
-        """QUIET_*, or 0: it gets replies again."""
-        lib.nd_engine_client_quiet(self._handle, conn, gen, quiet)
+    def set_reply_mode(self, conn: int, gen: int, quiet: int) -> None:
+        """Suppresses the connection's replies by a QUIET_* mode, or enables them with 0."""
+        lib.nd_engine_set_reply_mode(self._handle, conn, gen, quiet)
 
     def pause(self, what: int, until_us: int) -> None:
         lib.nd_engine_pause(self._handle, what, until_us)
 
-    def set_idle(self, idle_us: int) -> None:
-        """Silent clients are closed after that; 0 = never."""
-        lib.nd_engine_idle(self._handle, idle_us)
+    def set_idle_timeout(self, idle_us: int) -> None:
+        """Sets the timeout after which idle clients are closed; 0 disables it."""
+        lib.nd_engine_set_idle_timeout(self._handle, idle_us)
 
     def set_query_max(self, size: int) -> None:
-        lib.nd_engine_query_max(self._handle, size)
+        lib.nd_engine_set_query_limit(self._handle, size)
 
-    def set_slow(self, slow_us: int) -> None:
-        """Commands that take as long are noted; -1 = none."""
-        lib.nd_engine_slow(self._handle, slow_us)
+    def set_slowlog_threshold(self, slow_us: int) -> None:
+        """Sets the duration from which commands are recorded as slow; -1 disables recording."""
+        lib.nd_engine_set_slowlog_threshold(self._handle, slow_us)
 
     def set_notify(self, classes: int) -> None:
-        """Which events of keys are told to subscribers: ND_NOTIFY_* bits."""
-        lib.nd_engine_notify(self._handle, classes)
+        """Sets which keyspace events are published, as ND_NOTIFY_* bits."""
+        lib.nd_engine_set_keyspace_events(self._handle, classes)
 
-    def next_slow(self) -> Slow | None:
-        """The oldest one noted."""
+    def next_slow_command(self) -> SlowCommand | None:
+        """Removes and returns the oldest recorded slow command."""
         s = self._slow
-        if not lib.nd_engine_slow_next(self._handle, s):
+        if not lib.nd_engine_slowlog_next(self._handle, s):
             return None
         shown = [(s.len[i], bytes(ffi.buffer(s.args[i], min(s.len[i], lib.ND_SLOW_ARG_BYTES)))) for i in range(s.shown)]
-        return Slow(s.conn, s.gen, s.worker, bool(s.fast), s.argc, shown, s.took_us)
+        return SlowCommand(s.conn, s.gen, s.worker, bool(s.fast), s.argc, shown, s.took_us)
 
-    def question(self) -> bytes | None:
-        """The next question to this worker's Python, or None; another one comes when this one is answered."""
-        if not lib.nd_engine_question(self._handle, self._bytes, self._len):
+    def next_request(self) -> bytes | None:
+        """Returns the next request for this worker's Python code, or None. Answer it before taking another."""
+        if not lib.nd_engine_peek_request(self._handle, self._bytes, self._len):
             return None
         return bytes(ffi.buffer(self._bytes[0], self._len[0]))
 
     def answer(self, reply: bytes) -> None:
-        """The answer to the question, as one whole reply."""
-        lib.nd_engine_question_answer(self._handle, ffi.from_buffer(reply), len(reply))
+        """Answers the current request with one complete RESP reply."""
+        lib.nd_engine_answer_request(self._handle, ffi.from_buffer(reply), len(reply))
 
-    def defer(self) -> int:
-        """The question will be answered later, by this number."""
-        return int(lib.nd_engine_question_defer(self._handle))
+    def defer_request(self) -> int:
+        """Defers the current request, and returns the number to pass to `answer_deferred`."""
+        return int(lib.nd_engine_defer_request(self._handle))
 
-    def settle(self, number: int, reply: bytes) -> None:
-        """The answer to a question that was deferred."""
-        lib.nd_engine_question_settle(self._handle, number, ffi.from_buffer(reply), len(reply))
+    def answer_deferred(self, number: int, reply: bytes) -> None:
+        """Answers a deferred request."""
+        lib.nd_engine_answer_deferred(self._handle, number, ffi.from_buffer(reply), len(reply))
 
     def info(self, client: Connection) -> ConnectionInfo:
-        """More about a connection that `next` has just given."""
+        """Returns details of a connection that `next` has just returned."""
         found = self._engine.connection(client.conn, client.gen)
         assert found is not None, "it is open"
         return found
 
-    def info_of(self, conn: int, gen: int) -> ConnectionInfo | None:
-        """None: it has gone."""
+    def connection_info(self, conn: int, gen: int) -> ConnectionInfo | None:
+        """Returns details of a connection, or None if it has closed."""
         return self._engine.connection(conn, gen)

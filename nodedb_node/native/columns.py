@@ -1,6 +1,6 @@
-"""csrc/search/columns.h: changed rows as columns of text. Pure: no call does I/O.
+"""csrc/search/columns.h: converts changed rows to columns of text. Pure: no call does I/O.
 
-Invariant: what a batch holds is a copy, so the next one leaves it as it is.
+Invariant: a batch owns a copy of its data, so reading the next batch does not change it.
 """
 
 from __future__ import annotations
@@ -14,26 +14,27 @@ from nodedb_node._native import ffi, lib
 RECORD_HEAD = struct.Struct("<I12xI")  # csrc/search/record.h: the sizes of the record and of its key, in place 0
 
 
-class Texts(NamedTuple):
-    """A column, as Arrow has strings: bits that say what is no NULL, offsets, bytes."""
+class StringColumn(NamedTuple):
+    """A string column in Arrow's layout: validity bitmap, offsets and bytes."""
 
     valid: bytes
     offsets: bytes
     data: bytes
 
 
-class Batch(NamedTuple):
-    """Some changes; `hashes` and `has_row` are of the changed keys, all else is of the rows that they have now."""
+class ChangeBatch(NamedTuple):
+    """A batch of changes. `hashes` and `has_row` have an item per changed key; the other arrays, one per
+    current row."""
 
     changes: int
     rows: int
-    emptied: int  # behind the changes all rows of this vShard are gone; -1 = none
-    hashes: bytes  # u64
+    emptied: int  # a vShard whose rows were all deleted after these changes; -1 = none
+    hashes: bytes  # each changed key's hash, as u64
     has_row: bytes
-    vshards: bytes  # u16
-    expires: bytes  # i64, in ms; 0 = never
+    vshards: bytes  # each row's vShard, as u16
+    expires: bytes  # each row's expiry time in ms, as i64; 0 = never
     refused: bytes  # u8: how many values are NULL because they are not UTF-8
-    columns: list[Texts]  # the first one has the keys
+    columns: list[StringColumn]  # the first column holds the keys
 
 
 class ColumnReader:
@@ -44,49 +45,53 @@ class ColumnReader:
         self._columns = fields + 1
         self._batch, self._texts = ffi.new("nd_batch *"), ffi.new("nd_texts *")
 
-    def read(self, place: int, records: bytes) -> Iterator[Batch]:
-        """The changes of the table in this place, in their order."""
+    def read(self, place: int, records: bytes) -> Iterator[ChangeBatch]:
+        """Yields, in order, the changes of the table that has this place in the feed."""
         at, data = 0, ffi.from_buffer(records)
         while at < len(records):
-            passed = lib.nd_columns_take(self._handle, place, data + at, len(records) - at, self._batch)
+            passed = lib.nd_columns_read_records(self._handle, place, data + at, len(records) - at, self._batch)
             if not passed:
                 raise ValueError("bad records")
             at += passed
-            yield self._copy()
+            yield self._copy_batch()
 
     def hashes(self, keys: Iterable[bytes]) -> list[int]:
-        """Those that a batch has for these keys."""
+        """Returns the hashes by which batches identify these keys."""
         records = b"".join([RECORD_HEAD.pack(RECORD_HEAD.size + len(key), len(key)) + key for key in keys])
-        lib.nd_columns_take(self._handle, 0, records, len(records), self._batch)
+        lib.nd_columns_read_records(self._handle, 0, records, len(records), self._batch)
         return list(ffi.unpack(self._batch.hashes, self._batch.changes))
 
-    def _copy(self) -> Batch:
+    def _copy_batch(self) -> ChangeBatch:
         b = self._batch
-        columns = [self._text(column, b.rows) for column in range(self._columns)]
-        return Batch(
+        columns = [self._copy_string_column(column, b.rows) for column in range(self._columns)]
+        return ChangeBatch(
             b.changes,
             b.rows,
             b.emptied,
-            _bytes(b.hashes, 8 * b.changes),
-            _bytes(b.has_row, b.changes),
-            _bytes(b.vshards, 2 * b.rows),
-            _bytes(b.expires, 8 * b.rows),
-            _bytes(b.refused, b.rows),
+            _copy_bytes(b.hashes, 8 * b.changes),
+            _copy_bytes(b.has_row, b.changes),
+            _copy_bytes(b.vshards, 2 * b.rows),
+            _copy_bytes(b.expires, 8 * b.rows),
+            _copy_bytes(b.refused, b.rows),
             columns,
         )
 
-    def _text(self, column: int, rows: int) -> Texts:
+    def _copy_string_column(self, column: int, rows: int) -> StringColumn:
         t = self._texts
-        lib.nd_columns_texts(self._handle, column, t)
-        return Texts(_bytes(t.valid, (rows + 7) // 8), _bytes(t.offsets, 4 * (rows + 1)), _bytes(t.bytes, t.bytes_n))
+        lib.nd_columns_get_text_column(self._handle, column, t)
+        return StringColumn(
+            _copy_bytes(t.valid, (rows + 7) // 8),
+            _copy_bytes(t.offsets, 4 * (rows + 1)),
+            _copy_bytes(t.bytes, t.bytes_n),
+        )
 
 
-def places_in(records: bytes) -> tuple[list[int], bool]:
+def changed_tables(records: bytes) -> tuple[list[int], bool]:
     """The places of the tables that these records change, and whether a record empties a vShard in all tables."""
     places, empties = ffi.new("uint16_t[]", len(records) // 20 + 1), ffi.new("bool *")
-    count = lib.nd_columns_places(records, len(records), places, empties)
+    count = lib.nd_columns_list_tables(records, len(records), places, empties)
     return ffi.unpack(places, count), bool(empties[0])
 
 
-def _bytes(pointer: Any, size: int) -> bytes:
+def _copy_bytes(pointer: Any, size: int) -> bytes:
     return bytes(ffi.buffer(pointer, size)) if size else b""

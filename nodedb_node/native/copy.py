@@ -1,4 +1,4 @@
-"""csrc/store/copy.h: one moment of a worker's data, also while it runs. Does I/O: a reader process."""
+"""csrc/store/copy.h: a point-in-time copy of a worker's data, even while it runs. Does I/O: a reader process."""
 
 from __future__ import annotations
 
@@ -12,18 +12,19 @@ LATER: int = lib.ND_LOG_LATER
 TORN: int = lib.ND_LOG_TORN
 
 
-def log_until(view: Any, segment_id: int, stamp: int, future: int) -> tuple[int, int]:
-    """Where a segment's appends end that were stamped before `stamp`, and what follows: LATER, TORN, or 0 for
-    nothing. Stamps from `future` on are of a clock that was ahead, and count as before."""
+def segment_offset_before_timestamp(view: Any, segment_id: int, stamp: int, future: int) -> tuple[int, int]:
+    """Returns the end offset of a segment's appends with timestamps before `stamp`, and what follows them: LATER, TORN,
+    or 0 for nothing. Timestamps from `future` on come from a clock that was ahead, and count as earlier."""
     why = ffi.new("uint32_t *")
-    return int(lib.nd_log_until(ffi.from_buffer(view), len(view), segment_id, stamp, future, why)), int(why[0])
+    return int(lib.nd_log_offset_at_timestamp(ffi.from_buffer(view), len(view), segment_id, stamp, future, why)), int(
+        why[0]
+    )
 
 
 class StoreCopy:
-    """One moment of the environment in a directory, for who reads `stream`; a context manager.
+    """A context manager that provides a snapshot of a directory's LMDB environment in `stream`.
 
-    When it is entered the moment is fixed; leaving it early ends the copy. OSError where the environment cannot be
-    read.
+    Entering takes the snapshot, and leaving early aborts the copy. Raises OSError if the environment cannot be read.
     """
 
     def __init__(self, path: str) -> None:
@@ -38,8 +39,8 @@ class StoreCopy:
         return self
 
     def end(self) -> None:
-        """After the last byte: whether it was the last indeed."""
-        check(reader.outcome(self._reader), f"copy of {self._path}")
+        """Call it at the end of the stream. Raises OSError if the copy is incomplete."""
+        check(reader.wait_for_result(self._reader), f"copy of {self._path}")
 
     def __exit__(self, *_: object) -> None:
         self.stream.close()

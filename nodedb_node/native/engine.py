@@ -1,7 +1,7 @@
 """csrc/turn/turn.h: the data path of one worker. Does I/O: it reads and writes client sockets.
 
-Invariant: one C call per turn and verb; nothing here runs once per command, but for the commands that Python answers.
-A negative return is fatal for the worker and becomes an OSError.
+Invariant: each step of a turn is one C call. Nothing here runs per command, except for commands implemented in Python.
+A negative return code is fatal for the worker and becomes an OSError.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -23,7 +23,7 @@ EVENTS: int = lib.ND_TURN_EVENTS
 STOPPED: int = lib.ND_TURN_STOPPED
 REMOTE: int = lib.ND_TURN_REMOTE
 
-MORE_REMOTES = 2  # of nd_engine_remote_next
+MORE_REMOTES = 2  # nd_engine_next_outgoing_message returns this if more messages follow
 
 TEXT_NOSPACE: int = lib.ND_TEXT_NOSPACE
 # The values of maxmemory-policy, in Redis's order.
@@ -46,8 +46,8 @@ PORT_SHARED: int = lib.ND_PORT_SHARED
 PORT_WORKER: int = lib.ND_PORT_WORKER
 
 
-def texts(deadline_ms: int) -> dict[int, str]:
-    """Error replies that C gives, from the one table of errors."""
+def error_reply_texts(deadline_ms: int) -> dict[int, str]:
+    """Returns the texts of the error replies that C sends, from the common table of errors."""
     return {
         lib.ND_TEXT_OVERLOAD: Kind.OVERLOAD.value.format(retry_ms=50, what="the worker's queue is full"),
         lib.ND_TEXT_NOSPACE: Kind.NOSPACE.value,
@@ -78,12 +78,12 @@ EVENT_MESSAGES: dict[int, str] = {
 }
 
 
-def histogram(metrics: Any, name: str) -> Any:
+def histogram_pointer(metrics: Any, name: str) -> Any:
     """A pointer to one of the nd_metrics' histograms."""
     return ffi.addressof(metrics, name)
 
 
-def observe(metrics: Any, name: str, value: int) -> None:
+def record_in_histogram(metrics: Any, name: str, value: int) -> None:
     """Count a value in one of the nd_metrics' histograms."""
     lib.nd_hist_add(ffi.addressof(metrics, name), value)
 
@@ -100,8 +100,9 @@ class EngineConfig(NamedTuple):
     forward_bytes_max: int
     gather_bytes_max: int
     moved: bool
-    clients_bytes_max: int = 0  # of all together; 0 = no bound
+    clients_bytes_max: int = 0  # memory limit for all clients together; 0 = no limit
     turn_us: int = 0  # time budget of a connection's turn; 0 = none
+    strict_order: bool = False  # every write waits for its connection's earlier writes
     bound_splits: Mapping[int, int] = {}  # first vShards by group number; needed with more workers than groups
 
 
@@ -114,7 +115,7 @@ class PythonCommand(NamedTuple):
     argv: list[bytes]
 
 
-class Adopted(IntEnum):
+class AdoptedKind(IntEnum):
     """The kind of client on an adopted connection, which decides the keys that it may name: csrc/turn/turn.h."""
 
     CLIENT = lib.ND_ADOPT_CLIENT
@@ -134,18 +135,18 @@ class ConnectionInfo(NamedTuple):
     of_graphs: bool = False
 
 
-class Event(NamedTuple):
-    """Something to log; kind is one of lib.ND_EVENT_*."""
+class LogEvent(NamedTuple):
+    """An event to log; kind is one of lib.ND_EVENT_*."""
 
     kind: int
     conn: int
     value: int
     text: str
-    address: str  # of the client, or empty
+    address: str  # the client's address, or empty
 
 
-def _args(argv: list[bytes]) -> tuple[Any, list[Any]]:
-    """An nd_arg array and what keeps its bytes alive."""
+def _to_c_args(argv: list[bytes]) -> tuple[Any, list[Any]]:
+    """Returns an nd_arg array, and the buffers that must stay referenced while it is used."""
     keep = [ffi.from_buffer(arg) for arg in argv]
     array = ffi.new("nd_arg[]", len(argv))
     for row, view in zip(array, keep, strict=True):
@@ -154,7 +155,8 @@ def _args(argv: list[bytes]) -> tuple[Any, list[Any]]:
 
 
 class Engine:
-    """Owner of an nd_engine. The store, command table, metrics and rings are borrowed and must outlive it."""
+    """A worker's data path in C (nd_engine). The store, command table, metrics and rings are borrowed and must outlive
+    it."""
 
     def __init__(self, config: EngineConfig, store: Store, table: Any, metrics: Any) -> None:
         cfg = ffi.new("nd_engine_cfg *")
@@ -165,6 +167,7 @@ class Engine:
         cfg.connections_max, cfg.deadline_ms = config.connections_max, config.deadline_ms
         cfg.output_bytes_max, cfg.gather_bytes_max = config.output_bytes_max, config.gather_bytes_max
         cfg.query_bytes_max, cfg.moved = config.query_bytes_max, config.moved
+        cfg.strict_order = config.strict_order
         cfg.forward_bytes_max = config.forward_bytes_max
         cfg.clients_bytes_max, cfg.turn_us = config.clients_bytes_max, config.turn_us
         out = ffi.new("nd_engine **")
@@ -185,26 +188,26 @@ class Engine:
 
     # ---- set-up ----
 
-    def text(self, kind: int, text: str) -> None:
-        lib.nd_engine_text(self.handle, kind, text.encode())
+    def set_error_text(self, kind: int, text: str) -> None:
+        lib.nd_engine_set_error_text(self.handle, kind, text.encode())
 
     def level(self, level: int) -> None:
-        """Commands that came with a higher one are refused from now on."""
-        lib.nd_engine_level(self.handle, level)
+        """Sets the apply level. Commands that need a higher level are refused."""
+        lib.nd_engine_set_apply_level(self.handle, level)
 
-    def member(self, number: int) -> None:
-        """Sets the number by which members on other nodes call this worker."""
-        lib.nd_engine_member(self.handle, number)
+    def set_member_number(self, number: int) -> None:
+        """Sets the member number by which other nodes identify this worker."""
+        lib.nd_engine_set_member_id(self.handle, number)
 
-    def advertise(self, worker: int, host: str, port: int) -> None:
+    def set_worker_address(self, worker: int, host: str, port: int) -> None:
         lib.nd_engine_advertise(self.handle, worker, host.encode(), port)
 
     def advertise_node(self, node: int, host: str, port: int, tls_port: int) -> None:
-        """Another node; the ports are those of its worker 0."""
+        """Registers another node's address for clients. The ports are those of its worker 0."""
         lib.nd_engine_advertise_node(self.handle, node, host.encode(), port, tls_port)
 
-    def rings(self, ringset: Any, page: Any) -> None:
-        lib.nd_engine_rings(self.handle, ringset, page)
+    def attach_rings(self, ringset: Any, page: Any) -> None:
+        lib.nd_engine_attach_rings(self.handle, ringset, page)
         self._borrowed += [ringset, page]
 
     def epoll_fd(self) -> int:
@@ -214,45 +217,45 @@ class Engine:
         """Takes over a listening, non-blocking socket's descriptor."""
         check(lib.nd_engine_listen(self.handle, fd, port_kind), "listen")
 
-    def adopt(self, fd: int, kind: Adopted = Adopted.CLIENT) -> tuple[int, int]:
-        """Takes over a connected, non-blocking socket's descriptor, for a client of the node's own; its connection.
-        workers/sidecar/client.py says what that of a sidecar may do."""
+    def adopt(self, fd: int, kind: AdoptedKind = AdoptedKind.CLIENT) -> tuple[int, int]:
+        """Takes over a connected, non-blocking socket for an internal client, and returns its (conn, gen).
+        workers/sidecar/client.py describes what a sidecar's client may do."""
         conn, gen = ffi.new("uint32_t *"), ffi.new("uint32_t *")
-        check(lib.nd_engine_adopt(self.handle, fd, kind, conn, gen), "client")
+        check(lib.nd_engine_adopt_socket(self.handle, fd, kind, conn, gen), "client")
         return conn[0], gen[0]
 
     def protect_tables(self, names: list[str] | None) -> None:
         """Sets the tables whose keys only SQL processes may write: csrc/clients/owned_keys.h. None: not known yet."""
         listed = "?" if names is None else f":{':'.join(names)}:" if names else ""
-        lib.nd_engine_owned_tables(self.handle, listed.encode())
+        lib.nd_engine_set_owned_tables(self.handle, listed.encode())
 
-    def unlisten(self) -> None:
+    def stop_listening(self) -> None:
         lib.nd_engine_unlisten(self.handle)
 
     # ---- the turn ----
 
     def poll(self, now_us: int, stamp: int, rung: int) -> int:
-        """Bits of what is to be done (PROPOSE, PYTHON)."""
+        """Reads input from clients and rings. Returns bits for the work that must follow (PROPOSE, PYTHON)."""
         return check(lib.nd_engine_poll(self.handle, now_us, stamp, rung), "turn")
 
     def seal(self, stamp: int, seed: int, now_us: int, alone: bool) -> int:
-        """alone: the log will put all records into one append, and take all of them."""
-        return int(lib.nd_engine_seal(self.handle, stamp, seed, now_us, alone))
+        """Seals the open batches into log records. alone: the log will accept all of them, in one append."""
+        return int(lib.nd_engine_seal_batches(self.handle, stamp, seed, now_us, alone))
 
     @property
     def records(self) -> Any:
-        """nd_wal_rec array that seal filled."""
-        return lib.nd_engine_recs(self.handle)
+        """The nd_wal_rec array that `seal` filled."""
+        return lib.nd_engine_sealed_records(self.handle)
 
     def sealed_needs_space(self) -> bool:
         return bool(lib.nd_engine_sealed_needs_space(self.handle))
 
-    def proposed(self, n: int) -> int:
-        """How many of the n records the log refused, each with its text; the others are under way."""
-        return int(lib.nd_engine_proposed(self.handle, n))
+    def report_proposed(self, n: int) -> int:
+        """Reports that n records were proposed. Returns how many the log refused, each with its error text."""
+        return int(lib.nd_engine_on_batches_proposed(self.handle, n))
 
     def halt(self, group: int, error: bytes) -> None:
-        """From now on every command for the group's keys gets this error; not while an append is in flight."""
+        """Rejects all further commands on the group's keys with this error. No append may be in flight."""
         lib.nd_engine_halt(self.handle, group, error)
 
     def refuse_sealed(self, text_kind: int) -> None:
@@ -264,127 +267,127 @@ class Engine:
     def flush(self, now_us: int) -> int:
         return int(lib.nd_engine_flush(self.handle, now_us))
 
-    def expire(self, now_us: int) -> int:
-        return int(lib.nd_engine_expire(self.handle, now_us))
+    def check_timeouts(self, now_us: int) -> int:
+        return int(lib.nd_engine_check_timeouts(self.handle, now_us))
 
     def refuse_writes(self, text_kind: int) -> None:
-        """-1 = take them again."""
+        """Refuses writes with this error text, or accepts them again if `text_kind` is -1."""
         lib.nd_engine_refuse_writes(self.handle, text_kind)
 
-    def judge(self, now_ms: int) -> None:
-        """By this time commands of the entries sealed from now on judge expiry; 0: by their stamps."""
+    def set_expiry_time(self, now_ms: int) -> None:
+        """Sets the time that entries sealed from now on use for expiry. With 0 they use their own timestamps."""
         lib.nd_engine_set_expiry_time(self.handle, now_ms)
 
-    def sweep(self, stamp: int, now_us: int, due_max: int, rows_max: int) -> int:
-        return check(lib.nd_engine_sweep(self.handle, stamp, now_us, due_max, rows_max), "expiry")
+    def sweep_expired(self, stamp: int, now_us: int, due_max: int, rows_max: int) -> int:
+        return check(lib.nd_engine_sweep_expired(self.handle, stamp, now_us, due_max, rows_max), "expiry")
 
     # ---- groups with members elsewhere (csrc/groups/log_tail.h) ----
 
     def share(self, group: int, shared: bool) -> None:
-        """Keep the group's entries for its members from now on, or drop what was kept: nobody else is left."""
-        lib.nd_engine_share(self.handle, group, shared)
+        """Starts keeping the group's entries for other members, or drops them because no other member is left."""
+        lib.nd_engine_set_replicated(self.handle, group, shared)
 
     def serve(self, group: int, leads: bool, lease_us: int, term: int, leader: int) -> None:
-        """Take the group's commands, reads until lease_us; or send clients to the member that leads (0 = not known)."""
-        lib.nd_engine_serve(self.handle, group, leads, lease_us, term, leader)
+        """Serves the group's commands, with reads until `lease_us`, or directs them to `leader` (0 = unknown)."""
+        lib.nd_engine_set_role(self.handle, group, leads, lease_us, term, leader)
 
     def keep(self, group: int, index: int, term: int, kind: int, data: bytes) -> None:
-        """An entry that this worker did not propose takes its place in the group's tail."""
-        lib.nd_engine_keep(self.handle, group, index, term, kind, ffi.from_buffer(data), len(data))
+        """Adds an entry that another member proposed to the group's in-memory log tail."""
+        lib.nd_engine_cache_entry(self.handle, group, index, term, kind, ffi.from_buffer(data), len(data))
 
     def kept_from(self, group: int) -> int:
-        """First index of the tail; 0 = it is empty."""
-        return int(lib.nd_engine_kept_from(self.handle, group))
+        """Returns the first index of the group's in-memory log tail, or 0 if it is empty."""
+        return int(lib.nd_engine_first_cached_index(self.handle, group))
 
     def entries_bytes(self, group: int, first: int, last: int) -> int:
-        """How much `entries` needs; 0 = some of them are not in the tail."""
+        """Returns the buffer size that `entries` needs, or 0 if some entries are not in the log tail."""
         return int(lib.nd_engine_entries_bytes(self.handle, group, first, last))
 
     def entries(self, group: int, first: int, last: int, buffer: Any, at: int) -> None:
-        """Write the entries to buffer (a cffi array) from offset at on, as members are sent them."""
-        lib.nd_engine_entries(self.handle, group, first, last, buffer + at)
+        """Writes the entries in wire format to `buffer`, a cffi array, at offset `at`."""
+        lib.nd_engine_copy_cached_entries(self.handle, group, first, last, buffer + at)
 
     def installed(self, group: int, index: int, term: int) -> None:
-        """A snapshot took the place of the group's rows up to (index, term)."""
-        lib.nd_engine_installed(self.handle, group, index, term)
+        """Reports that a snapshot at (index, term) has replaced the group's rows."""
+        lib.nd_engine_snapshot_installed(self.handle, group, index, term)
 
-    def ends(self, places: Sequence[int]) -> None:
-        """Leaves out of a replay what stands in the log behind these indexes, by vShard."""
+    def set_replay_limits(self, places: Sequence[int]) -> None:
+        """Sets the last log index that replay applies to each vShard."""
         lib.nd_engine_set_replay_limits(self.handle, ffi.new("uint64_t[]", places))
 
     def clears(self, group: int) -> None:
-        """Its rows are about to be deleted: nobody reads them any more."""
-        lib.nd_engine_clears(self.handle, group)
+        """Stops reads of the group's rows, which are about to be deleted."""
+        lib.nd_engine_suspend_follower_reads(self.handle, group)
 
     def forget(self, group: int) -> None:
-        """The group has no replica here any more, and no rows."""
-        lib.nd_engine_installed(self.handle, group, 1 << 63, 0)  # behind every entry
+        """Resets a group whose replica and rows have been removed from this worker."""
+        lib.nd_engine_snapshot_installed(self.handle, group, 1 << 63, 0)  # an index beyond every entry
         lib.nd_engine_applied_set(self.handle, group, 0, 0)
 
     def state_hashes(self, group: int) -> dict[int, int]:
-        """The hashes of a group's rows at the newest applied index and at some before; only for groups with members
-        elsewhere."""
+        """Returns the hashes of a replicated group's rows by index: the last applied one, and some earlier ones."""
         out = ffi.new("nd_state_hash[]", lib.ND_HASH_MARKS + 1)
         count = lib.nd_engine_state_hashes(self.handle, group, out)
         return {int(row.index): int(row.hash) for row in out[0:count]}
 
     def remote_range(self, member: int, vshards: range) -> None:
-        """The vShards of the worker at the end of this lane."""
-        lib.nd_engine_remote_range(self.handle, member, vshards.start, vshards.stop)
+        """Sets the vShards of the worker at the other end of this lane."""
+        lib.nd_engine_set_remote_vshards(self.handle, member, vshards.start, vshards.stop)
 
     def remote_up(self, member: int, up: bool) -> None:
-        """The lane to a member stands, or ended: what clients asked of it is sent, or judged."""
-        lib.nd_engine_remote_up(self.handle, member, up)
-        lib.nd_engine_listeners_up(self.handle, member, up)
+        """Reports that a member's lane is up or down. Commands for that member are then sent or resolved."""
+        lib.nd_engine_set_remote_connected(self.handle, member, up)
+        lib.nd_engine_pubsub_link_changed(self.handle, member, up)
 
-    def remotes(self) -> list[tuple[NodeNumber, int, bytes]]:
-        """(member, lib.ND_REMOTE_..., bytes) of each message that is to be sent."""
+    def pending_remote_messages(self) -> list[tuple[NodeNumber, int, bytes]]:
+        """Returns the outgoing messages for other nodes, as (member, lib.ND_REMOTE_*, bytes)."""
         out, found, left = self._remote, [], MORE_REMOTES
-        while left == MORE_REMOTES and (left := lib.nd_engine_remote_next(self.handle, out)):
+        while left == MORE_REMOTES and (left := lib.nd_engine_next_outgoing_message(self.handle, out)):
             found.append((out.member, out.kind, ffi.buffer(out.p, out.n)[:]))
         return found
 
     def take_remote(self, member: int, kind: int, data: bytes, now_us: int, stamp: int) -> int:
-        """A message from the member; reads in it see the stamp. PROPOSE or 0; negative: it is not one of these."""
-        found: int = lib.nd_engine_remote_take(self.handle, member, kind, data, len(data), now_us, stamp)
+        """Processes a member's message, whose reads run at `stamp`. Returns PROPOSE, 0, or a negative code if it is
+        invalid."""
+        found: int = lib.nd_engine_remote_receive(self.handle, member, kind, data, len(data), now_us, stamp)
         return found
 
-    def went_on(self) -> bool:
-        """Commands that waited for a leader went on since the last call: a turn has to follow."""
-        return bool(lib.nd_engine_went_on(self.handle))
+    def forwarding_resumed(self) -> bool:
+        """Whether commands that waited for a leader have resumed since the last call. If so, a turn must follow."""
+        return bool(lib.nd_engine_forwarding_resumed(self.handle))
 
-    def damaged(self) -> list[int]:
+    def damaged_groups(self) -> list[int]:
         """Returns the groups that are halted because a command met a damaged key."""
         groups = ffi.new("uint32_t[]", lib.ND_GROUPS_MAX)
-        return list(groups[0 : lib.nd_engine_damaged(self.handle, groups)])
+        return list(groups[0 : lib.nd_engine_damaged_groups(self.handle, groups)])
 
     def stopped_at(self, group: int) -> int:
-        """The committed entry that this version cannot apply; 0 = none."""
-        return int(lib.nd_engine_stopped_at(self.handle, group))
+        """Returns the index of the committed entry that this version cannot apply, or 0."""
+        return int(lib.nd_engine_failed_entry_index(self.handle, group))
 
     # ---- start ----
 
     def replay(self, records: Any, n: int, make_room: Callable[[], None] | None = None) -> dict[int, int]:
-        """Apply entries; {group: index} of those that hold one which this version cannot apply, and stop there.
-        make_room() is called whenever changed rows fill the store's memory."""
+        """Applies log entries. Returns {group: index} for the groups that stopped at an entry that this version cannot
+        apply. Calls `make_room` whenever dirty rows fill the store's memory."""
         done = 0
         while (done := done + check(lib.nd_engine_replay(self.handle, records + done, n - done), "replay")) < n:
             if make_room:
                 make_room()
         found = {records[i].group for i in range(n)} if n else set()
-        return {group: at for group in found if (at := lib.nd_engine_stopped_at(self.handle, group))}
+        return {group: at for group in found if (at := lib.nd_engine_failed_entry_index(self.handle, group))}
 
     def is_closed(self, group: int) -> bool:
-        """The group is led here with a lease, so it has applied every write that was acknowledged."""
-        return bool(lib.nd_engine_is_closed(self.handle, group))
+        """Whether the group is led here with a lease, so it has applied every write that was acknowledged."""
+        return bool(lib.nd_engine_is_up_to_date(self.handle, group))
 
-    def stamp(self) -> int:
-        return int(lib.nd_engine_stamp(self.handle))
+    def newest_timestamp(self) -> int:
+        return int(lib.nd_engine_newest_timestamp(self.handle))
 
     def applied(self, group: int) -> tuple[int, int]:
-        """(index, term) of the last entry applied."""
+        """Returns the index and term of the group's last applied entry."""
         return (
-            int(lib.nd_engine_applied(self.handle, group)),
+            int(lib.nd_engine_applied_index(self.handle, group)),
             int(lib.nd_engine_applied_term(self.handle, group)),
         )
 
@@ -392,11 +395,11 @@ class Engine:
         lib.nd_engine_applied_set(self.handle, group, index, term)
 
     def pending(self) -> int:
-        return int(lib.nd_engine_pending(self.handle))
+        return int(lib.nd_engine_pending_count(self.handle))
 
-    def leave(self) -> None:
-        """From now on each connection ends after the next reply that leaves nothing owed."""
-        lib.nd_engine_leave(self.handle)
+    def begin_drain(self) -> None:
+        """Makes each connection close after its next reply that leaves no other pending."""
+        lib.nd_engine_begin_drain(self.handle)
 
     def close_connections(self) -> int:
         return int(lib.nd_engine_close_all(self.handle))
@@ -414,83 +417,83 @@ class Engine:
         lib.nd_engine_python_reply(self.handle, conn, gen, ffi.from_buffer(reply), len(reply), close_after)
 
     def reply_part(self, conn: int, gen: int, part: memoryview) -> bool:
-        """The beginning of a long reply; False = the client has gone."""
-        return bool(lib.nd_engine_python_part(self.handle, conn, gen, ffi.from_buffer(part), len(part)))
+        """Sends a leading part of a long reply. Returns False if the client has disconnected."""
+        return bool(lib.nd_engine_python_reply_part(self.handle, conn, gen, ffi.from_buffer(part), len(part)))
 
-    def do_again(self, conn: int, gen: int) -> None:
-        """The command that was asked of Python is the engine's after all: it knows the script by now."""
-        lib.nd_engine_python_again(self.handle, conn, gen)
+    def retry_command(self, conn: int, gen: int) -> None:
+        """Hands the command back to the engine, which now has the script that it needs."""
+        lib.nd_engine_python_redispatch(self.handle, conn, gen)
 
-    def evict(self, policy: int, bytes_max: int) -> None:
-        """Keys and values of the node may take so much, 0 = anything; policy: one of POLICIES."""
-        lib.nd_engine_evict(self.handle, policy, bytes_max)
+    def set_maxmemory(self, policy: int, bytes_max: int) -> None:
+        """Limits the size of the node's keys and values (0 = no limit). `policy` is one of POLICIES."""
+        lib.nd_engine_set_eviction(self.handle, policy, bytes_max)
 
-    def evict_together(self, shm: SharedMemory) -> None:
-        """The workers that share this memory enforce the limit together."""
-        lib.nd_engine_evict_together(self.handle, shm.handle)
+    def share_maxmemory(self, shm: SharedMemory) -> None:
+        """Makes the workers that share this memory enforce maxmemory together."""
+        lib.nd_engine_evict_attach_shm(self.handle, shm.handle)
 
-    def evict_counts(self, vshards: Iterable[range]) -> None:
-        """From now on only the rows of these vShards count for that limit."""
-        lib.nd_engine_evict_counts(self.handle, 0, lib.ND_VSHARDS - 1, False)
+    def set_counted_vshards(self, vshards: Iterable[range]) -> None:
+        """Counts only the rows of these vShards towards `maxmemory`."""
+        lib.nd_engine_evict_set_counted_vshards(self.handle, 0, lib.ND_VSHARDS - 1, False)
         for run in vshards:
-            lib.nd_engine_evict_counts(self.handle, run[0], run[-1], True)
+            lib.nd_engine_evict_set_counted_vshards(self.handle, run[0], run[-1], True)
 
     def evict_counted_bytes(self) -> int:
         return int(lib.nd_engine_evict_counted_bytes(self.handle))
 
     def commands_by_vshard(self, vshards: Iterable[range]) -> dict[int, int]:
         """How many commands this process has run on each of these vShards."""
-        counts = ffi.unpack(lib.nd_engine_vshard_commands(self.handle), lib.ND_VSHARDS)
+        counts = ffi.unpack(lib.nd_engine_vshard_command_counts(self.handle), lib.ND_VSHARDS)
         return {vshard: counts[vshard] for run in vshards for vshard in run}
 
-    def owes(self) -> bool:
-        """Whether series here may owe something new to series of other vShards."""
-        return bool(lib.nd_engine_owes(self.handle))
+    def has_series_updates(self) -> bool:
+        """Whether local series may have new compaction updates for series in other vShards."""
+        return bool(lib.nd_engine_has_series_updates(self.handle))
 
-    def owed(self) -> bytes:
-        """Their debts, as csrc/commands/series/outbox.h says; b"" = none."""
-        lib.nd_engine_owed(self.handle, self._bytes, self._len)
+    def series_updates(self) -> bytes:
+        """Returns the pending compaction updates, if any, encoded as in csrc/commands/series/outbox.h."""
+        lib.nd_engine_series_updates(self.handle, self._bytes, self._len)
         return bytes(ffi.buffer(self._bytes[0], self._len[0])) if self._len[0] else b""
 
     def connection(self, conn: int, gen: int) -> ConnectionInfo | None:
         i = self._info
-        if not lib.nd_engine_conn(self.handle, conn, gen, i):
+        if not lib.nd_engine_conn_info(self.handle, conn, gen, i):
             return None
         return ConnectionInfo(
             i.port_kind, i.resp, i.fd, bool(i.readonly), i.opened_us, i.last_us, i.db, i.of_graphs != 0
         )
 
     def set_connection(self, conn: int, gen: int, resp: int, readonly: bool) -> None:
-        lib.nd_engine_conn_set(self.handle, conn, gen, resp, readonly)
+        lib.nd_engine_conn_set_modes(self.handle, conn, gen, resp, readonly)
 
-    def read_stale(self, conn: int, gen: int, stale_ms: int) -> None:
-        """How old the values may be that the connection reads; 0: they are the newest."""
-        lib.nd_engine_conn_stale(self.handle, conn, gen, stale_ms)
+    def set_max_staleness(self, conn: int, gen: int, stale_ms: int) -> None:
+        """Sets the maximum staleness of the connection's reads; 0 allows none."""
+        lib.nd_engine_set_conn_staleness(self.handle, conn, gen, stale_ms)
 
     def select(self, conn: int, gen: int, db: int) -> None:
-        """Which database the connection's commands are about."""
+        """Selects the connection's database."""
         lib.nd_engine_conn_select(self.handle, conn, gen, db)
 
     def call(self, token: int, worker: int, vshard: int, argv: list[bytes], resp: int, now_us: int) -> None:
-        """Run an internal command in a worker; its reply comes from next_answer."""
-        array, keep = _args(argv)
+        """Runs an internal command in a worker. `next_call_reply` returns its reply."""
+        array, keep = _to_c_args(argv)
         code = lib.nd_engine_call(self.handle, token, worker, vshard, array, len(argv), resp, now_us)
         del keep
         check(code, f"call {argv[0].decode()}")
 
-    def next_answer(self) -> tuple[int, bytes] | None:
-        if not lib.nd_engine_call_next(self.handle, self._token, self._bytes, self._len):
+    def next_call_reply(self) -> tuple[int, bytes] | None:
+        if not lib.nd_engine_next_call_result(self.handle, self._token, self._bytes, self._len):
             return None
         return int(self._token[0]), bytes(ffi.buffer(self._bytes[0], self._len[0]))
 
     def dropped_events(self) -> dict[int, int]:
-        """How many events of each kind found no room since the last call; after the last of next_event."""
+        """Returns the number of events of each kind dropped since the last call. Drain `next_event` first."""
         counts = {kind: int(lib.nd_engine_events_dropped(self.handle, kind)) for kind in EVENT_MESSAGES}
         return {kind: count for kind, count in counts.items() if count}
 
-    def next_event(self) -> Event | None:
+    def next_event(self) -> LogEvent | None:
         v = self._event
         if not lib.nd_engine_event_next(self.handle, v):
             return None
         text, address = (ffi.string(field).decode(errors="backslashreplace") for field in (v.text, v.address))
-        return Event(v.kind, v.conn, v.value, text, address)
+        return LogEvent(v.kind, v.conn, v.value, text, address)

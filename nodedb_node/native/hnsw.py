@@ -1,7 +1,7 @@
-"""csrc/search/hnsw_file.h: HNSW graphs as bytes. Pure.
+"""csrc/search/hnsw_file.h: serializes HNSW graphs. Pure.
 
-Invariant: a graph belongs to its index or vector set, which may free it with any change. Its pointer is therefore asked
-for anew before each use.
+Invariant: a graph belongs to its index or vector set, which may free it on any change. Its pointer is therefore fetched
+again before each use.
 """
 
 from __future__ import annotations
@@ -14,21 +14,21 @@ from nodedb_node._native import ffi, lib
 PIECE_BYTES: int = lib.ND_HNSW_PIECE_BYTES
 
 
-class Slot(Protocol):
-    """A place for a graph: a vector field of an index, or a vector set."""
+class GraphOwner(Protocol):
+    """The owner of an HNSW graph: a vector field of an index, or a vector set."""
 
     def graph(self) -> Any:
-        """The graph that it has now, or NULL."""
+        """Returns the current graph, or NULL."""
 
     def adopt(self, graph: Any) -> bool:
-        """Takes over a graph that was read. False: it has no use for it."""
+        """Takes ownership of a loaded graph. Returns False if it cannot use the graph."""
 
     def settle(self) -> None:
-        """No more vectors are expected for the graph's vacant nodes."""
+        """Signals that no more vectors are expected for the graph's vacant nodes."""
 
 
-class Stats(NamedTuple):
-    """nd_hnsw_stats."""
+class GraphStats(NamedTuple):
+    """An HNSW graph's memory and node counts (nd_hnsw_stats)."""
 
     bytes: int
     unsaved: int
@@ -36,45 +36,45 @@ class Stats(NamedTuple):
     vacant: int
 
 
-class Unusable(Exception):
+class UnusableGraph(Exception):
     """A graph cannot be read or written. The text says why."""
 
 
-def stats(graph: Any) -> Stats | None:
-    """None for NULL."""
+def stats(graph: Any) -> GraphStats | None:
+    """Returns the graph's statistics, or None for a NULL graph."""
     if not graph:
         return None
     found = ffi.new("nd_hnsw_stats *")
     lib.nd_hnsw_stats_get(graph, found)
-    return Stats(found.bytes, found.unsaved, found.size, found.vacant)
+    return GraphStats(found.bytes, found.unsaved, found.size, found.vacant)
 
 
-def pieces(slot: Slot) -> Iterator[bytes]:
-    """The bytes of a graph, to which no node may be added meanwhile. Raises Unusable."""
+def serialize(slot: GraphOwner) -> Iterator[bytes]:
+    """Yields a graph's bytes in pieces. No node may be added meanwhile. Raises Unusable."""
     cursor, out = ffi.new("uint32_t *"), ffi.new("uint8_t[]", PIECE_BYTES)
     while graph := slot.graph():
         if not (size := lib.nd_hnsw_write(graph, cursor, out)):
             return
         yield ffi.buffer(out, size)[:]
-    raise Unusable("it was dropped")
+    raise UnusableGraph("it was dropped")
 
 
-class Reader:
-    """Makes a graph of its pieces. Each step raises Unusable."""
+class GraphDeserializer:
+    """Rebuilds a graph from its serialized pieces. Any step may raise Unusable."""
 
     def __init__(self, head: bytes, bytes_max: int) -> None:
         graph = lib.nd_hnsw_read_head(head, len(head), bytes_max)
         if not graph:
-            raise Unusable("it is damaged, or too large for the memory that is left")
+            raise UnusableGraph("it is damaged, or too large for the memory that is left")
         self._graph = ffi.gc(graph, lib.hnsw_free)
 
     def add(self, piece: bytes) -> None:
         if not lib.nd_hnsw_read_nodes(self._graph, piece, len(piece)):
-            raise Unusable("its nodes are damaged")
+            raise UnusableGraph("its nodes are damaged")
 
-    def hand_over(self, slot: Slot) -> None:
+    def hand_over(self, slot: GraphOwner) -> None:
         if not lib.nd_hnsw_read_end(self._graph):
-            raise Unusable("its links are damaged")
+            raise UnusableGraph("its links are damaged")
         if not slot.adopt(self._graph):
-            raise Unusable("it was built for another declaration")
+            raise UnusableGraph("it was built for another declaration")
         ffi.gc(self._graph, None)

@@ -1,6 +1,6 @@
 """csrc/search/: the documents of search indexes in one process, and queries on them. Pure: no call does I/O.
 
-Invariant: a C index is freed exactly once, and no document is taken in while a query is at work.
+Invariant: a C index is freed exactly once, and no document is added while a query runs.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ PLACES: int = lib.ND_FEED_INDEXES_MAX
 TEXTS_MAX: int = lib.ND_INDEX_TEXTS_MAX
 FIELDS_MAX: int = lib.ND_INDEX_FIELDS_MAX
 TAG_MARK = 1  # csrc/search/index_impl.h: a tag's term begins with this and the field's number + 1
-WINDOWS = 64  # of 4096 documents: a millisecond or two, until the time is looked at
-PLAIN = 16  # conditions; a query with more looks at the time more often
-EVERYWHERE = b"\xff" * 128  # all vShards, as bits
+WINDOWS = 64  # windows of 4096 documents between deadline checks: a millisecond or two
+PLAIN = 16  # a query with more conditions than this checks its deadline more often
+EVERYWHERE = b"\xff" * 128  # a bitmap with all vShards set
 
 
 class FieldSpec(NamedTuple):
-    """nd_index_field."""
+    """The definition of an indexed field (nd_index_field)."""
 
     kind: int
     flags: int = 0
@@ -36,8 +36,8 @@ class FieldSpec(NamedTuple):
     tries: int = 0
 
 
-class Condition(NamedTuple):
-    """nd_node; the conditions of a query are a tree in prefix order."""
+class QueryCondition(NamedTuple):
+    """One node of a query's condition tree (nd_node). The tree is a list in prefix order."""
 
     op: int
     size: int = 1
@@ -51,8 +51,8 @@ class Condition(NamedTuple):
     vector: bytes = b""
 
 
-class Wanted(NamedTuple):
-    """nd_wanted."""
+class ResultOptions(NamedTuple):
+    """Which hits a query returns, and in what order (nd_query_options)."""
 
     by: int = lib.ND_BY_SCORE
     field: int = 0
@@ -63,14 +63,14 @@ class Wanted(NamedTuple):
     now_ms: int = 0
 
 
-class Hit(NamedTuple):
+class SearchHit(NamedTuple):
     document: int
     score: float
     order: float
 
 
-class Encoded(NamedTuple):
-    """The texts of many hits, each distinct one once."""
+class DictionaryColumn(NamedTuple):
+    """A dictionary-encoded text column of a query's hits."""
 
     codes: bytes  # u32 for each hit: the number of its text from 1, or 0 for none; empty: each has the next text
     ends: bytes  # u64 for each text: where it ends in `data`
@@ -80,7 +80,7 @@ class Encoded(NamedTuple):
 _uninitialized = ffi.new_allocator(should_clear_after_alloc=False)
 
 
-class Hits:
+class SearchHits:
     """The result of a query, as columns. It is valid until the index takes the next document."""
 
     def __init__(self, index: Any, query: Any) -> None:
@@ -88,42 +88,42 @@ class Hits:
         self.total = int(lib.nd_query_hits(query, hits, n))
         self._index, self._query, self._hits, self._n = index, query, hits[0], int(n[0])
 
-    def each(self) -> list[Hit]:
-        return [Hit(hit.document, hit.score, hit.order) for hit in self._hits[0 : self._n]] if self._n else []
+    def to_list(self) -> list[SearchHit]:
+        return [SearchHit(hit.document, hit.score, hit.order) for hit in self._hits[0 : self._n]] if self._n else []
 
     def scores(self) -> bytes:
-        """Doubles."""
+        """Returns the hits' scores as an array of doubles."""
         out = _uninitialized("double[]", self._n)
         lib.nd_hits_scores(self._hits, self._n, out)
         return bytes(ffi.buffer(out))
 
-    def numbers(self, field: int) -> bytes:
-        """Doubles, with NaN for none."""
+    def numeric_field_values(self, field: int) -> bytes:
+        """Returns the hits' values in a numeric field as an array of doubles, with NaN for missing ones."""
         out = _uninitialized("double[]", self._n)
-        lib.nd_hits_numbers(self._index, self._hits, self._n, field, out)
+        lib.nd_hits_numeric_values(self._index, self._hits, self._n, field, out)
         return bytes(ffi.buffer(out))
 
-    def texts(self, field: int) -> Encoded:
+    def texts(self, field: int) -> DictionaryColumn:
         codes, firsts = _uninitialized("uint32_t[]", self._n), _uninitialized("nd_hit[]", self._n)
-        count = lib.nd_hits_distinct(self._index, self._hits, self._n, field, codes, firsts)
-        return Encoded(bytes(ffi.buffer(codes)), *self._packed(firsts, count, field))
+        count = lib.nd_hits_dictionary_encode(self._index, self._hits, self._n, field, codes, firsts)
+        return DictionaryColumn(bytes(ffi.buffer(codes)), *self._pack_texts(firsts, count, field))
 
-    def keys(self) -> Encoded:
-        return Encoded(b"", *self._packed(self._hits, self._n, -1))
+    def keys(self) -> DictionaryColumn:
+        return DictionaryColumn(b"", *self._pack_texts(self._hits, self._n, -1))
 
-    def _packed(self, hits: Any, n: int, field: int) -> tuple[bytes, bytes]:
+    def _pack_texts(self, hits: Any, n: int, field: int) -> tuple[bytes, bytes]:
         ends = _uninitialized("uint64_t[]", n)
-        out = _uninitialized("uint8_t[]", lib.nd_hits_texts(self._index, hits, n, field, ends, ffi.NULL))
-        lib.nd_hits_texts(self._index, hits, n, field, ends, out)
+        out = _uninitialized("uint8_t[]", lib.nd_hits_text_values(self._index, hits, n, field, ends, ffi.NULL))
+        lib.nd_hits_text_values(self._index, hits, n, field, ends, out)
         return bytes(ffi.buffer(ends)), bytes(ffi.buffer(out))
 
 
 class OutOfTime(Exception):
-    """A query took longer than it may."""
+    """A query exceeded its time limit."""
 
 
-class Index:
-    """Owner of an nd_index."""
+class SearchIndex:
+    """A search index in C. This object owns the nd_index."""
 
     def __init__(self, fields: Sequence[FieldSpec], stopwords: Iterable[bytes]) -> None:
         rows = ffi.new("nd_index_field[]", len(fields) + 1)
@@ -133,12 +133,12 @@ class Index:
             row.links, row.tries = spec.links, spec.tries
         self.handle: Any = ffi.gc(lib.nd_index_new(rows, len(fields)), lib.nd_index_free)
         for word in stopwords:
-            lib.nd_index_stop(self.handle, word, len(word))
+            lib.nd_index_add_stop_word(self.handle, word, len(word))
         self._stats, self._text = ffi.new("nd_index_stats *"), ffi.new("const uint8_t **")
         self._served = EVERYWHERE
 
     def stats(self) -> Any:
-        """An nd_index_stats, which the next call overwrites."""
+        """Returns the index's statistics, in a struct that the next call overwrites."""
         lib.nd_index_stats_get(self.handle, self._stats)
         return self._stats
 
@@ -146,76 +146,83 @@ class Index:
         counts = ffi.unpack(lib.nd_index_documents_by_vshard(self.handle), VSHARDS)
         return {vshard: count for vshard, count in enumerate(counts) if count}
 
-    def serve(self, vshards: bytes) -> None:
-        """Queries are about documents of these vShards, as 1024 bits."""
+    def restrict_to_vshards(self, vshards: bytes) -> None:
+        """Restricts queries to documents of the vShards in this 1024-bit map."""
         self._served = vshards
-        lib.nd_index_serve(self.handle, vshards)
+        lib.nd_index_set_served_vshards(self.handle, vshards)
 
-    def retry(self) -> None:
+    def clear_full(self) -> None:
         """Clears `full`: all rows are about to be sent again."""
-        lib.nd_index_retry(self.handle)
+        lib.nd_index_clear_full(self.handle)
 
-    def frequency(self, term: bytes) -> int:
-        return int(lib.nd_index_frequency(self.handle, term, len(term)))
+    def document_frequency(self, term: bytes) -> int:
+        return int(lib.nd_index_document_frequency(self.handle, term, len(term)))
 
-    def expand(self, how: int, pattern: bytes, head: int, most: int) -> list[bytes]:
-        """The first terms that the pattern means (csrc/search/query.h)."""
+    def expand_pattern(self, how: int, pattern: bytes, head: int, most: int) -> list[bytes]:
+        """Returns up to `most` terms that match the pattern (csrc/search/query.h)."""
         most = min(most, self.stats().terms)
         terms = ffi.new("uint32_t[]", most)
-        n = lib.nd_index_expand(self.handle, how, pattern, len(pattern), head, terms, most)
-        return [self.term(terms[i]) for i in range(n)]
+        n = lib.nd_index_expand_pattern(self.handle, how, pattern, len(pattern), head, terms, most)
+        return [self.term_text(terms[i]) for i in range(n)]
 
-    def term(self, number: int) -> bytes:
+    def term_text(self, number: int) -> bytes:
         """The text of a word or tag; numbers go from 0 up to stats().terms."""
-        return self._read(lib.nd_index_term(self.handle, number, self._text))
+        return self._result_bytes(lib.nd_index_term(self.handle, number, self._text))
 
-    def _read(self, length: int) -> bytes:
+    def _result_bytes(self, length: int) -> bytes:
         return bytes(ffi.buffer(self._text[0], length))
 
     def key(self, document: int) -> bytes:
-        return self._read(lib.nd_index_key(self.handle, document, self._text))
+        return self._result_bytes(lib.nd_index_key(self.handle, document, self._text))
 
-    def number(self, document: int, field: int) -> float:
-        """NaN: it has none."""
-        return float(lib.nd_index_number(self.handle, document, field))
+    def numeric_field_value(self, document: int, field: int) -> float:
+        """Returns the document's value in a numeric field, or NaN if it has none."""
+        return float(lib.nd_index_numeric_value(self.handle, document, field))
 
-    def places(self, field: int) -> tuple[list[bytes], list[tuple[float, float]]]:
-        """Keys, and longitudes and latitudes, of all documents that have a place, whatever queries are about."""
-        all_ = [Condition(lib.ND_NODE_ALL)]
+    def geo_locations(self, field: int) -> tuple[list[bytes], list[tuple[float, float]]]:
+        """Returns the keys and (longitude, latitude) of all documents with a location, ignoring
+        `restrict_to_vshards`."""
+        all_ = [QueryCondition(lib.ND_NODE_ALL)]
         held = int(self.stats().held)
-        lib.nd_index_serve(self.handle, EVERYWHERE)
-        _, hits = self.search(all_, Wanted(lib.ND_BY_NOTHING, hits_max=held), lambda: True)
-        lib.nd_index_serve(self.handle, self._served)
-        found = [hit.document for hit in hits if not math.isnan(self.number(hit.document, field))]
+        lib.nd_index_set_served_vshards(self.handle, EVERYWHERE)
+        _, hits = self.search(all_, ResultOptions(lib.ND_BY_NOTHING, hits_max=held), lambda: True)
+        lib.nd_index_set_served_vshards(self.handle, self._served)
+        found = [hit.document for hit in hits if not math.isnan(self.numeric_field_value(hit.document, field))]
         latitude = partial(lib.nd_index_latitude, self.handle)
-        return [*map(self.key, found)], [(self.number(one, field), float(latitude(one, field))) for one in found]
+        return [*map(self.key, found)], [
+            (self.numeric_field_value(one, field), float(latitude(one, field))) for one in found
+        ]
 
     def text(self, document: int, field: int) -> bytes | None:
         """The document's text in a field whose values are kept; None when it has none."""
-        length = lib.nd_index_kept(self.handle, document, field, self._text)
-        return None if length < 0 else self._read(length)
+        length = lib.nd_index_stored_text(self.handle, document, field, self._text)
+        return None if length < 0 else self._result_bytes(length)
 
     def had_arrays(self, field: int) -> bool:
-        """Whether a value has been a JSON array, for which the kept text cannot stand."""
-        return bool(lib.nd_index_had_arrays(self.handle, field))
+        """Whether the field has ever held a JSON array, which its stored text cannot represent."""
+        return bool(lib.nd_index_field_had_arrays(self.handle, field))
 
     def search(
         self,
-        tree: Sequence[Condition],
-        wanted: Wanted,
+        tree: Sequence[QueryCondition],
+        wanted: ResultOptions,
         in_time: Any,
         tries: int = 0,
         scorer: int = lib.ND_SCORER_BM25STD,
-    ) -> tuple[int, list[Hit]]:
-        """How many documents match, and the first ones."""
+    ) -> tuple[int, list[SearchHit]]:
+        """Returns the number of matching documents, and the top hits."""
         hits = self.hits(tree, wanted, in_time, tries, scorer)
-        return hits.total, hits.each()
+        return hits.total, hits.to_list()
 
-    def hits(self, tree: Sequence[Condition], wanted: Wanted, in_time: Any, tries: int, scorer: int) -> Hits:
-        """Runs a query. in_time() is asked now and then; False ends with OutOfTime.
-        tries: near vectors that are looked at in a graph; 0: the nearest ones are found exactly."""
-        nodes, keep = _nodes(tree)
-        w = ffi.new("nd_wanted *")
+    def hits(
+        self, tree: Sequence[QueryCondition], wanted: ResultOptions, in_time: Any, tries: int, scorer: int
+    ) -> SearchHits:
+        """Runs a query. It calls `in_time` periodically, and raises OutOfTime if that returns False.
+
+        tries: the number of candidates in an HNSW search; 0 selects an exact search.
+        """
+        nodes, keep = _to_c_nodes(tree)
+        w = ffi.new("nd_query_options *")
         vector = ffi.from_buffer(wanted.vector)
         w.scorer = scorer
         w.by, w.field, w.down, w.hits_max = wanted.by, wanted.field, wanted.down, wanted.hits_max
@@ -225,15 +232,15 @@ class Index:
         while lib.nd_query_run(query, max(1, WINDOWS * PLAIN // max(len(tree), PLAIN))):
             if not in_time():
                 raise OutOfTime
-        found = Hits(self.handle, query)
+        found = SearchHits(self.handle, query)
         del keep
         return found
 
 
 class FieldGraph(NamedTuple):
-    """The hnsw.Slot of a vector field."""
+    """The hnsw.GraphOwner for an index's vector field."""
 
-    owner: Index
+    owner: SearchIndex
     field: int
 
     def graph(self) -> Any:
@@ -243,11 +250,11 @@ class FieldGraph(NamedTuple):
         return bool(lib.nd_index_adopt_graph(self.owner.handle, self.field, graph))
 
     def settle(self) -> None:
-        lib.nd_index_settle_graph(self.owner.handle, self.field)
+        lib.nd_index_drop_vacant_nodes(self.owner.handle, self.field)
 
 
-def _nodes(tree: Sequence[Condition]) -> tuple[Any, list[Any]]:
-    """The tree as C has it, and what must live as long."""
+def _to_c_nodes(tree: Sequence[QueryCondition]) -> tuple[Any, list[Any]]:
+    """Returns the tree as an nd_node array, and the buffers that must stay referenced while it is used."""
     nodes, keep = ffi.new("nd_node[]", len(tree)), list[Any]()
     for node, of in zip(nodes, tree, strict=True):
         text, vector = ffi.from_buffer(of.text), ffi.from_buffer(of.vector)
@@ -258,20 +265,20 @@ def _nodes(tree: Sequence[Condition]) -> tuple[Any, list[Any]]:
     return nodes, keep
 
 
-class Places:
-    """The indexes of a process, each in its place; records name it."""
+class IndexSlots:
+    """The indexes of a process by place, which is the slot number that feed records refer to."""
 
     def __init__(self) -> None:
-        self._indexes: list[Index | None] = [None] * PLACES
+        self._indexes: list[SearchIndex | None] = [None] * PLACES
         self._handles = ffi.new("nd_index *[]", PLACES)
 
-    def put(self, place: int, index: Index | None) -> None:
+    def put(self, place: int, index: SearchIndex | None) -> None:
         self._handles[place] = index.handle if index else ffi.NULL
         self._indexes[place] = index
 
     def take(self, records: bytes | bytearray, bytes_max: int) -> None:
-        """Changed rows (csrc/search/record.h). ValueError: these are none."""
-        if lib.nd_indexes_take(self._handles, PLACES, ffi.from_buffer(records), len(records), bytes_max):
+        """Applies changed rows (csrc/search/record.h). Raises ValueError if the records are malformed."""
+        if lib.nd_indexes_apply_records(self._handles, PLACES, ffi.from_buffer(records), len(records), bytes_max):
             raise ValueError("bad records")
 
     def size(self) -> int:
@@ -282,12 +289,12 @@ class Places:
         """Whether any index has missed a document."""
         return bool(lib.nd_indexes_full(self._handles, PLACES))
 
-    def tend(self, bytes_max: int) -> bool:
-        """A little work on graphs of vectors. False: there is none now."""
-        return bool(lib.nd_indexes_tend(self._handles, PLACES, bytes_max))
+    def maintain_graphs(self, bytes_max: int) -> bool:
+        """Does one step of background work on the HNSW graphs. Returns False if there is none."""
+        return bool(lib.nd_indexes_build_step(self._handles, PLACES, bytes_max))
 
 
-def fold(text: str, rules: int = 0) -> bytes:
+def normalize_term(text: str, rules: int = 0) -> bytes:
     """The text as the index stores a word or tag. rules: ND_TEXT_* flags (csrc/search/text.h)."""
     data = text.encode("utf-8", "surrogateescape")
     out = ffi.new("uint8_t[]", lib.ND_TEXT_GROWTH * len(data) + 1)
@@ -305,24 +312,24 @@ class Word(NamedTuple):
 def tokenize(data: bytes, rules: int = 0) -> Iterator[Word]:
     """The words that the index finds in the text."""
     span, out = ffi.new("nd_span *"), ffi.new("uint8_t[]", lib.ND_TEXT_GROWTH * len(data) + 1)
-    while size := lib.nd_text_word(data, len(data), rules, span, out):
+    while size := lib.nd_text_next_word(data, len(data), rules, span, out):
         yield Word(span.begin, span.end, bytes(ffi.buffer(out, size)))
 
 
-def is_close(a: bytes, b: bytes, most: int) -> bool:
-    """Whether at most so many letters are added, left out or changed."""
-    return bool(lib.nd_word_close(a, len(a), b, len(b), most))
+def within_edit_distance(a: bytes, b: bytes, most: int) -> bool:
+    """Whether the edit distance between the words is at most `most`."""
+    return bool(lib.nd_within_edit_distance(a, len(a), b, len(b), most))
 
 
-def floats(type: int, vector: bytes) -> bytes | None:
+def to_float32(type: int, vector: bytes) -> bytes | None:
     """A vector of an ND_VECTOR_* type as floats; None if one of them is not finite."""
     n = len(vector) // lib.nd_vector_width(type)
     out = ffi.new("float[]", n)
     return bytes(ffi.buffer(out)) if lib.nd_vector_read(type, vector, n, out) else None
 
 
-def normal(vector: bytes) -> bytes:
-    """A vector of floats, of length 1."""
+def normalize_vector(vector: bytes) -> bytes:
+    """Scales a vector of floats to unit length."""
     raw = bytearray(vector)
-    lib.nd_vector_norm(ffi.cast("float *", ffi.from_buffer(raw)), len(raw) // 4)
+    lib.nd_vector_normalize(ffi.cast("float *", ffi.from_buffer(raw)), len(raw) // 4)
     return bytes(raw)

@@ -14,21 +14,21 @@ def hash_slot(key: bytes) -> int:
     return int(lib.nd_hash_slot(key, len(key)))
 
 
-def family_of(key: bytes) -> bytes | None:
+def key_family_name(key: bytes) -> bytes | None:
     """The name of the key's family, which acts as its hash tag."""
     name = ffi.new("nd_arg *")
-    return bytes(ffi.buffer(name.ptr, name.len)) if lib.nd_family_of(key, len(key), name) else None
+    return bytes(ffi.buffer(name.ptr, name.len)) if lib.nd_key_family_of(key, len(key), name) else None
 
 
-def use_families(table: families.Table) -> None:
+def set_key_family_table(table: families.Table) -> None:
     """Sets the table by which this process places keys. A process calls it once, at its start."""
     lib.nd_families_clear()
-    for prefix, kind, delimiter, name in families.in_order(table):
+    for prefix, kind, delimiter, name in families.rules_by_priority(table):
         lib.nd_families_add(kind, prefix, len(prefix), ord(delimiter or b"\0"), name, len(name))
 
 
-def glob(pattern: bytes, text: bytes) -> bool:
-    """Whether Redis's pattern takes the text, as for keys (csrc/commands/cmd_util.h)."""
+def glob_matches(pattern: bytes, text: bytes) -> bool:
+    """Whether the text matches a Redis glob pattern, as in KEYS (csrc/commands/cmd_util.h)."""
     return bool(lib.cmd_glob(pattern, len(pattern), text, len(text)))
 
 

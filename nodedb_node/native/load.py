@@ -1,7 +1,7 @@
 """csrc/load/load.h: one process's share of the clients of a load test. Does I/O: it owns sockets.
 
-Invariant: what several processes look at lies in Shares, mapped before they part; it outlives them, so that what a
-process did can be read after its death. Latencies are nanoseconds, by the buckets of the header.
+Invariant: data that several processes read is in SharedResults, which is mapped before the fork. So a process's results
+can be read after it has exited. Latencies are in nanoseconds, in the histogram buckets that the header defines.
 """
 
 from __future__ import annotations
@@ -31,34 +31,34 @@ CHECKED_BYTES_MIN: int = lib.ND_LOAD_CHECKED_BYTES_MIN
 BUCKETS: int = lib.ND_LOAD_BUCKETS
 SLOTS: int = lib.ND_SLOTS
 RING = 64
-"""Slices that are kept for who watches."""
+"""The number of recent time slices that are kept for the parent process to read."""
 
 
-class Piece(NamedTuple):
+class RequestPart(NamedTuple):
     """A part of a request: `kind` is TEXT, KEY, INT or DATA."""
 
     kind: int
     text: bytes = b""
 
 
-class Op(Struct, frozen=True):
+class WeightedCommand(Struct, frozen=True):
     """A command with its share of the requests. Values that it `writes` are remembered, those that it `checks` are
     compared."""
 
     name: str
     weight: int
-    pieces: tuple[Piece, ...]
+    pieces: tuple[RequestPart, ...]
     reads: bool = False
     inserts: bool = False
     writes: bool = False
     checks: bool = False
 
 
-class Phase(Struct, frozen=True, kw_only=True):
-    """The requests that one process sends, and for how long; 0 requests or seconds are no bound, a rate of 0 is a
-    closed loop."""
+class LoadPhase(Struct, frozen=True, kw_only=True):
+    """The requests that one process sends, and for how long. 0 requests or seconds means no limit, and a rate of 0
+    means a closed loop."""
 
-    ops: tuple[Op, ...]
+    ops: tuple[WeightedCommand, ...]
     order: str
     keys: int
     first_key: int = 0
@@ -74,8 +74,8 @@ class Phase(Struct, frozen=True, kw_only=True):
     slice_seconds: float = 0.25
 
 
-class Counts(NamedTuple):
-    """Replies, those that were errors, reads that found nothing; requests never answered, and never sent."""
+class RequestCounts(NamedTuple):
+    """The numbers of replies, error replies, read misses, unanswered requests and unsent requests."""
 
     done: int = 0
     failed: int = 0
@@ -83,39 +83,39 @@ class Counts(NamedTuple):
     lost: int = 0
     unsent: int = 0
 
-    def plus(self, other: Counts) -> Counts:
-        return Counts(*(a + b for a, b in zip(self, other, strict=True)))
+    def plus(self, other: RequestCounts) -> RequestCounts:
+        return RequestCounts(*(a + b for a, b in zip(self, other, strict=True)))
 
 
-class Slice(NamedTuple):
-    """The counts of a part of a phase."""
+class IntervalCounts(NamedTuple):
+    """The counts for one time interval of a phase."""
 
-    counts: Counts
+    counts: RequestCounts
     broken: int
     latency: list[int]
 
 
-class Outcome(NamedTuple):
-    """The result of one process in a phase. `latency` has a list of buckets for each op; `wrong_keys` are the first of
-    them: key, the version that was acknowledged last, the one that was found."""
+class PhaseOutcome(NamedTuple):
+    """One process's result for a phase. `latency` has a histogram for each op. `wrong_keys` lists the first keys that
+    failed verification, as (key, last acknowledged version, version found)."""
 
     seconds: float
     broken: int
     late_seconds_max: float
-    counts: tuple[Counts, ...]
+    counts: tuple[RequestCounts, ...]
     latency: tuple[list[int], ...]
     errors: dict[str, int]
     wrong: int
     wrong_keys: tuple[tuple[int, int, int], ...]
 
 
-def bucket_starts() -> list[int]:
+def latency_bucket_lower_bounds() -> list[int]:
     """The smallest latency of each bucket."""
     return [int(lib.nd_load_bucket_start(bucket)) for bucket in range(BUCKETS)]
 
 
-class Share:
-    """The memory of one process that others read."""
+class SharedResults:
+    """Shared memory in which one load process publishes its progress and results."""
 
     def __init__(self) -> None:
         ring = ffi.sizeof("nd_load_watch") + RING * ffi.sizeof("nd_load_slice")
@@ -124,27 +124,29 @@ class Share:
         self.watch: Any = ffi.cast("nd_load_watch *", view)
         self.watch.slots = RING
         self.result: Any = ffi.cast("nd_load_result *", view + ring)
-        self._view = view  # keeps the map
+        self._view = view  # keeps the mapping alive
 
     def reset(self) -> None:
-        """Before a phase is begun."""
+        """Resets the progress before a phase starts."""
         self.watch.now = 0
 
-    def slices(self, first: int) -> Iterator[Slice]:
-        """Those that are complete from number `first` on, as far as they are still there."""
+    def completed_time_slices(self, first: int) -> Iterator[IntervalCounts]:
+        """Yields the completed slices from number `first` on, except those that the ring has overwritten."""
         for number in range(max(first, int(self.watch.now) - RING + 1), int(self.watch.now)):
             found = self.watch.ring[number % RING]
-            yield Slice(_counts(found.counts), int(found.broken), ffi.unpack(found.latency, BUCKETS))
+            yield IntervalCounts(
+                _read_request_counts(found.counts), int(found.broken), ffi.unpack(found.latency, BUCKETS)
+            )
 
-    def outcome(self, ops: int) -> Outcome:
+    def outcome(self, ops: int) -> PhaseOutcome:
         """The outcome of the phase that has ended."""
         found = self.result
         errors = {ffi.string(e.text).decode(errors="replace"): int(e.count) for e in found.errors if e.count}
-        return Outcome(
+        return PhaseOutcome(
             found.elapsed_ns / 1e9,
             int(found.broken),
             found.late_ns_max / 1e9,
-            tuple(_counts(found.counts[op]) for op in range(ops)),
+            tuple(_read_request_counts(found.counts[op]) for op in range(ops)),
             tuple(ffi.unpack(found.latency[op], BUCKETS) for op in range(ops)),
             errors,
             int(found.wrong_count),
@@ -155,11 +157,11 @@ class Share:
         )
 
 
-def _counts(found: Any) -> Counts:
-    return Counts(int(found.done), int(found.failed), int(found.missed), int(found.lost), int(found.unsent))
+def _read_request_counts(found: Any) -> RequestCounts:
+    return RequestCounts(int(found.done), int(found.failed), int(found.missed), int(found.lost), int(found.unsent))
 
 
-class Common:
+class SharedControl:
     """The memory that all processes of a test write."""
 
     def __init__(self) -> None:
@@ -169,7 +171,7 @@ class Common:
 
     @property
     def next_key(self) -> int:
-        """The first key that nobody has written."""
+        """The number of the first key that has not been written."""
         return int(self.handle.next_key)
 
     @next_key.setter
@@ -181,20 +183,26 @@ class Common:
         return bool(self.handle.stop)
 
     def stop(self) -> None:
-        """Ends the phase of every process, and each that begins until resume()."""
+        """Stops the current phase in every process, and any phase that starts before `resume`."""
         self.handle.stop = 1
 
     def resume(self) -> None:
         self.handle.stop = 0
 
 
-class Generator:
-    """Clients of one process."""
+class LoadGenerator:
+    """The load-generating clients of one process."""
 
     def __init__(
-        self, clients: int, pipeline: int, seed: int, preamble: tuple[bytes, int], common: Common, share: Share
+        self,
+        clients: int,
+        pipeline: int,
+        seed: int,
+        preamble: tuple[bytes, int],
+        common: SharedControl,
+        share: SharedResults,
     ) -> None:
-        """preamble: what each connection says first, and how many replies that gets."""
+        """preamble: the commands that each connection sends first, and the number of their replies."""
         greeting, replies = preamble
         self._keep = (common, share)
         self._share = share
@@ -202,25 +210,25 @@ class Generator:
             clients, pipeline, seed, greeting, len(greeting), replies, common.handle, share.watch
         )
 
-    def target(self, address: str, port: int, slots: list[tuple[int, int]]) -> None:
-        """One more server, by its numeric address, and the ranges of slots that are its own."""
-        number = int(lib.nd_load_target(self._handle, address.encode(), port))
+    def add_server(self, address: str, port: int, slots: list[tuple[int, int]]) -> None:
+        """Adds a server by its numeric address, with the slot ranges that it serves."""
+        number = int(lib.nd_load_add_target(self._handle, address.encode(), port))
         assert number >= 0, f"{address}:{port}: {os.strerror(-number)}"
         for first, last in slots:
-            lib.nd_load_slots(self._handle, first, last, number)
+            lib.nd_load_assign_slots(self._handle, first, last, number)
 
-    def tls(self, ca: str, cert: str, key: str, name: str) -> str:
-        """All connections speak TLS from now on; why that is not possible, empty = it is."""
-        code = int(lib.nd_load_tls(self._handle, ca.encode(), cert.encode(), key.encode(), name.encode()))
-        return "" if code == 0 else self._why(code)
+    def enable_tls(self, ca: str, cert: str, key: str, name: str) -> str:
+        """Enables TLS for all connections. Returns an error message, or "" on success."""
+        code = int(lib.nd_load_enable_tls(self._handle, ca.encode(), cert.encode(), key.encode(), name.encode()))
+        return "" if code == 0 else self._error_text(code)
 
     def connect(self, seconds: float) -> str:
-        """Why it is not possible; empty = all clients are connected."""
+        """Connects all clients. Returns an error message, or "" on success."""
         code = int(lib.nd_load_connect(self._handle, int(seconds * 1e9)))
-        return "" if code == 0 else self._why(code)
+        return "" if code == 0 else self._error_text(code)
 
-    def run(self, phase: Phase) -> str:
-        """Runs the phase to its end. Returns why it could not go on, empty = it did. The results are in the share."""
+    def run(self, phase: LoadPhase) -> str:
+        """Runs the phase, and writes the results to shared memory. Returns an error message, or "" on success."""
         pieces = [piece for op in phase.ops for piece in op.pieces]
         texts = [ffi.from_buffer(piece.text) for piece in pieces]
         rows = ffi.new("nd_load_piece[]", [(p.kind, len(p.text), t) for p, t in zip(pieces, texts, strict=True)])
@@ -241,10 +249,10 @@ class Generator:
         made.slice_ns = int(phase.slice_seconds * 1e9)
         made.interval_ns = 1e9 / phase.rate if phase.rate else 0
         code = int(lib.nd_load_run(self._handle, made, self._share.result))
-        return "" if code == 0 else self._why(code)
+        return "" if code == 0 else self._error_text(code)
 
     def close(self) -> None:
         lib.nd_load_free(self._handle)
 
-    def _why(self, code: int) -> str:
-        return ffi.string(lib.nd_load_why(self._handle)).decode(errors="replace") or os.strerror(-code)
+    def _error_text(self, code: int) -> str:
+        return ffi.string(lib.nd_load_last_error(self._handle)).decode(errors="replace") or os.strerror(-code)

@@ -1,7 +1,7 @@
 """csrc/base/metrics.h: the layout of a process's counter block, and its decoding from bytes.
 
-Invariant: the layout is asked of the compiler, so a word added to the header appears here by itself. Pure: it reads
-the bytes it is given; where they lie in shared memory is shm's part.
+Invariant: the layout comes from the compiler, so a counter added to the header appears here automatically. Pure: it
+decodes the bytes that it is given; shm.py locates them in shared memory.
 """
 
 from __future__ import annotations
@@ -54,20 +54,21 @@ _GRAPHS_MAX: int = lib.ND_GRAPH_ROWS
 STEPS = 4  # buckets per power of two
 
 
-def bucket_start(bucket: int) -> int:
+def bucket_lower_bound(bucket: int) -> int:
     """The smallest value that nd_hist_add counts in this bucket or a later one."""
     octave, step = divmod(bucket, STEPS)
     return bucket if octave == 0 else (STEPS + step) << (octave - 1)
 
 
-def bucket_of(value: int) -> int:
-    """Where nd_hist_add counts the value, were there no last bucket."""
+def histogram_bucket_index(value: int) -> int:
+    """Returns the bucket in which nd_hist_add counts the value, ignoring the limit on the number of buckets."""
     octave = max(0, value.bit_length() - 2)
     return value if octave == 0 else STEPS * octave + (value >> (octave - 1)) - STEPS
 
 
 class Histogram(Struct, frozen=True):
-    """Counts by size: buckets[i] holds v with bucket_start(i) <= v < bucket_start(i + 1); the last is open."""
+    """Counts by size: buckets[i] holds v with bucket_lower_bound(i) <= v < bucket_lower_bound(i + 1); the last is
+    open."""
 
     count: int
     sum: int
@@ -88,13 +89,16 @@ class Histogram(Struct, frozen=True):
         for bucket, count in enumerate(self.buckets):
             seen += count
             if total and seen >= share * total:
-                return bucket_start(bucket + 1) - 1
+                return bucket_lower_bound(bucket + 1) - 1
         return 0
 
 
 class GroupRow(Struct, frozen=True):
-    """A Raft group where a replica of it is; role and reason are numbers of multiraft.messages. why: of a halted one,
-    in words, where there was room for them. commands: for its keys, done by the process."""
+    """The metrics of one replica of a Raft group.
+
+    role, reason: codes from multiraft.messages. why: the explanation for a halted group, if the block had space for it.
+    commands: the number that this process has run on the group's keys.
+    """
 
     role: int
     term: int
@@ -105,12 +109,12 @@ class GroupRow(Struct, frozen=True):
     reason: int
     commands: int = 0
     spare: int = 0  # 1 + how many more members may fail; 0 = it is not led here
-    start: int = 0  # its first vShard if a split made it
+    start: int = 0  # the group's first vShard, if a split created it
     why: str = ""
 
 
 class MemberRow(Struct, frozen=True):
-    """Another member of groups that the process leads: of how many, and how many entries it lacks at most."""
+    """A follower of groups that this process leads: the number of those groups, and its largest lag in entries."""
 
     member: int
     groups: int
@@ -118,17 +122,17 @@ class MemberRow(Struct, frozen=True):
 
 
 class IndexState(IntEnum):
-    """The state of a search index or a table at one worker, the better one first."""
+    """The state of a search index or a table at one worker, from best to worst."""
 
     READY = 1
     FILLING = 2
-    FULL = 3  # it has no memory left
-    DOWN = 4  # its process does not answer
+    FULL = 3  # the index has no memory left
+    DOWN = 4  # the index's process does not reply
 
 
 class IndexRow(Struct, frozen=True):
-    """A search index or a table at one worker: how many documents or rows it holds, replicas too, and how many vShards
-    of its `parts` it still has to be filled from. why: it is down."""
+    """The metrics of a search index or a table at one worker: its documents or rows, including replicas, and how many
+    of its `parts` (vShards) remain to be scanned. `why` is the reason if it is down."""
 
     name: str
     state: IndexState
@@ -145,12 +149,12 @@ class IndexRow(Struct, frozen=True):
 
     @property
     def ready(self) -> bool:
-        """The metric index_ready reads this by name."""
+        """Whether the index is ready. The metric index_ready reads this property by name."""
         return self.state is IndexState.READY
 
 
 class GraphRow(Struct, frozen=True):
-    """A graph whose home the worker leads."""
+    """The size of a graph whose home vShard this worker leads."""
 
     name: str
     nodes: int
@@ -158,7 +162,7 @@ class GraphRow(Struct, frozen=True):
 
 
 class CommandRow(Struct, frozen=True):
-    """A command as clients of the process sent it; `timed` of its runs took timed_ns together."""
+    """One command's counters in a process. `timed` of its runs were measured, and took `timed_ns` in total."""
 
     calls: int
     runs: int
@@ -170,9 +174,17 @@ class CommandRow(Struct, frozen=True):
         """The time that all its runs took, estimated from those that were timed."""
         return self.runs * self.timed_ns / max(1, self.timed) / 1e9
 
+    def since(self, earlier: CommandRow | None) -> CommandRow:
+        """Returns the counts since `earlier`. If no run was timed since, the earlier timings give the estimate."""
+        if earlier is None:
+            return self
+        timed, timed_ns = self.timed - earlier.timed, self.timed_ns - earlier.timed_ns
+        sample = (timed, timed_ns) if timed else (self.timed, self.timed_ns)
+        return CommandRow(self.calls - earlier.calls, self.runs - earlier.runs, *sample)
 
-class Block(Struct, frozen=True):
-    """One process's counters by the names of the header. Each word is whole; two words may be of different moments."""
+
+class ProcessCounters(Struct, frozen=True):
+    """One process's counters, named as in the header. Each is read atomically, but together they are no snapshot."""
 
     values: Mapping[str, int]
     histograms: Mapping[str, Histogram]
@@ -180,11 +192,11 @@ class Block(Struct, frozen=True):
     members: tuple[MemberRow, ...] = ()
     indexes: tuple[IndexRow, ...] = ()
     tables: tuple[IndexRow, ...] = ()
-    graphs: tuple[GraphRow, ...] = ()  # the largest
+    graphs: tuple[GraphRow, ...] = ()  # only the largest graphs
 
 
-def decode(raw: bytes | memoryview) -> Block:
-    """The block that begins at the first byte of `raw`."""
+def decode(raw: bytes | memoryview) -> ProcessCounters:
+    """Decodes the counter block at the start of `raw`."""
     words = _BLOCK_WORDS.unpack_from(raw)
     values = {name: words[offset // 8] for name, offset in WORDS.items()}
     histograms = {}
@@ -197,65 +209,67 @@ def decode(raw: bytes | memoryview) -> Block:
         if here:
             at = _GROUPS_AT + group * _GROUP_WORDS
             groups[group] = GroupRow(*words[at + 1 : at + _GROUP_WORDS])
-    for group, why in _halts(raw):
+    for group, why in _decode_halts(raw):
         if group in groups:
             groups[group] = replace(groups[group], why=why)
     starts = range(_MEMBERS_AT, _MEMBERS_AT + _MEMBERS_MAX * _MEMBER_WORDS, _MEMBER_WORDS)
     members = tuple(MemberRow(*words[at : at + _MEMBER_WORDS]) for at in takewhile(words.__getitem__, starts))
-    followed = tuple(_followed(raw, _INDEXES_AT)), tuple(_followed(raw, _TABLES_AT))
-    return Block(values, histograms, groups, members, *followed, tuple(_graphs(raw)))
+    followed = tuple(_decode_index_rows(raw, _INDEXES_AT)), tuple(_decode_index_rows(raw, _TABLES_AT))
+    return ProcessCounters(values, histograms, groups, members, *followed, tuple(_decode_graph_rows(raw)))
 
 
-def read_commands(metrics: Any) -> dict[str, CommandRow]:
-    """By name the commands that a process was sent, from its nd_metrics."""
+def read_command_counters(metrics: Any) -> dict[str, CommandRow]:
+    """Returns the counters of the commands that a process has received, by name, from its nd_metrics."""
     return decode_commands(ffi.buffer(metrics, BLOCK_BYTES)[:])
 
 
 def decode_commands(raw: bytes | memoryview) -> dict[str, CommandRow]:
-    """By name the commands that the block's process was sent."""
+    """Returns the counters of the commands that a process has received, by name, from its block's bytes."""
     rows = _COMMAND_WORDS.iter_unpack(raw[_COMMANDS_AT:])
     return {row[4].partition(b"\0")[0].decode(): CommandRow(*row[:4]) for row in rows if row[0]}
 
 
-def _followed(raw: bytes | memoryview, first: int) -> Iterator[IndexRow]:
+def _decode_index_rows(raw: bytes | memoryview, first: int) -> Iterator[IndexRow]:
     for at in range(first, first + _INDEXES_MAX * _INDEX_WORDS.size, _INDEX_WORDS.size):
         *figures, name, why = _INDEX_WORDS.unpack_from(raw, at)
         state, held, refused, size, left, parts = figures
         if not state:
             return
-        yield IndexRow(_text(name), IndexState(state), held, refused, size, left, parts, _text(why))
+        yield IndexRow(
+            _decode_c_string(name), IndexState(state), held, refused, size, left, parts, _decode_c_string(why)
+        )
 
 
-def _graphs(raw: bytes | memoryview) -> Iterator[GraphRow]:
+def _decode_graph_rows(raw: bytes | memoryview) -> Iterator[GraphRow]:
     end = _GRAPHS_AT + _GRAPHS_MAX * _GRAPH_WORDS.size
     for held, nodes, edges, name in _GRAPH_WORDS.iter_unpack(raw[_GRAPHS_AT:end]):
         if not held:
             return
-        yield GraphRow(_text(name), nodes, edges)
+        yield GraphRow(_decode_c_string(name), nodes, edges)
 
 
-def show_graphs(metrics: Any, graphs: Iterable[GraphRow]) -> None:
-    """Into an nd_metrics, instead of the graphs that were there. Only the first ones have room."""
+def publish_graph_metrics(metrics: Any, graphs: Iterable[GraphRow]) -> None:
+    """Replaces the graph rows in an nd_metrics. Graphs beyond its capacity are left out."""
     rows = [_GRAPH_WORDS.pack(1, graph.nodes, graph.edges, graph.name.encode()) for graph in graphs]
     data = b"".join([*rows, bytes(_GRAPH_WORDS.size)][:_GRAPHS_MAX])
     ffi.buffer(metrics, BLOCK_BYTES)[_GRAPHS_AT : _GRAPHS_AT + len(data)] = data
 
 
-def _text(raw: bytes) -> str:
+def _decode_c_string(raw: bytes) -> str:
     return raw.partition(b"\0")[0].decode(errors="ignore")
 
 
-def show_indexes(metrics: Any, indexes: Iterable[IndexRow]) -> None:
-    """Into an nd_metrics, instead of the indexes that were there."""
-    _show(metrics, _INDEXES_AT, indexes)
+def publish_index_metrics(metrics: Any, indexes: Iterable[IndexRow]) -> None:
+    """Replaces the index rows in an nd_metrics."""
+    _write_metric_rows(metrics, _INDEXES_AT, indexes)
 
 
-def show_tables(metrics: Any, tables: Iterable[IndexRow]) -> None:
-    """Into an nd_metrics, instead of the tables that were there."""
-    _show(metrics, _TABLES_AT, tables)
+def publish_table_metrics(metrics: Any, tables: Iterable[IndexRow]) -> None:
+    """Replaces the table rows in an nd_metrics."""
+    _write_metric_rows(metrics, _TABLES_AT, tables)
 
 
-def _show(metrics: Any, first: int, followed: Iterable[IndexRow]) -> None:
+def _write_metric_rows(metrics: Any, first: int, followed: Iterable[IndexRow]) -> None:
     raw = ffi.buffer(metrics, BLOCK_BYTES)
     rows = [
         _INDEX_WORDS.pack(
@@ -268,8 +282,8 @@ def _show(metrics: Any, first: int, followed: Iterable[IndexRow]) -> None:
     raw[first : first + len(data)] = data
 
 
-def _halts(raw: bytes | memoryview) -> Iterator[tuple[int, str]]:
-    """(group, why) of halted groups."""
+def _decode_halts(raw: bytes | memoryview) -> Iterator[tuple[int, str]]:
+    """Yields the number and the reason of each halted group."""
     for at in range(_HALTS_AT, _HALTS_AT + _HALTS_MAX * _HALT_BYTES, _HALT_BYTES):
         held, group = _HALT_WORDS.unpack_from(raw, at)
         if held:
@@ -277,14 +291,14 @@ def _halts(raw: bytes | memoryview) -> Iterator[tuple[int, str]]:
             yield group, text.partition(b"\0")[0].decode(errors="replace")
 
 
-def read_splits(metrics: Any) -> dict[int, int]:
+def read_group_splits(metrics: Any) -> dict[int, int]:
     """The first vShard of each group that the worker knows a split has made, by group number."""
     words = memoryview(ffi.buffer(metrics.groups)).cast("Q")
     starts = words[ffi.offsetof("nd_group_row", "start") // 8 :: _GROUP_WORDS].tolist()
     return {group: start for group, start in enumerate(starts) if start} if any(starts) else {}
 
 
-def routing_words(metrics: Any) -> bytes:
-    """Differs whenever the worker's knowledge of splits or leaders does."""
+def routing_fingerprint(metrics: Any) -> bytes:
+    """Returns a fingerprint that changes whenever the worker learns of a split or a new leader."""
     words = memoryview(ffi.buffer(metrics.groups)).cast("Q")
     return b"".join([words[at::_GROUP_WORDS].tobytes() for at in _ROUTING_AT])

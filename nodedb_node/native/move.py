@@ -1,7 +1,7 @@
-"""csrc/store/store.h, cut and install: one vShard's rows out of a store and into one. Does I/O.
+"""csrc/store/store.h, cut and install: copies one vShard's rows from one store to another. Does I/O.
 
-Invariant: the target shows the vShard's rows all at once, in one synced transaction, after their count and hash were
-found equal to the source's; until then nothing of it is seen. The source is the last completed checkpoint.
+Invariant: the rows appear in the target all at once, in one synced transaction, and only if their count and hash match
+the source's. They are read from the source's last completed checkpoint.
 """
 
 import errno
@@ -13,50 +13,51 @@ from nodedb_node._native import ffi, lib
 from nodedb_node.native.shm import check
 from nodedb_node.native.store import GroupHeader, Store
 
-# copy_vshard moves so many bytes of rows in one transaction. It begins small, since most vShards are.
+# Bounds on the bytes that copy_vshard moves per transaction. It starts small, since most vShards are small.
 MOVE_BYTES_MIN = 64 << 10
 MOVE_BYTES_MAX = 16 << 20
 
 _allocate = ffi.new_allocator(should_clear_after_alloc=False)
 
 
-class Seal(NamedTuple):
-    """The sum of a vShard's rows: the cut says it, the install checks it."""
+class VShardSummary(NamedTuple):
+    """A summary of a vShard's rows, which the cut provides and the install verifies."""
 
     applied_index: int
     rows: int
     digest: int  # incremental hash, csrc/base/hash.h
 
 
-class Cut:
-    """Owner of an nd_cut: one vShard's rows of one moment; a context manager."""
+class VShardSnapshot:
+    """Owner of an nd_vshard_export, a snapshot of one vShard's rows; a context manager."""
 
     def __init__(self, source: Store, vshard: int) -> None:
-        cut, index, count, digest = ffi.new("nd_cut **"), *(ffi.new("uint64_t *") for _ in range(3))
-        check(lib.nd_cut_open(source.handle, vshard, cut, index, count, digest), f"cut of vShard {vshard}")
+        cut, index, count, digest = ffi.new("nd_vshard_export **"), *(ffi.new("uint64_t *") for _ in range(3))
+        check(lib.nd_vshard_export_open(source.handle, vshard, cut, index, count, digest), f"cut of vShard {vshard}")
         self._handle: Any = cut[0]
         self._what = f"cut of vShard {vshard}"
-        self.seal = Seal(index[0], count[0], digest[0])
+        self.seal = VShardSummary(index[0], count[0], digest[0])
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        lib.nd_cut_close(self._handle)
+        lib.nd_vshard_export_close(self._handle)
 
     def read(self, size_bytes: int) -> bytes:
         """Returns the next whole rows, b"" after the last. They take more than size_bytes only if the first one does:
         a row has no bound of its own, since a reply that ONCE keeps may hold any number of values."""
         while True:
             buffer = _allocate("uint8_t[]", size_bytes)
-            length = lib.nd_cut_next(self._handle, buffer, size_bytes)
+            length = lib.nd_vshard_export_next_chunk(self._handle, buffer, size_bytes)
             if length != -errno.ENOBUFS:
                 return bytes(ffi.buffer(buffer, check(length, self._what)))
             size_bytes *= 2
 
 
-class Install:
-    """Owner of an nd_install: rows for one vShard, unseen until commit; leaving it without one undoes them."""
+class VShardInstaller:
+    """Owner of an nd_install: one vShard's new rows, invisible until `commit`. Leaving without a commit
+    discards them."""
 
     def __init__(self, target: Store, vshard: int, group: int) -> None:
         out = ffi.new("nd_install **")
@@ -72,11 +73,11 @@ class Install:
             lib.nd_install_abort(self._handle)
 
     def write(self, rows: bytes) -> None:
-        """Takes rows as Cut.read gave them."""
+        """Adds rows in the format that VShardSnapshot.read returns."""
         check(lib.nd_install_chunk(self._handle, ffi.from_buffer("uint8_t[]", rows), len(rows)), self._what)
 
-    def commit(self, seal: Seal) -> None:
-        """OSError EBADMSG: the rows are not what the seal says, and nothing was switched."""
+    def commit(self, seal: VShardSummary) -> None:
+        """Makes the rows visible. Raises OSError (EBADMSG), changing nothing, if they do not match the seal."""
         handle, self._handle = self._handle, None
         check(lib.nd_install_commit(handle, *seal), self._what)
 
@@ -85,13 +86,13 @@ class RunWriter:
     """Sorts pieces of rows and writes them in a thread of its own (csrc/store/install.h)."""
 
     def __init__(self, pieces: list[tuple[Any, bytes]]) -> None:
-        """pieces: each an nd_install and rows for it."""
+        """`pieces` has pairs of an nd_install and the rows to write to it."""
         self._buffers = [ffi.from_buffer("uint8_t[]", rows) for _, rows in pieces]
         fields = [(install, rows, len(rows)) for (install, _), rows in zip(pieces, self._buffers, strict=True)]
         self._pieces = ffi.new("nd_run_piece[]", fields)
         self._stopping = False
         self.awaited = False
-        self.result = 0  # negative: an errno
+        self.result = 0  # a negative errno after a failure
         self._thread = threading.Thread(target=self._write, name="install", daemon=True)
         try:
             self._thread.start()
@@ -103,27 +104,27 @@ class RunWriter:
         return self._thread.is_alive()
 
     def stop(self) -> None:
-        """Waits for the transaction under way, and leaves the rest."""
+        """Waits for the running transaction, and skips the remaining rows."""
         self._stopping = True
         self._thread.join()
 
     def _write(self) -> None:
         run = ffi.new("nd_run **")
-        self.result = lib.nd_run_open(self._pieces, len(self._pieces), run)
+        self.result = lib.nd_install_run_open(self._pieces, len(self._pieces), run)
         if self.result == 0:
             self.result = 1
             while self.result == 1 and not self._stopping:
-                self.result = lib.nd_run_write(run[0])
-            lib.nd_run_close(run[0])
+                self.result = lib.nd_install_run_write(run[0])
+            lib.nd_install_run_close(run[0])
 
 
-class Installs:
+class GroupInstaller:
     """The installs of several vShards of a group, which share their transactions. Leaving it undoes those that are not
     committed. Rows wait in memory until `write`, and more can be added while a thread writes those."""
 
     def __init__(self, target: Store, group: int) -> None:
         self._store, self._group = target, group
-        self._open: list[tuple[Any, Seal]] = []
+        self._open: list[tuple[Any, VShardSummary]] = []
         self._pieces: list[tuple[Any, bytes]] = []
         self._writer: RunWriter | None = None
         self.waiting_bytes = 0
@@ -139,13 +140,13 @@ class Installs:
     def __len__(self) -> int:
         return len(self._open)
 
-    def begin(self, vshard: int, seal: Seal) -> None:
+    def begin(self, vshard: int, seal: VShardSummary) -> None:
         out = ffi.new("nd_install **")
         check(lib.nd_install_begin(self._store.handle, vshard, self._group, out), f"install of vShard {vshard}")
         self._open.append((out[0], seal))
 
     def add(self, rows: bytes) -> None:
-        """Takes rows, as Cut.read gave them, for the vShard that was begun last."""
+        """Takes rows, as VShardSnapshot.read gave them, for the vShard that was begun last."""
         self._pieces.append((self._open[-1][0], rows))
         self.waiting_bytes += len(rows)
 
@@ -157,11 +158,11 @@ class Installs:
             return
         del self._pieces[: len(pieces)]
         self.waiting_bytes -= sum(len(rows) for _, rows in pieces)
-        assert self._store.writer is None, "one run at a time"
+        assert self._store.writer is None or not self._store.writer.running, "one run at a time"
         self._store.writer = self._writer = RunWriter(pieces)
 
     def wait(self) -> Iterator[None]:
-        """Steps, until the thread has ended."""
+        """Yields until the writer thread has finished."""
         if (writer := self._writer) is None:
             return
         writer.awaited = True
@@ -171,15 +172,17 @@ class Installs:
         check(writer.result, f"install of group {self._group}")
 
     def commit(self, count: int) -> None:
-        """Switches the first `count` vShards, whose rows are written. OSError EBADMSG: the rows of one are not what its
-        seal says, and none was switched."""
+        """Makes the first `count` vShards visible, after their rows are written. Raises OSError (EBADMSG), changing
+        nothing, if any of them does not match its seal."""
         assert self._writer is None, "wait for it first"
         check(lib.nd_installs_commit(*self._take_seals(count)), f"install of group {self._group}")
 
     def _stop_writer(self) -> None:
         if self._writer is not None:
             self._writer.stop()
-            self._store.writer = self._writer = None
+            if self._store.writer is self._writer:
+                self._store.writer = None
+            self._writer = None
 
     def _take_seals(self, count: int) -> tuple[Any, int]:
         taken, self._open = self._open[:count], self._open[count:]
@@ -187,11 +190,11 @@ class Installs:
 
 
 def copy_vshard(source: Store, target: Store, vshard: int, group: int) -> int:
-    """Returns the number of keys. An empty vShard needs no copy: the group's header says what it has seen. One without
-    keys may still hold pages, as of a transaction that is not done everywhere."""
-    with Cut(source, vshard) as cut:
+    """Copies a vShard and returns its number of keys. An empty vShard is skipped, since the group's header records the
+    applied index. One without keys may still hold pages, such as those of an unfinished transaction."""
+    with VShardSnapshot(source, vshard) as cut:
         if cut.seal.rows or cut.seal.digest:
-            with Install(target, vshard, group) as install:
+            with VShardInstaller(target, vshard, group) as install:
                 size_bytes = MOVE_BYTES_MIN
                 while rows := cut.read(size_bytes):
                     install.write(rows)
@@ -200,8 +203,8 @@ def copy_vshard(source: Store, target: Store, vshard: int, group: int) -> int:
         return cut.seal.rows
 
 
-def put_group(target: Store, group: int, header: GroupHeader) -> None:
-    """The group's header, in a synced transaction of its own."""
+def write_group_header(target: Store, group: int, header: GroupHeader) -> None:
+    """Writes the group's header in a synced transaction of its own."""
     state = ffi.from_buffer(header.state)
     row = ffi.new("nd_store_group *")
     row.group, row.applied_index, row.applied_term = group, header.applied_index, header.applied_term

@@ -12,7 +12,7 @@ from nodedb_node._native import lib as _lib
 from nodedb_node.ids import Group, Worker
 from nodedb_node.native.shm import Pointer, SharedMemory, check
 from nodedb_node.partition import VSHARDS
-from nodedb_node.routing.table import Route, group_ranges
+from nodedb_node.routing.table import Route, vshard_ranges_by_group
 
 
 class _Lib(Protocol):
@@ -21,18 +21,18 @@ class _Lib(Protocol):
     ND_ROUTE_NONE: int
     ND_ROUTE_SERVING: int
 
-    def nd_page_open(self, shm: Pointer, out: Pointer) -> int: ...
-    def nd_page_close(self, page: Pointer) -> None: ...
-    def nd_page_refresh(self, page: Pointer) -> int: ...
-    def nd_page_version(self, page: Pointer) -> int: ...
-    def nd_page_routes(self, page: Pointer) -> Pointer: ...
-    def nd_page_write(self, shm: Pointer, routes: Pointer) -> int: ...
+    def nd_routing_table_open(self, shm: Pointer, out: Pointer) -> int: ...
+    def nd_routing_table_close(self, page: Pointer) -> None: ...
+    def nd_routing_table_refresh(self, page: Pointer) -> int: ...
+    def nd_routing_table_version(self, page: Pointer) -> int: ...
+    def nd_routing_table_routes(self, page: Pointer) -> Pointer: ...
+    def nd_routing_table_publish(self, shm: Pointer, routes: Pointer) -> int: ...
 
 
 lib: _Lib = _lib
 
 
-def write(shm: SharedMemory, routes: Sequence[Route]) -> int:
+def publish_routing_table(shm: SharedMemory, routes: Sequence[Route]) -> int:
     """Publish a table; the caller is the only writer. Returns its version."""
     assert len(routes) == VSHARDS
     table = ffi.new("nd_route[]", VSHARDS)
@@ -40,42 +40,42 @@ def write(shm: SharedMemory, routes: Sequence[Route]) -> int:
         row.epoch, row.node, row.group, row.worker = route.epoch, route.node, route.group, route.worker
         row.here = route.here
         row.state = lib.ND_ROUTE_SERVING if route.serving else lib.ND_ROUTE_NONE
-    return lib.nd_page_write(shm.handle, table)
+    return lib.nd_routing_table_publish(shm.handle, table)
 
 
-class Page:
-    """A reader; its handle is also what C looks routes up in."""
+class RoutingTableReader:
+    """A reader of the routing table. C uses the same handle for its lookups."""
 
     def __init__(self, shm: SharedMemory) -> None:
-        out = ffi.new("nd_page **")
-        check(lib.nd_page_open(shm.handle, out), "routing page")
+        out = ffi.new("nd_routing_table **")
+        check(lib.nd_routing_table_open(shm.handle, out), "routing page")
         self.handle: Pointer = out[0]
         self._version = -1
         self._routes: list[Route] = []
         self._ranges: list[range] = []
 
     def close(self) -> None:
-        lib.nd_page_close(self.handle)
+        lib.nd_routing_table_close(self.handle)
         self.handle = ffi.NULL
 
     @property
     def version(self) -> int:
         """The version of the newest table; 0 = none was written yet."""
-        lib.nd_page_refresh(self.handle)
-        return lib.nd_page_version(self.handle)
+        lib.nd_routing_table_refresh(self.handle)
+        return lib.nd_routing_table_version(self.handle)
 
     def routes(self) -> list[Route]:
-        """The newest table, as long as it is one; made anew only when it changed."""
+        """Returns the newest routing table. The list is rebuilt only when the version changes."""
         version = self.version
         if version != self._version:
-            table = lib.nd_page_routes(self.handle)
+            table = lib.nd_routing_table_routes(self.handle)
             serving = lib.ND_ROUTE_SERVING
             rows = (table[vshard] for vshard in range(VSHARDS))
             self._routes = [
                 Route(Group(row.group), row.node, Worker(row.worker), row.epoch, row.state == serving, row.here)
                 for row in rows
             ]
-            self._ranges = group_ranges(self._routes)
+            self._ranges = vshard_ranges_by_group(self._routes)
             self._version = version
         return self._routes
 

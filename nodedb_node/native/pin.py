@@ -1,4 +1,4 @@
-"""csrc/base/pin.h: what a process asks of the kernel about itself. Does I/O: calls change the process."""
+"""csrc/base/pin.h: sets kernel attributes of the calling process. Does I/O: calls change the process."""
 
 import os
 
@@ -6,7 +6,8 @@ from nodedb_node._native import lib
 
 
 def die_with_parent(parent_pid: int) -> None:
-    """Be killed when the parent dies; raises OSError where the kernel refuses, SystemExit when it is dead already."""
+    """Makes the kernel kill this process when its parent dies. Raises OSError if the kernel refuses, and SystemExit if
+    the parent is already dead."""
     code = lib.nd_pin_die_with_parent(parent_pid)
     if os.getppid() != parent_pid:
         raise SystemExit(1)
@@ -14,11 +15,11 @@ def die_with_parent(parent_pid: int) -> None:
         raise OSError(-code, os.strerror(-code))
 
 
-def set_name(name: str) -> None:
-    """The name that ps and top show; cut to 15 bytes."""
-    lib.nd_pin_name(name.encode())
+def set_process_name(name: str) -> None:
+    """Sets the process name that ps and top show, truncated to 15 bytes."""
+    lib.nd_pin_set_process_name(name.encode())
 
 
-def prefer_memory(node: int) -> int:
-    """Allocate from this NUMA node where it has room; 0 or the errno of the refusal."""
+def prefer_numa_node(node: int) -> int:
+    """Prefers this NUMA node for allocations. Returns 0 or an errno."""
     return -int(lib.nd_pin_memory(node))

@@ -1,7 +1,6 @@
-"""csrc/commands/rdb/rdb.h and base/crc64.h: values and checksums of Redis's dumps. Pure: no call here touches the
-world.
+"""csrc/commands/rdb/rdb.h and base/crc64.h: values and checksums of Redis's dumps. Pure: no call does I/O.
 
-Invariant: a value that does not add up raises Malformed, whatever is in it.
+Invariant: any invalid value raises Malformed.
 """
 
 from collections.abc import Iterator
@@ -13,14 +12,14 @@ VERSION: int = lib.ND_RDB_VERSION
 KIND_STRING = 1
 KIND_STREAM = 7
 TIMED_HASHES = (22, 24, 25)  # the types of hashes whose fields may expire
-SHORT = 64  # a string of fewer bytes has its length in one, and is as common as quick to take
+SHORT = 64  # shorter strings have a one-byte length; they are common, so Python reads them directly
 
 
 class Malformed(Exception):
-    """Cut short, or no value of this type."""
+    """The data is truncated, or is not a valid value of its type."""
 
 
-class Bytes:
+class RdbReader:
     """A whole dump, which C reads in place."""
 
     def __init__(self, data: Any) -> None:
@@ -29,60 +28,62 @@ class Bytes:
         self.size = len(self._view)
         self._length, self._out = ffi.new("uint64_t *"), ffi.new("uint8_t **")
 
-    def _at(self, at: int) -> Any:
+    def _pointer_at(self, at: int) -> Any:
         if at > self.size:
             raise Malformed
         return self._view + at
 
-    def raw(self, at: int, size: int) -> bytes:
-        """So many bytes as they are; raises Malformed when they are not there."""
+    def read_bytes(self, at: int, size: int) -> bytes:
+        """Returns `size` raw bytes at offset `at`. Raises Malformed beyond the end."""
         if at + size > self.size:
             raise Malformed
         return bytes(self._data[at : at + size])
 
     def byte(self, at: int) -> int:
-        """The one there; raises Malformed."""
+        """Returns the byte at offset `at`. Raises Malformed beyond the end."""
         if at >= self.size:
             raise Malformed
         return int(self._data[at])
 
     def crc(self, crc: int, start: int, end: int) -> int:
-        """The checksum, continued over these bytes."""
-        return int(lib.nd_crc64(crc, self._at(start), end - start))
+        """Continues the CRC-64 `crc` over the bytes from `start` to `end`."""
+        return int(lib.nd_crc64(crc, self._pointer_at(start), end - start))
 
-    def skip(self, kind: int, at: int) -> int:
-        """Where the value ends."""
+    def skip_value(self, kind: int, at: int) -> int:
+        """Returns the offset after the value that starts at `at`."""
         if kind == 0 and at < self.size and (size := self._data[at]) < SHORT and at + size < self.size:
             return at + 1 + int(size)
-        return at + _whole(lib.nd_rdb_skip(kind, self._at(at), self.size - at))
+        return at + _check_result(lib.nd_rdb_skip(kind, self._pointer_at(at), self.size - at))
 
-    def length(self, at: int) -> tuple[int, int]:
-        """(length, where it ends)."""
-        end = at + _whole(lib.nd_rdb_length(self._at(at), self.size - at, self._length))
+    def read_length(self, at: int) -> tuple[int, int]:
+        """Decodes a length, and returns it with the offset after it."""
+        end = at + _check_result(lib.nd_rdb_length(self._pointer_at(at), self.size - at, self._length))
         return int(self._length[0]), end
 
-    def string(self, at: int) -> tuple[bytes, int]:
-        """(string, where it ends)."""
+    def read_string(self, at: int) -> tuple[bytes, int]:
+        """Decodes a string, and returns it with the offset after it."""
         if at < self.size and (size := self._data[at]) < SHORT and at + size < self.size:
             return bytes(self._data[at + 1 : at + 1 + size]), at + 1 + size
-        end = at + _whole(lib.nd_rdb_string(self._at(at), self.size - at, self._out, self._length))
-        return self._taken(), end
+        end = at + _check_result(lib.nd_rdb_string(self._pointer_at(at), self.size - at, self._out, self._length))
+        return self._take_output(), end
 
-    def commands(self, kind: int, start: int, end: int, key: bytes, bytes_max: int) -> tuple[int, bytes]:
-        """A collection as (number of commands, commands) that add its elements to the key."""
-        count = _whole(
-            lib.nd_rdb_commands(kind, self._at(start), end - start, key, len(key), bytes_max, self._out, self._length)
+    def collection_to_commands(self, kind: int, start: int, end: int, key: bytes, bytes_max: int) -> tuple[int, bytes]:
+        """Converts a collection to RESP commands that add its elements to the key. Returns their number and bytes."""
+        count = _check_result(
+            lib.nd_rdb_to_commands(
+                kind, self._pointer_at(start), end - start, key, len(key), bytes_max, self._out, self._length
+            )
         )
-        return count, self._taken()
+        return count, self._take_output()
 
-    def _taken(self) -> bytes:
+    def _take_output(self) -> bytes:
         data = bytes(ffi.buffer(self._out[0], self._length[0]))
         lib.nd_rdb_free(self._out[0])
         return data
 
 
-def split_commands(data: bytes) -> Iterator[list[bytes]]:
-    """The words of each command that `Bytes.commands` has made."""
+def split_resp_commands(data: bytes) -> Iterator[list[bytes]]:
+    """Yields the arguments of each command that `RdbReader.collection_to_commands` returned."""
     at = 0
     while at < len(data):
         end, words = data.index(b"\r", at), []
@@ -94,22 +95,22 @@ def split_commands(data: bytes) -> Iterator[list[bytes]]:
         yield words
 
 
-def knows(version: int) -> bool:
+def supports_version(version: int) -> bool:
     """Whether values of this version of the format can be read."""
-    return bool(lib.nd_rdb_knows(version))
+    return bool(lib.nd_rdb_supports_version(version))
 
 
-def checksum(data: bytes, before: int = 0) -> int:
-    """The checksum of a DUMP's bytes, all but the last eight, which hold it; `before`: of what stands before these."""
+def dump_payload_crc64(data: bytes, before: int = 0) -> int:
+    """Returns the CRC-64 that a DUMP payload stores in its last eight bytes. before: the CRC of any preceding data."""
     return int(lib.nd_crc64(before, data, len(data)))
 
 
-def kind_of(kind: int) -> int:
-    """The type of the store that a type byte stands for; 0 = not known."""
-    return int(lib.nd_rdb_kind(kind))
+def row_type_for_rdb_type(kind: int) -> int:
+    """Returns the store's row type for an RDB type byte, or 0 if it is unknown."""
+    return int(lib.nd_rdb_row_type(kind))
 
 
-def _whole(code: int) -> int:
+def _check_result(code: int) -> int:
     if code < 0:
         raise Malformed
     return int(code)

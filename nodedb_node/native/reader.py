@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 ERRNO_BASE = 100  # the exit code is this plus an errno
-TRIES = 80  # more than a node has processes with one environment open
+TRIES = 80  # exceeds the number of a node's processes that can have one environment open
 PIPE_BYTES = 1 << 20
 NICENESS = 10
 VSHARDS = 1024
@@ -31,21 +31,21 @@ PROGRESS_VSHARDS = 16
 
 
 def start(*arguments: str) -> Popen[bytes]:
-    """Returns the reader once its output has begun or it has ended."""
-    import subprocess  # the reader itself starts faster without it
+    """Starts a reader process, and returns it once its output has begun or it has exited."""
+    import subprocess  # imported late, so that the reader process starts faster
 
     argv = [sys.executable, "-P", "-m", __name__, *arguments]
     options = {"env": os.environ | {"PYTHONPATH": ROOT}, "stdin": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
     for tries_left in reversed(range(TRIES)):
         child: Popen[bytes] = subprocess.Popen(argv, PIPE_BYTES, stdout=subprocess.PIPE, **options)  # type: ignore[call-overload]
         assert child.stdout is not None
-        if child.stdout.peek(1) or outcome(child) != -errno.EAGAIN or not tries_left:  # type: ignore[attr-defined]
+        if child.stdout.peek(1) or wait_for_result(child) != -errno.EAGAIN or not tries_left:  # type: ignore[attr-defined]
             break
         child.stdout.close()
     return child
 
 
-def outcome(child: Popen[bytes]) -> int:
+def wait_for_result(child: Popen[bytes]) -> int:
     """Waits for the reader, and returns 0 or -errno. A crash counts as a damaged file."""
     import signal
 
@@ -55,13 +55,13 @@ def outcome(child: Popen[bytes]) -> int:
     return ERRNO_BASE - code if code > ERRNO_BASE else -errno.ECANCELED if code else 0
 
 
-def _copy(path: bytes) -> int:
+def _copy_store(path: bytes) -> int:
     with suppress(OSError):  # the user's pipes may be at their limit, and a small one is only slower
         fcntl.fcntl(1, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
     return int(lib.nd_store_copy(path, 1))
 
 
-def _audit(path: bytes, bytes_per_second: float) -> int:
+def _audit_store(path: bytes, bytes_per_second: float) -> int:
     """Prints `VSHARD 1` for each damaged vShard, and `VSHARD 0` now and then as progress."""
     audit, size, began = ffi.new("nd_audit **"), ffi.new("uint64_t *"), time.monotonic()
     if (code := lib.nd_audit_open(path, audit)) < 0:
@@ -80,7 +80,9 @@ def _audit(path: bytes, bytes_per_second: float) -> int:
 def main(task: str, path: str, bytes_per_second: str = "0") -> int:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     os.nice(NICENESS)
-    code = _copy(os.fsencode(path)) if task == "copy" else _audit(os.fsencode(path), float(bytes_per_second))
+    code = (
+        _copy_store(os.fsencode(path)) if task == "copy" else _audit_store(os.fsencode(path), float(bytes_per_second))
+    )
     return ERRNO_BASE - code if code else 0
 
 

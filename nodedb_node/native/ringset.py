@@ -1,8 +1,8 @@
 """csrc/base/ringset.h: messages between the processes of a node. Does I/O.
 
-Invariant: a message is delivered whole, once and in order to the process it was meant for, or not at all; a peer's
-death is told before anything of its next life is delivered. Workers drive their ring set from C, once per turn; this is
-the same ring set for a process whose loop is Python, and for tests.
+Invariant: a message reaches its intended process whole, once and in order, or not at all. A peer's death is reported
+before any message from its successor. Workers drive their ring set from C, once per turn; this wrapper serves processes
+with a Python loop, and tests.
 """
 
 import errno
@@ -39,14 +39,14 @@ MESSAGE_BYTES_MAX = lib.ND_RING_MESSAGE_BYTES_MAX
 
 class Message(NamedTuple):
     peer: int
-    generation: int  # of the peer that sent it
-    type: int  # 1..255
+    generation: int  # the sender's generation
+    type: int  # the message type, 1 to 255
     request_id: int
     data: bytes
 
 
 class PeerEvent(NamedTuple):
-    """A peer's state or generation changed; another generation = what was in flight to it has no answer."""
+    """A peer's state or generation changed. After a new generation, requests in flight to it get no reply."""
 
     peer: int
     state: int
@@ -59,7 +59,7 @@ class PeerDown(Exception):
 
 
 class CorruptRing(OSError):
-    """A ring holds nonsense and is fenced: the process that reads it should exit and be started again."""
+    """A ring holds invalid data and has been disabled. The process that reads it should exit and be restarted."""
 
 
 class NativeRingSet:
@@ -82,7 +82,8 @@ class NativeRingSet:
         return lib.nd_ringset_generation(self.handle)
 
     def push(self, peer: int, type_: int, request_id: int, data: bytes) -> bool:
-        """False = ring and overflow are full. Raises PeerDown, ValueError for a message that is too large."""
+        """Queues a message. Returns False if the ring and its overflow buffer are full. Raises PeerDown, or ValueError
+        if the message is too large."""
         part = ffi.new("nd_arg *", {"ptr": ffi.from_buffer("uint8_t[]", data), "len": len(data)})
         code = lib.nd_ringset_push(self.handle, peer, type_, request_id, part, 1)
         if code == -errno.EHOSTDOWN:
@@ -92,7 +93,7 @@ class NativeRingSet:
         return check(code, "push") == 1
 
     def publish(self) -> int:
-        """Make everything pushed visible; returns the bells rung."""
+        """Makes all pushed messages visible to their receivers. Returns the number of wake-ups sent."""
         return lib.nd_ringset_publish_all(self.handle)
 
     def next(self) -> Message | None:
@@ -105,14 +106,14 @@ class NativeRingSet:
         return Message(self._peer[0], m.generation, m.type, m.request_id, bytes(ffi.buffer(m.data, m.len)))
 
     def sleep(self) -> bool:
-        """True = nothing to do, wait for the bell; False = run another turn."""
+        """Returns True if the caller may wait for a wake-up, and False if it must run another turn."""
         return lib.nd_ringset_sleep(self.handle) == 1
 
     def wake(self, rung: bool) -> None:
         lib.nd_ringset_wake(self.handle, rung)
 
     def event(self) -> PeerEvent | None:
-        """Raises OSError ESTALE when this process itself was declared dead."""
+        """Returns the next change of a peer's state. Raises OSError (ESTALE) if this process was declared dead."""
         if check(lib.nd_ringset_peer_event(self.handle, self._event), "process table") == 0:
             return None
         e = self._event

@@ -7,7 +7,7 @@ class ProtocolError(Exception):
     """The client cannot be understood any further; the text follows "ERR " in the last reply."""
 
 
-class Scanner:
+class CommandScanner:
     """The input of one connection. No command may be longer than `bytes_max`."""
 
     def __init__(self, bytes_max: int) -> None:

@@ -1,9 +1,19 @@
-"""csrc/groups/txn/coordinator.h: pausing distributed transactions. Does I/O: it changes the engine's state."""
+"""csrc/groups/txn/coordinator.h: controls distributed transactions. Does I/O: it changes the engine's state."""
 
 from collections.abc import Callable
 
 from nodedb_node._native import ffi, lib
 from nodedb_node.native.engine import Engine
+
+
+def set_paged_copy_threshold(engine: Engine, bytes_max: int) -> None:
+    """Sets the size above which a collection is copied page by page."""
+    lib.nd_engine_set_partial_copy_threshold(engine.handle, bytes_max)
+
+
+def set_staging_threshold(engine: Engine, size: int) -> None:
+    """Sets the size above which a result is sent to its vShard in chunks."""
+    lib.nd_engine_set_staging_threshold(engine.handle, size)
 
 
 class SequencerEngine:

@@ -1,7 +1,7 @@
 """csrc/base/shm.h: the memory that a node's processes share: creation, mapping, the process table, bells. Does I/O.
 
-Invariant: a mapping, once made, stays for the life of the object, so everything C borrows from it stays valid until
-unmap. The order of the stores is C's part; this file only calls.
+Invariant: a mapping never moves, so the pointers that C takes into it stay valid until `unmap`. C is responsible for
+memory ordering.
 """
 
 import errno
@@ -31,7 +31,7 @@ class _Lib(Protocol):
     def nd_shm_proc_started(self, shm: Pointer, process: int, pid: int) -> None: ...
     def nd_shm_proc_ready(self, shm: Pointer, process: int, ports: Sequence[int]) -> None: ...
     def nd_shm_proc_died(self, shm: Pointer, process: int) -> int: ...
-    def nd_bell_ring(self, fd: int) -> int: ...
+    def nd_eventfd_signal(self, fd: int) -> int: ...
 
 
 lib: _Lib = _lib
@@ -51,22 +51,29 @@ class ProcessInfo(NamedTuple):
     ports: tuple[int, ...]
 
 
+def last_lmdb_error_text() -> str:
+    """LMDB's own words for its last failure, to be appended to a message; empty if there was none."""
+    cause = _lib.nd_lmdb_failure()
+    return f" (LMDB: {ffi.string(cause).decode()})" if cause else ""
+
+
 def check(code: int, what: str) -> int:
-    """A C return code: itself when not negative, else OSError."""
+    """Returns a C return code, or raises OSError if it is negative."""
+    if code == -errno.EBADE:  # ND_STORE_DAMAGED
+        raise OSError(-code, f"{what}: its rows are damaged on disk; see docs/runbook.md, Damage on a disk")
     if code < 0:
-        cause = _lib.nd_lmdb_failure() if -code in (errno.EIO, errno.EUCLEAN) else None
-        detail = f" (LMDB: {ffi.string(cause).decode()})" if cause else ""
+        detail = last_lmdb_error_text() if -code in (errno.EIO, errno.EUCLEAN) else ""
         raise OSError(-code, f"{what}: {os.strerror(-code)}{detail}")
     return code
 
 
 def create(processes: int, ring_bytes: int) -> int:
-    """The descriptor of a new block (close-on-exec), sealed in size."""
+    """Creates the shared memory block with a sealed size, and returns its close-on-exec descriptor."""
     return check(lib.nd_shm_create(processes, ring_bytes), f"shared memory for {processes} processes")
 
 
 class SharedMemory:
-    """A mapping of the block; the descriptor stays the caller's."""
+    """A mapping of the node's shared memory. The caller keeps ownership of the descriptor."""
 
     def __init__(self, fd: int) -> None:
         out = ffi.new("nd_shm **")
@@ -74,12 +81,12 @@ class SharedMemory:
         self.handle: Pointer = out[0]
 
     def unmap(self) -> None:
-        """Nothing that was borrowed from it may be used afterwards."""
+        """Unmaps the block, which invalidates all pointers into it."""
         lib.nd_shm_unmap(self.handle)
         self.handle = ffi.NULL
 
     def metrics(self, process: int) -> Pointer:
-        """The process's nd_metrics."""
+        """Returns a pointer to the process's counters (nd_metrics)."""
         return lib.nd_shm_metrics(self.handle, process)
 
     def info(self, process: int) -> ProcessInfo:
@@ -94,11 +101,11 @@ class SharedMemory:
         lib.nd_shm_proc_ready(self.handle, process, ports)
 
     def died(self, process: int) -> int:
-        """To be called once the process has been reaped; returns the generation of its next life."""
+        """Records the death of a process that has been reaped. Returns the generation of its successor."""
         return lib.nd_shm_proc_died(self.handle, process)
 
 
-def ring_all(bells: Sequence[int]) -> None:
-    """After a change of the process table: everybody looks at it."""
+def wake_all_processes(bells: Sequence[int]) -> None:
+    """Wakes all processes, so that they see a change of the process table."""
     for bell in bells:
-        lib.nd_bell_ring(bell)
+        lib.nd_eventfd_signal(bell)

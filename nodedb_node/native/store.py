@@ -9,8 +9,9 @@ import os
 from typing import Any, NamedTuple, Protocol, Self
 
 from nodedb_node._native import ffi, lib
-from nodedb_node.errors import Exit, StartError
-from nodedb_node.native.shm import check
+from nodedb_node.errors import ExitCode, StartError
+from nodedb_node.native.shm import check, last_lmdb_error_text
+from nodedb_node.partition import VSHARDS
 
 
 class StoreConfig(NamedTuple):
@@ -42,11 +43,22 @@ class GroupCut(NamedTuple):
 GROUP_STATE_BYTES_MAX = 1 << 20
 FENCE_OPEN: int = lib.ND_FENCE_OPEN
 FENCE_LOADING: int = lib.ND_FENCE_LOADING
-SPLITS_HEADER: int = lib.ND_STORE_SPLITS  # in place of a group's number
+SPLITS_HEADER: int = lib.ND_STORE_SPLITS  # the pseudo group number under which the splits are stored
+DAMAGED = errno.EBADE  # the errno of a call that met a damaged vShard: csrc/store/damage.h
 LARGE_PAGES = (
     "the store {path} has pages larger than 4 KiB, with which LMDB {version} would fail sooner or later; "
     "install LMDB 0.9.30 or later, as docs/deploy.md describes under Large pages"
 )
+
+
+class StoreDamaged(StartError):
+    """The store cannot be opened, because its headers or LMDB's own tables are damaged."""
+
+    def __init__(self, path: str) -> None:
+        advice = "run nodedb-node check --repair; if that fails, restore a backup or replace this node"
+        super().__init__(
+            ExitCode.DATA, f"the store {path} is damaged and cannot be opened{last_lmdb_error_text()}: {advice}"
+        )
 
 
 def lmdb_version() -> tuple[int, ...]:
@@ -54,10 +66,10 @@ def lmdb_version() -> tuple[int, ...]:
     return tuple(int(lib.nd_lmdb_version()).to_bytes(3))
 
 
-class Writer(Protocol):
+class WriterThread(Protocol):
     """A thread that writes to the store (native/move.py)."""
 
-    awaited: bool  # its install has nothing else to do
+    awaited: bool  # the install is only waiting for this thread
 
     @property
     def running(self) -> bool: ...
@@ -67,7 +79,7 @@ class Writer(Protocol):
 
 
 class Store:
-    """Owner of an nd_store; a context manager."""
+    """One worker's rows, in memory and in LMDB. It owns an nd_store, and is a context manager."""
 
     def __init__(self, config: StoreConfig) -> None:
         path = ffi.new("char[]", os.fsencode(config.path))
@@ -83,11 +95,13 @@ class Store:
         out = ffi.new("nd_store **")
         if (code := lib.nd_store_open(cfg, out)) == -errno.EPROTO:
             line = LARGE_PAGES.format(path=config.path, version=".".join(map(str, lmdb_version())))
-            raise StartError(Exit.CONFIG, line)
+            raise StartError(ExitCode.CONFIG, line)
+        if code == -errno.EUCLEAN:
+            raise StoreDamaged(config.path)
         check(code, f"store {config.path}")
         self.handle: Any = out[0]
         self.txn_bytes_max = config.txn_bytes_max
-        self.writer: Writer | None = None  # of an install's rows, in another thread
+        self.writer: WriterThread | None = None  # the thread that writes an install's rows
         self.stats: Any = ffi.new("nd_store_stats *")
         self._data, self._length = ffi.new("const uint8_t **"), ffi.new("uint32_t *")
 
@@ -98,7 +112,7 @@ class Store:
         self.close()
 
     def close(self) -> None:
-        """Waits for a running transaction of a checkpoint or an install."""
+        """Closes the store, after any running transaction of a checkpoint or an install."""
         if self.writer is not None:
             self.writer.stop()
         if self.handle is not None:
@@ -110,23 +124,43 @@ class Store:
         check(lib.nd_store_fetch_start(self.handle, threads, delay_us), "fetch threads")
 
     def fetch_stats(self) -> Any:
-        """Returns an nd_fetch_stats."""
+        """Returns the statistics of the threads that read cold rows (nd_fetch_stats)."""
         stats = ffi.new("nd_fetch_stats *")
         lib.nd_store_fetch_stats(self.handle, stats)
         return stats
 
-    def sync_late(self, late: bool) -> None:
-        """`late`: nothing that is installed is synced until this is called again without it, which syncs everything."""
-        check(lib.nd_store_sync_late(self.handle, late), "sync of the store")
+    def defer_syncs(self, late: bool) -> None:
+        """With `late`, installs are not synced. Calling it again without `late` syncs them all."""
+        check(lib.nd_store_defer_syncs(self.handle, late), "sync of the store")
 
-    def own(self, vshard: int, group: int, founder: int | None = None) -> None:
-        """founder: the group that had the vShard before any split, if that is another."""
+    def assign_vshard(self, vshard: int, group: int, founder: int | None = None) -> None:
+        """Assigns the vShard to a group. founder: the group that had it before any split, if different."""
         founder = group if founder is None else founder
-        check(lib.nd_store_own_split(self.handle, vshard, founder, group), f"vShard {vshard}")
+        check(lib.nd_store_acquire_split_vshard(self.handle, vshard, founder, group), f"vShard {vshard}")
 
-    def adjacent_pages(self, adjacent: bool) -> None:
-        """Whether vShards that are new to the disk keep each collection's pages together; older versions cannot."""
-        lib.nd_store_adjacent_pages(self.handle, adjacent)
+    def set_adjacent_pages(self, adjacent: bool) -> None:
+        """Sets whether vShards that are new to the disk keep each collection's pages together; older versions
+        cannot."""
+        lib.nd_store_set_adjacent_pages(self.handle, adjacent)
+
+    def use_checksums(self) -> bool:
+        """Writes rows with checksums from now on, which older versions cannot read. False: the disk is full."""
+        code = lib.nd_store_use_checksums(self.handle)
+        return code != -errno.ENOSPC and check(code, "checksums") == 0
+
+    def damaged(self) -> list[int]:
+        """The vShards that are marked as damaged on disk."""
+        found, vshard = [], -1
+        while (vshard := lib.nd_store_next_damaged(self.handle, vshard + 1)) < VSHARDS:
+            found.append(vshard)
+        return found
+
+    def file_damaged(self) -> bool:
+        """Whether LMDB's structure is damaged, which only rebuilding the file can repair."""
+        return bool(lib.nd_store_file_damaged(self.handle))
+
+    def mark_damaged(self, vshard: int) -> None:
+        lib.nd_store_mark_damaged(self.handle, vshard)
 
     def group(self, group: int) -> GroupHeader:
         """The group's header in the last synced checkpoint."""
@@ -139,8 +173,8 @@ class Store:
         return GroupHeader(index[0], term[0], bytes(ffi.buffer(state, length[0]))) if found else GroupHeader(0, 0, b"")
 
     def document(self, number: int) -> tuple[int, bytes]:
-        """(version, contents) of a document that the cluster shares, as vShard 0 holds it here (csrc/commands/state.h);
-        version 0 = there is none."""
+        """Returns the version and contents of a shared document from the local vShard 0 (csrc/commands/state.h).
+        Version 0 means that there is none."""
         version = self.document_version(number)
         return version, bytes(ffi.buffer(self._data[0], self._length[0])) if version else b""
 
@@ -158,16 +192,16 @@ class Store:
         return check(lib.nd_coordinator_epoch(self.handle), "orders")
 
     def raise_coordinator_epoch(self, least: int) -> None:
-        """Bypasses the log, so it is only for a store that no node runs on."""
+        """Raises the sequencer's epoch to `least`. It bypasses the log, so no node may run on the store."""
         check(lib.nd_coordinator_raise_epoch(self.handle, least), "orders")
 
     def put_document(self, number: int, version: int, data: bytes) -> None:
-        """Bypasses the log, so it is only for a store that no node runs on."""
+        """Stores a shared document. It bypasses the log, so no node may run on the store."""
         check(lib.nd_state_put(self.handle, number, version, data, len(data)), "shared document")
 
-    def fence(self, vshard: int) -> int:
+    def mirror_fence_state(self, vshard: int) -> int:
         """One of the FENCE_* states of a mirror's vShard."""
-        return check(lib.nd_store_fence(self.handle, vshard), "fence")
+        return check(lib.nd_store_fence_state(self.handle, vshard), "fence")
 
     def count(self, vshard: int) -> int:
         return int(lib.nd_store_count(self.handle, vshard))
@@ -175,22 +209,26 @@ class Store:
     def hash(self, vshard: int) -> int:
         return int(lib.nd_store_hash(self.handle, vshard))
 
+    def has_orphans(self, vshard: int) -> bool:
+        """Whether pages of deleted collections have yet to be freed."""
+        return bool(lib.nd_has_orphan_pages(self.handle, vshard))
+
     def page(self, vshard: int, name: bytes) -> bytes:
         """The value of a page; empty if there is none."""
-        value, size, _ = self._peek(vshard, name)
+        value, size, _ = self._peek_page(vshard, name)
         return bytes(ffi.buffer(value, size)) if size else b""
 
     def page_hash(self, vshard: int, name: bytes) -> int:
-        """A page's term in `hash`; 0 if there is none."""
-        return self._peek(vshard, name)[2]
+        """Returns a page's contribution to its vShard's hash, or 0 if there is no such page."""
+        return self._peek_page(vshard, name)[2]
 
-    def _peek(self, vshard: int, name: bytes) -> tuple[Any, int, int]:
+    def _peek_page(self, vshard: int, name: bytes) -> tuple[Any, int, int]:
         value, size, term = ffi.new("const uint8_t **"), ffi.new("uint32_t *"), ffi.new("uint64_t *")
-        check(lib.nd_page_peek(self.handle, vshard, name, len(name), value, size, term), "page")
+        check(lib.nd_store_peek_page(self.handle, vshard, name, len(name), value, size, term), "page")
         return value[0], size[0], term[0]
 
     def read_stats(self) -> Any:
-        """The figures of now, in a struct that the next call overwrites."""
+        """Returns the current statistics, in a struct that the next call overwrites."""
         lib.nd_store_stats_get(self.handle, self.stats)
         return self.stats
 
@@ -199,7 +237,7 @@ class Store:
         return int(lib.nd_store_vshard_bytes(self.handle, vshard))
 
     def data_bytes(self) -> int:
-        """Keys and values, in memory and on disk."""
+        """Returns the total size of keys and values, in memory and on disk."""
         return int(lib.nd_store_data_bytes(self.handle))
 
     def trim_heap(self) -> None:
@@ -211,20 +249,20 @@ class Store:
         lib.nd_store_punch_free_pages(self.handle)
 
     def wants_checkpoint(self, asked: bool) -> bool:
-        """One should begin now: the last is over, and changed rows are above their bound or `asked`."""
+        """Whether a checkpoint should start: none is running, and dirty rows exceed their limit or `asked` is set."""
         return bool(lib.nd_store_wants_checkpoint(self.handle, asked))
 
     def room(self, size: int) -> None:
-        """How many bytes of changed rows the disk can take: above them writes wait for a checkpoint."""
-        lib.nd_store_room(self.handle, size)
+        """Sets how many dirty bytes the disk can take. Beyond that, writes wait for a checkpoint."""
+        lib.nd_store_set_disk_budget(self.handle, size)
 
-    def limit(self, size: int) -> None:
+    def set_memory_limit(self, size: int) -> None:
         """Changes how many bytes of rows are kept in memory; housekeep evicts the rest."""
-        lib.nd_store_limit(self.handle, size)
+        lib.nd_store_set_memory_limit(self.handle, size)
 
     def changed(self) -> bool:
-        """A checkpoint would have rows to write or to delete."""
-        return bool(lib.nd_store_changed(self.handle))
+        """Whether a checkpoint would have rows to write or to delete."""
+        return bool(lib.nd_store_is_dirty(self.handle))
 
     def checkpoint_begin(self, cuts: list[GroupCut]) -> None:
         """Freeze all vShards and start writing them; the groups' headers go in with the last transaction."""
@@ -236,14 +274,15 @@ class Store:
         check(lib.nd_store_checkpoint_begin(self.handle, groups, len(cuts)), "checkpoint")
 
     def checkpoint_thread(self) -> int:
-        """The kernel's number of the thread that writes checkpoints."""
+        """Returns the kernel's id of the checkpoint thread."""
         return int(lib.nd_store_checkpoint_thread(self.handle))
 
     def checkpoint_fd(self) -> int:
         return int(lib.nd_store_checkpoint_fd(self.handle))
 
     def checkpoint_end(self) -> bool | None:
-        """True = durable, False = still running, None = no disk space: nothing is lost, try again later."""
+        """Polls the checkpoint: True if it is durable, False if it is running, None if the disk is full (retry
+        later)."""
         code = lib.nd_store_checkpoint_end(self.handle)
         if code == -errno.ENOSPC:
             return None

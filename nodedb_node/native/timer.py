@@ -1,4 +1,4 @@
-"""csrc/base/timer.h: a periodic timer that counts how late the loop looked at it. Does I/O: it owns a descriptor."""
+"""csrc/base/timer.h: a periodic timer that measures the event loop's latency. Does I/O: it owns a descriptor."""
 
 import os
 from typing import Any
@@ -17,10 +17,10 @@ class LatenessTimer:
         self._late_us = late_us
 
     def start(self, period_us: int) -> None:
-        self._set(period_us)
+        self._set_period(period_us)
 
     def stop(self) -> None:
-        self._set(0)
+        self._set_period(0)
 
     def observe(self) -> int:
         """How many periods ended since the last call."""
@@ -29,6 +29,6 @@ class LatenessTimer:
     def close(self) -> None:
         os.close(self.fd)
 
-    def _set(self, period_us: int) -> None:
+    def _set_period(self, period_us: int) -> None:
         code = int(lib.nd_timer_set(self.fd, period_us))
         assert code == 0, f"timerfd refuses a period of {period_us} µs: {os.strerror(-code)}"

@@ -1,4 +1,4 @@
-"""csrc/channels/tracking.h: clients that keep what they read, and are told when it changes."""
+"""csrc/channels/tracking.h: key tracking and invalidation messages for client-side caching."""
 
 from collections.abc import Sequence
 from enum import IntFlag
@@ -8,7 +8,7 @@ from nodedb_node._native import ffi, lib
 from nodedb_node.native.engine import Engine
 
 
-class Tracks(IntFlag):
+class TrackingMode(IntFlag):
     """How a connection tracks keys; 0 = it does not."""
 
     ON = lib.ND_TRACK_ON
@@ -20,45 +20,45 @@ class Tracks(IntFlag):
     BROKEN = lib.ND_TRACK_BROKEN
 
 
-class Receiver(NamedTuple):
-    """A connection that is told in place of another one; gen 0 = nobody is."""
+class InvalidationReceiver(NamedTuple):
+    """The connection to which invalidations are redirected; gen 0 means no redirection."""
 
     worker: int = 0
     conn: int = 0
     gen: int = 0
 
 
-class Followed(NamedTuple):
+class TrackingStats(NamedTuple):
     """The sizes of one worker's tracking tables."""
 
     clients: int
     keys: int
-    items: int  # clients of all keys
+    items: int  # tracked (key, client) pairs
     prefixes: int
 
 
-class Tracking:
+class ClientTracking:
     """The engine's side of CLIENT TRACKING."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
 
-    def track(self, conn: int, gen: int, how: Tracks, to: Receiver, prefixes: list[bytes]) -> None:
-        """The connection tracks keys so from now on; `prefixes` are added to those that it has."""
-        lib.nd_engine_track(self._engine.handle, conn, gen, how, ffi.new("nd_track_to *", tuple(to)))
+    def track(self, conn: int, gen: int, how: TrackingMode, to: InvalidationReceiver, prefixes: list[bytes]) -> None:
+        """Sets the connection's tracking mode, and adds `prefixes` to its existing ones."""
+        lib.nd_engine_set_tracking(self._engine.handle, conn, gen, how, ffi.new("nd_track_to *", tuple(to)))
         for prefix in prefixes:
             lib.nd_engine_track_prefix(self._engine.handle, conn, gen, prefix, len(prefix))
 
-    def of(self, conn: int, gen: int) -> Tracks:
-        return Tracks(lib.nd_engine_tracked(self._engine.handle, conn, gen))
+    def connection_tracking_mode(self, conn: int, gen: int) -> TrackingMode:
+        return TrackingMode(lib.nd_engine_tracking_flags(self._engine.handle, conn, gen))
 
     def cache_next(self, conn: int, gen: int) -> None:
-        """CLIENT CACHING was sent: the next command counts otherwise."""
-        lib.nd_engine_track_caching(self._engine.handle, conn, gen)
+        """Applies CLIENT CACHING, which overrides OPTIN or OPTOUT for the next command."""
+        lib.nd_engine_set_client_caching(self._engine.handle, conn, gen)
 
-    def limit(self, keys: int) -> None:
-        """How many keys the node's clients follow at most; 0 = any number."""
-        lib.nd_engine_track_max(self._engine.handle, -(-keys // self._engine.config.workers))
+    def set_max_keys(self, keys: int) -> None:
+        """Limits the number of keys tracked on the node; 0 = no limit."""
+        lib.nd_engine_set_tracked_keys_max(self._engine.handle, -(-keys // self._engine.config.workers))
 
     @property
     def has_clients(self) -> bool:
@@ -69,7 +69,7 @@ class Tracking:
         """Asks the leaders of all groups but these for their changed keys: csrc/channels/remote_changes.h."""
         lib.nd_engine_subscribe_changes(self._engine.handle, list(replicated), len(replicated), now_us)
 
-    def figures(self) -> Followed:
-        found = ffi.new("nd_track_figures *")
-        lib.nd_engine_track_figures(self._engine.handle, found)
-        return Followed(found.clients, found.keys, found.items, found.prefixes)
+    def stats(self) -> TrackingStats:
+        found = ffi.new("nd_tracking_stats *")
+        lib.nd_engine_tracking_stats(self._engine.handle, found)
+        return TrackingStats(found.clients, found.keys, found.items, found.prefixes)

@@ -1,7 +1,7 @@
 """csrc/net/udp.h: many datagrams per call on one UDP socket. Does I/O: it sends and receives them.
 
-Invariant: an open C object is closed exactly once; received bytes are copied out before the next call. Addresses are
-(host, port) with a numeric host, and one object per address is kept, so that equal ones are the same.
+Invariant: an open C object is closed exactly once, and received bytes are copied out before the next call. Addresses
+are (host, port) with a numeric host. They are interned, so equal addresses are the same object.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ ADDRESSES_MAX = 65_536
 
 
 class UdpStats(NamedTuple):
-    """Units and meaning: csrc/net/udp.h."""
+    """A UDP socket's counters, which csrc/net/udp.h describes."""
 
     datagrams_in: int
     bytes_in: int
@@ -34,8 +34,8 @@ class UdpStats(NamedTuple):
     receive_buffer: int
 
 
-def bound(host: str, port: int) -> socket.socket:
-    """A socket for an endpoint; OSError when the port is taken."""
+def bind_socket(host: str, port: int) -> socket.socket:
+    """Returns a bound, non-blocking UDP socket. Raises OSError if the port is taken."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     made = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
     try:
@@ -46,15 +46,15 @@ def bound(host: str, port: int) -> socket.socket:
     return made
 
 
-class Udp:
-    """Owner of a socket and its nd_udp."""
+class UdpSocket:
+    """A UDP socket with batched sends and receives. It owns the socket and its nd_udp."""
 
     def __init__(self, sock: socket.socket, buffer_bytes: int, features: int = ALL) -> None:
         out = ffi.new("nd_udp **")
-        check(lib.nd_udp_open(sock.fileno(), features, buffer_bytes, out))
+        raise_if_errno(lib.nd_udp_open(sock.fileno(), features, buffer_bytes, out))
         self._handle: Any = out[0]
         self._socket = sock
-        # libuv stops watching a descriptor that reports an error, and an ICMP message is one: it sees this one instead.
+        # libuv stops watching a descriptor that reports an error, such as an ICMP message, so it gets this epoll.
         self._watch = select.epoll()
         self._watch.register(sock.fileno(), select.EPOLLIN)
         self._datagrams = ffi.new("nd_udp_datagram[]", lib.ND_UDP_RECV_MAX)
@@ -64,11 +64,11 @@ class Udp:
         self._names: dict[bytes, Address] = {}
 
     def watch(self, fd: int) -> None:
-        """From now on fileno() is readable when this one is, too."""
+        """Makes fileno() also readable whenever `fd` is."""
         self._watch.register(fd, select.EPOLLIN)
 
     def fileno(self) -> int:
-        """Readable when there is something to receive, or to hear of."""
+        """Returns a descriptor that is readable when a datagram or an error is pending."""
         return self._watch.fileno()
 
     @property
@@ -87,36 +87,37 @@ class Udp:
 
     def receive(self) -> list[tuple[bytes, Address]]:
         """The datagrams that have come, at most about a thousand."""
-        count = check(lib.nd_udp_recv(self._handle, self._datagrams, self._from))
+        count = raise_if_errno(lib.nd_udp_recv(self._handle, self._datagrams, self._from))
         found: list[tuple[bytes, Address]] = []
         last, address = -1, ("", 0)
         for i in range(count):
             one = self._datagrams[i]
             if one.sender != last:
                 last = one.sender
-                address = self._name(self._from[last])
+                address = self._from_c_address(self._from[last])
             found.append((ffi.buffer(one.data, one.len)[:], address))
         return found
 
-    def divert(self, prefix: bytes) -> None:
-        """From now on datagrams that begin like this are kept for `diverted`, whoever receives on the socket."""
-        check(lib.nd_udp_divert(self._handle, prefix, len(prefix)))
+    def divert_datagrams_with_prefix(self, prefix: bytes) -> None:
+        """Sets aside datagrams with this prefix for `take_diverted_datagrams`, whether C or Python reads the socket."""
+        raise_if_errno(lib.nd_udp_divert_prefix(self._handle, prefix, len(prefix)))
 
-    def diverted(self) -> list[tuple[bytes, Address]]:
+    def take_diverted_datagrams(self) -> list[tuple[bytes, Address]]:
         found = []
-        while size := lib.nd_udp_diverted(self._handle, self._diverted, self._from):
-            found.append((ffi.buffer(self._diverted, size)[:], self._name(self._from[0])))
+        while size := lib.nd_udp_next_diverted(self._handle, self._diverted, self._from):
+            found.append((ffi.buffer(self._diverted, size)[:], self._from_c_address(self._from[0])))
         return found
 
     def send(self, to: Address, data: bytes, segment: int) -> int:
-        """Datagrams of `segment` bytes; how many were dropped because the way out has a smaller MTU."""
-        return check(lib.nd_udp_send(self._handle, self._address(to), data, len(data), segment))
+        """Sends `data` as datagrams of `segment` bytes. Returns how many were dropped for exceeding the
+        outgoing MTU."""
+        return raise_if_errno(lib.nd_udp_send(self._handle, self._to_c_address(to), data, len(data), segment))
 
     def unreachable(self) -> list[Address]:
-        """Addresses where nobody listens, as the network said; anybody near the path could say so."""
+        """Returns the addresses that ICMP has reported as unreachable. Anyone near the path can forge such reports."""
         found = []
-        while lib.nd_udp_unreachable(self._handle, self._from) == 1:
-            found.append(self._name(self._from[0]))
+        while lib.nd_udp_next_unreachable(self._handle, self._from) == 1:
+            found.append(self._from_c_address(self._from[0]))
         return found
 
     def stats(self) -> UdpStats:
@@ -131,34 +132,34 @@ class Udp:
             self._watch.close()
             self._socket.close()
 
-    def _address(self, to: Address) -> Any:
+    def _to_c_address(self, to: Address) -> Any:
         found = self._addresses.get(to)
         if found is None:
             if len(self._addresses) >= ADDRESSES_MAX:
                 self._addresses.clear()
             found = ffi.new("nd_udp_addr *")
-            check(lib.nd_udp_addr_of(to[0].encode(), to[1], found))
+            raise_if_errno(lib.nd_udp_parse_addr(to[0].encode(), to[1], found))
             self._addresses[to] = found
         return found
 
-    def _name(self, addr: Any) -> Address:
+    def _from_c_address(self, addr: Any) -> Address:
         raw = ffi.buffer(addr.raw)[:]
         found = self._names.get(raw)
         if found is None:
             if len(self._names) >= ADDRESSES_MAX:
                 self._names.clear()
-            found = self._names[raw] = name_of(addr)
+            found = self._names[raw] = decode_host_and_port(addr)
         return found
 
 
-def name_of(addr: Any) -> Address:
+def decode_host_and_port(addr: Any) -> Address:
     """The host and port in an nd_udp_addr."""
     text = ffi.new("char[64]")
     port = lib.nd_udp_addr_text(ffi.addressof(addr), text)
     return ffi.string(text).decode(), port
 
 
-def check(code: int) -> int:
+def raise_if_errno(code: int) -> int:
     if code < 0:
         raise OSError(-code, os.strerror(-code))
     return code

@@ -1,5 +1,4 @@
-"""csrc/turn/wake.h: the wake-ups of a worker that C does alone. Does I/O: it reads and sends lanes, and writes the
-log.
+"""csrc/turn/wake.h: the worker's turns that run entirely in C. Does I/O: it uses the lanes and writes the log.
 
 Invariant: an open C object is closed exactly once, after the lanes that it was given.
 """
@@ -25,114 +24,115 @@ assert (lib.ND_FRAME_COMMANDS, lib.ND_FRAME_REPLIES, lib.ND_FRAME_MESSAGES) == (
 )
 
 
-class Left(NamedTuple):
-    """A message that C could not see to."""
+class UnhandledMessage(NamedTuple):
+    """A message that the C fast path left for Python."""
 
     member: NodeNumber
     kind: Kind
     type: Type
     body: bytes
-    came: bool  # otherwise it is to be sent. One that is no BUNDLE was not readable, and is over
-    numbers: frozenset[int]  # of one that came: which of its messages the groups did not take
+    came: bool  # received, not outgoing; a received one that is no BUNDLE was malformed and is discarded
+    numbers: frozenset[int]  # for a received bundle, the messages that the groups did not process
     alone: bool  # the body is one message, whose entries are in the log's files only
 
 
-def _rest(owner: Any, what: int, bits: int) -> None:
+def _dispatch_c_callback(owner: Any, what: int, bits: int) -> None:
     ffi.from_handle(owner)(what, bits)
 
 
-ffi.def_extern("nd_wake_left")(_rest)
+ffi.def_extern("nd_wake_left")(_dispatch_c_callback)
 
 
-class Wake:
-    """Owner of an nd_wake."""
+class NativeEventLoop:
+    """Runs a worker's turns entirely in C. It owns an nd_wake."""
 
     def __init__(self, engine: Any, fast_path: Any, io: Any, wal_index: Any, last: Any) -> None:
-        """The handles of what it runs, and the log's array of highest indexes; all are borrowed."""
+        """Borrows the handles of the components that it drives, and the log's array of last indexes."""
         self.handle: Any = lib.nd_wake_new(engine, fast_path, io, wal_index, last)
         if self.handle == ffi.NULL:
             raise MemoryError
         self.fd = int(lib.nd_wake_fd(self.handle))
         self.state = ffi.new("nd_wake_log *")
-        self.records = lib.nd_engine_recs(engine)  # `state.proposed` counts these
+        self.records = lib.nd_engine_sealed_records(engine)  # the log records, of which `state.proposed` is the count
         self._borrowed = (fast_path, last)
         self._message, self._count = ffi.new("nd_wake_message *"), ffi.new("uint32_t *")
         self._table: Any = None
         self.lanes: dict[NodeNumber, Any] = {}
 
-    def carrier(self, table: Any) -> None:
-        """An nd_carrier *: there are lanes from now on."""
-        lib.nd_wake_carrier(self.handle, table)
+    def attach_carrier(self, table: Any) -> None:
+        """Attaches the lanes' `nd_carrier *`."""
+        lib.nd_wake_set_transport(self.handle, table)
         self._table = table
 
-    def reaches(self, members: Set[NodeNumber]) -> bool:
+    def has_lanes_to(self, members: Set[NodeNumber]) -> bool:
         """Whether C can read the lanes, and has one to each of the members."""
         return self._table is not None and members <= self.lanes.keys()
 
     def lane(self, member: NodeNumber, lane: Any) -> None:
-        """The member's nd_lane *; None: there is no lane to it."""
-        lib.nd_wake_lane(self.handle, member, lane or ffi.NULL)
+        """Sets the member's `nd_lane *`, or None if the member has no lane."""
+        lib.nd_wake_set_lane(self.handle, member, lane or ffi.NULL)
         if lane:
             self.lanes[member] = lane
         else:
             self.lanes.pop(member, None)
 
     def watch(self, fd: int, what: int) -> None:
-        """`fd` of this is readable whenever that one is; what: LANES, CLIENTS, BELL or DISK."""
-        code = lib.nd_wake_watch(self.handle, fd, what)
+        """Makes `self.fd` readable whenever `fd` is. what: LANES, CLIENTS, BELL or DISK."""
+        code = lib.nd_wake_watch_fd(self.handle, fd, what)
         if code < 0:
             raise OSError(-code, os.strerror(-code), "a worker's descriptors")
 
-    def own(self, time: Any, rest: Callable[[int, int], None]) -> None:
-        """time: an nd_time *. rest(what, bits) is called when a turn leaves something, and must not raise."""
+    def set_callback(self, time: Any, rest: Callable[[int, int], None]) -> None:
+        """Sets the clock (an nd_time *) and the callback. `rest(what, bits)` is called when a turn leaves work for
+        Python, and must not raise."""
         self._owner = time, ffi.new_handle(rest), rest
-        lib.nd_wake_owner(self.handle, time, lib.nd_wake_left, self._owner[1])
+        lib.nd_wake_set_callback(self.handle, time, lib.nd_wake_left, self._owner[1])
 
-    def mind(self, commits: bool) -> None:
-        """Whether `rest` is called when entries were applied and nothing else is left."""
-        lib.nd_wake_mind(self.handle, commits)
+    def notify_on_commit(self, commits: bool) -> None:
+        """Sets whether `rest` is called after entries were applied, even if no other work is left."""
+        lib.nd_wake_report_commits(self.handle, commits)
 
     def turn(self) -> None:
-        """What there is to do when `fd` is readable. An event loop does better to call it without Python: `reader`."""
-        lib.nd_wake_turn(self.handle)
+        """Runs one turn when `fd` is readable. An event loop should use `reader`, which bypasses Python."""
+        lib.nd_wake_on_readable(self.handle)
 
     @property
     def reader(self) -> tuple[Any, ...]:
-        """The arguments of add_reader()."""
-        return self.fd, lib.nd_wake_turn, self.handle
+        """The arguments for the event loop's add_reader(), which make it run turns in C."""
+        return self.fd, lib.nd_wake_on_readable, self.handle
 
-    def mail(self, waits: bool) -> None:
-        """Whether messages for other nodes wait here, which go before all that C has."""
-        lib.nd_wake_mail(self.handle, waits)
+    def set_messages_pending(self, waits: bool) -> None:
+        """Tells C whether Python has queued messages for other nodes, which must be sent before C's own."""
+        lib.nd_wake_set_messages_queued(self.handle, waits)
 
-    def lend(self) -> None:
-        """C runs the log from `state` on."""
-        lib.nd_wake_lend(self.handle, self.state)
+    def lend_log(self) -> None:
+        """Hands the log to C, starting from `state`."""
+        lib.nd_wake_lend_log(self.handle, self.state)
 
-    def back(self) -> None:
-        """`state` is what has become of it."""
-        lib.nd_wake_back(self.handle, self.state)
+    def reclaim_log(self) -> None:
+        """Takes the log back from C, and updates `state`."""
+        lib.nd_wake_reclaim_log(self.handle, self.state)
 
     def busy(self) -> bool:
         return bool(lib.nd_wake_busy(self.handle))
 
     def run(self, what: int, now_us: int, time_ms: int) -> int:
-        """Bits of what is to be done (native.engine's too)."""
-        return checked(lib.nd_wake_run(self.handle, what, now_us, time_ms))
+        """Runs one turn. Returns bits for the remaining work, including those of native.engine."""
+        return raise_if_errno(lib.nd_wake_run(self.handle, what, now_us, time_ms))
 
-    def left(self) -> list[Left]:
-        """The messages that are left since the last run."""
+    def unhandled_messages(self) -> list[UnhandledMessage]:
+        """Returns the messages that the last run left for Python."""
         found, row = [], self._message
-        while lib.nd_wake_left_next(self.handle, row):
+        while lib.nd_wake_next_unhandled(self.handle, row):
             numbers = frozenset(ffi.unpack(row.numbers, row.numbers_n)) if row.numbers_n else frozenset()
             body = ffi.buffer(row.body, row.len)[:]
             what = (row.member, Kind(row.stream), Type(row.type))
-            found.append(Left(*what, body, bool(row.came), numbers, bool(row.alone)))
+            found.append(UnhandledMessage(*what, body, bool(row.came), numbers, bool(row.alone)))
         return found
 
     def events(self) -> tuple[Any, int]:
-        """(nd_quic_event array, length) that is for others, until lanes are read again."""
-        events = lib.nd_wake_events(self.handle, self._count)
+        """Returns the events that C did not handle, as (nd_quic_event array, length), valid until the next read."""
+        events = lib.nd_wake_unhandled_events(self.handle, self._count)
         return events, self._count[0]
 
     def close(self) -> None:
@@ -141,8 +141,8 @@ class Wake:
             self.handle = None
 
 
-def checked(bits: int) -> int:
-    """Raises OSError for those that are an error: the worker has to end."""
+def raise_if_errno(bits: int) -> int:
+    """Returns `bits`, or raises OSError if it is a negative errno, which is fatal for the worker."""
     if bits < 0:
         raise OSError(-bits, os.strerror(-bits), "a worker's turn")
     return bits

@@ -15,7 +15,7 @@ BACKEND_NAMES = {lib.ND_WALIO_THREAD: "thread", lib.ND_WALIO_URING: "uring"}
 
 
 class IoConfig(NamedTuple):
-    """Where a log goes on and how it is written (csrc/wal/walio.h has the units)."""
+    """The position at which a log continues, and its write settings (csrc/wal/walio.h has the units)."""
 
     dir: str
     backend: str
@@ -49,40 +49,40 @@ class IoStats(NamedTuple):
     nospace: bool
 
 
-class Io(Protocol):
-    """The disk, as a log needs it; the simulated disk has the same."""
+class WalDisk(Protocol):
+    """The log's interface to the disk, which the simulated disk also implements."""
 
     fd: int
 
     def append(self, records: Any, n: int, reserve: bool) -> int:
-        """The append's sequence; 0 = refused below the free-space floor, nothing written."""
+        """Starts an append and returns its sequence number. Returns 0, writing nothing, below the free-space floor."""
 
     def reap(self) -> int:
-        """The sequence that is durable now, 0 = nothing yet."""
+        """Returns the sequence number of the append that has become durable, or 0 if none has yet."""
 
     def wait(self, timeout_ms: int) -> int:
-        """Block until the append in flight is durable: its sequence, 0 = not in time."""
+        """Blocks until the append in flight is durable. Returns its sequence number, or 0 on timeout."""
 
     def append_bytes_max(self) -> int: ...
     def segment(self) -> int: ...
     def append_off(self) -> int:
-        """Where in that segment the last append stands."""
+        """Returns the offset of the last append in its segment."""
 
     def inflight_us(self) -> int: ...
     def nospace(self) -> bool: ...
     def spare_bytes(self) -> int:
-        """Free above the floor, as nospace saw it last."""
+        """Returns the free space above the floor, as `nospace` last measured it."""
 
     def drop_before(self, number: int) -> None: ...
     def stats(self) -> IoStats: ...
     def close(self) -> None: ...
 
 
-class Walio:
-    """Owner of an nd_walio."""
+class WalWriter:
+    """Writes durable appends to the log's segment files. It owns an nd_walio."""
 
     def __init__(self, config: IoConfig, sync_us: Any = None, fault: Any = None) -> None:
-        """sync_us: an nd_hist *; fault: an nd_walio_fault * of a test. Both are borrowed."""
+        """`sync_us` (nd_hist *) gets sync latencies, and `fault` injects faults in tests. Both are borrowed."""
         name = ffi.new("char[]", os.fsencode(config.dir))
         cfg = ffi.new("nd_walio_cfg *")
         cfg.dir, cfg.backend, cfg.direct = name, BACKENDS[config.backend], config.direct
@@ -91,7 +91,7 @@ class Walio:
         cfg.sync_us = sync_us or ffi.NULL
         cfg.fault = fault or ffi.NULL
         out = ffi.new("nd_walio **")
-        _check(lib.nd_walio_open(cfg, out), config.dir)
+        _raise_if_errno(lib.nd_walio_open(cfg, out), config.dir)
         self.handle: Any = out[0]
         self._dir = config.dir
         self._borrowed = (sync_us, fault)
@@ -101,16 +101,16 @@ class Walio:
 
     def append(self, records: Any, n: int, reserve: bool) -> int:
         code = lib.nd_walio_append(self.handle, records, n, reserve)
-        if code == -errno.ENOSPC:  # a refusal; a disk that fails for lack of space says EIO
+        if code == -errno.ENOSPC:  # the append was refused; a write that fails for lack of space gives EIO
             return 0
-        return _check(code, self._dir)
+        return _raise_if_errno(code, self._dir)
 
     def reap(self) -> int:
-        return self._sequence[0] if _check(lib.nd_walio_reap(self.handle, self._sequence), self._dir) else 0
+        return self._sequence[0] if _raise_if_errno(lib.nd_walio_reap(self.handle, self._sequence), self._dir) else 0
 
     def wait(self, timeout_ms: int) -> int:
         code = lib.nd_walio_wait(self.handle, self._sequence, timeout_ms)
-        return self._sequence[0] if _check(code, self._dir) else 0
+        return self._sequence[0] if _raise_if_errno(code, self._dir) else 0
 
     def append_bytes_max(self) -> int:
         return int(lib.nd_walio_append_bytes_max(self.handle))
@@ -146,7 +146,7 @@ class Walio:
             self.handle = None
 
 
-def _check(code: int, what: str) -> int:
+def _raise_if_errno(code: int, what: str) -> int:
     if code < 0:
         raise OSError(-code, os.strerror(-code), what)
     return int(code)

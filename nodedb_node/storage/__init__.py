@@ -1,1 +1,1 @@
-"""The write-ahead log of one worker: its directory, recovery, compaction, and looking at it."""
+"""The write-ahead log of one worker: its directory, recovery, compaction and inspection."""

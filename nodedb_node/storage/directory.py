@@ -1,10 +1,9 @@
-"""A worker's log directory: its lock, its segment files by number, their bytes. Does I/O: it reads and removes
-files.
+"""A worker's log directory: its lock and its numbered segment files. Does I/O: it reads and removes files.
 
-Invariant: nothing is read before the exclusive lock is held, and the lock is held until close: a predecessor that
-hangs in the kernel keeps its successor out. Nor before a dead one's last write has ended, which io_uring may still
-have. Segment files are made, recycled and dropped by csrc/wal/walprep.c only; this file removes what a crash left
-half-made, hands a new life the spare files of the one before, and removes what the repair verb is told to.
+Invariant: nothing is read without the exclusive lock, which is held until close, so a predecessor that hangs in the
+kernel keeps its successor out. Reading also waits for a dead predecessor's last write, which io_uring may still hold.
+Only csrc/wal/walprep.c creates, recycles and drops segments. This module removes files that a crash left incomplete,
+passes spare files on to a restarted worker, and removes files for the repair command.
 """
 
 import errno
@@ -16,10 +15,10 @@ import time
 from typing import Any, Protocol
 
 from nodedb_node import log
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.native import wal
-from nodedb_node.native.walio import Io, IoConfig, Walio
-from nodedb_node.storage.sectors import sectors
+from nodedb_node.native.walio import IoConfig, WalDisk, WalWriter
+from nodedb_node.storage.sectors import device_sector_sizes
 from nodedb_node.system import read_text
 
 SEGMENT_NAME = re.compile(r"wal-(\d{16})")
@@ -29,58 +28,58 @@ LOOK_S = 0.01
 ENDING_S = 10.0  # a killed worker keeps its lock until its last thread has left the kernel
 
 
-class Segments(Protocol):
-    """A place with segments, as recovery needs it; the simulated disk has the same."""
+class SegmentFiles(Protocol):
+    """Recovery's interface to segment files, which the simulated disk also implements."""
 
     path: str
-    sector_bytes: int  # that an append fills, so that no later write touches one it stands in
+    sector_bytes: int  # appends are padded to this size, so that later writes never touch their sectors
 
     def numbers(self) -> list[int]:
-        """The numbers of the segment files there are, rising."""
+        """Returns the numbers of the segment files in ascending order."""
 
     def name(self, number: int) -> str:
-        """How errors name a segment."""
+        """Returns the segment's name for error messages."""
 
     def read(self, number: int) -> memoryview:
         """All bytes of a segment; valid until the next read."""
 
     def part(self, number: int, off: int, length: int) -> bytes:
-        """Some bytes of a segment, fewer at its end."""
+        """Reads `length` bytes of a segment at `off`, or fewer at its end."""
 
     def remove(self, number: int) -> None:
-        """The newest segment, which holds nothing: its file may become a later one; synced."""
+        """Durably removes the newest segment, which must be empty. Its file may be recycled."""
 
     def release(self) -> None:
-        """Give back the memory of the last read."""
+        """Frees the buffer of the last read."""
 
-    def open_io(self, config: IoConfig, sync_us: Any) -> Io: ...
+    def open_io(self, config: IoConfig, sync_us: Any) -> WalDisk: ...
     def close(self) -> None: ...
 
 
 class LogDirectory:
-    """The real thing."""
+    """Implements SegmentFiles on a real directory."""
 
     def __init__(self, path: str, fault: Any = None, patience_s: float = ENDING_S) -> None:
         """Takes the lock. Raises StartError if another process still holds it after `patience_s`."""
         self.path = path
         self._fault = fault
         self._buffer: mmap.mmap | None = None
-        self._part: tuple[int, int] | None = None  # segment that parts are read of, and its descriptor
+        self._part: tuple[int, int] | None = None  # number and descriptor of the segment open for partial reads
         os.makedirs(path, exist_ok=True)
         device = os.stat(path).st_dev
-        self.sector_bytes = sectors(read_text, os.major(device), os.minor(device)).append_bytes
+        self.sector_bytes = device_sector_sizes(read_text, os.major(device), os.minor(device)).append_bytes
         self._lock_fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         end = time.monotonic() + patience_s
-        while not self._locked():
+        while not self._try_lock():
             if time.monotonic() >= end:
                 os.close(self._lock_fd)
-                raise StartError(Exit.TEMPORARY, f"{path} is in use by another process; stop it first")
+                raise StartError(ExitCode.TEMPORARY, f"{path} is in use by another process; stop it first")
             time.sleep(LOOK_S)
         for number in self.numbers():  # a write in flight has the lock of its segment (csrc/wal/walprep.h)
             with open(self.name(number), "rb") as segment:
                 fcntl.flock(segment, fcntl.LOCK_SH)
 
-    def _locked(self) -> bool:
+    def _try_lock(self) -> bool:
         try:
             fcntl.flock(self._lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -94,10 +93,10 @@ class LogDirectory:
         return os.path.join(self.path, f"wal-{number:016d}")
 
     def read(self, number: int) -> memoryview:
-        """By read calls, not by mapping the file: a bad sector is an OSError, not a signal."""
+        """Reads a whole segment. It does not map the file, so a bad sector raises OSError instead of SIGBUS."""
         with open(self.name(number), "rb", buffering=0) as file:
             size = os.fstat(file.fileno()).st_size
-            view = self._view(size)
+            view = self._read_buffer(size)
             done = 0
             while done < size:
                 n = file.readinto(view[done:])
@@ -118,40 +117,42 @@ class LogDirectory:
             self._part = None
 
     def remove(self, number: int) -> None:
-        free = max((spare for spare, _ in self._spares()), default=-1) + 1
+        free = max((spare for spare, _ in self._spare_files()), default=-1) + 1
         os.rename(self.name(number), os.path.join(self.path, f"spare-{free}"))
         os.fsync(self._lock_fd)
 
     def keep_spares(self, bytes_each: int, count_max: int) -> None:
-        """Name the spare files that a log with such segments can use 0, 1, …; remove the others and what is half-made.
+        """Renumbers the usable spare files from 0, and removes the others and any incomplete segment.
 
-        All of a spare's bytes were written once, so that a start does not write zeros again for what a crash left.
+        Spare files are fully written, so reusing them saves zero-filling new segments after a crash.
         """
         half_made = os.path.join(self.path, HALF_MADE)
         if os.path.exists(half_made):
             os.unlink(half_made)
         kept = 0
-        for _, path in self._spares():
+        for _, path in self._spare_files():
             if kept == count_max or os.path.getsize(path) != bytes_each:
                 os.unlink(path)
             else:
                 os.rename(path, os.path.join(self.path, f"spare-{kept}"))
                 kept += 1
 
-    def _spares(self) -> list[tuple[int, str]]:
-        """(number, path), rising."""
+    def _spare_files(self) -> list[tuple[int, str]]:
+        """Returns the spare files as (number, path), in ascending order."""
         found = ((SPARE_NAME.fullmatch(name), name) for name in os.listdir(self.path))
         return sorted((int(match[1]), os.path.join(self.path, name)) for match, name in found if match)
 
-    def open_io(self, config: IoConfig, sync_us: Any) -> Io:
+    def open_io(self, config: IoConfig, sync_us: Any) -> WalDisk:
         disk = os.statvfs(self.path)
         short = disk.f_bavail * disk.f_frsize < config.free_floor_bytes
         self.keep_spares(config.segment_bytes, 0 if short else config.spares_max)
         try:
-            io = Walio(config, sync_us, self._fault)
+            io = WalWriter(config, sync_us, self._fault)
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
-                raise StartError(Exit.TEMPORARY, f"{self.path}: no disk space for the log; free some space") from None
+                raise StartError(
+                    ExitCode.TEMPORARY, f"{self.path}: no disk space for the log; free some space"
+                ) from None
             raise
         stats = io.stats()
         if stats.uring_errno:
@@ -167,18 +168,19 @@ class LogDirectory:
         os.close(self._lock_fd)
 
     def remove_unused(self) -> None:
-        """Removes files that are there for later: spare ones, a half-made segment, and the newest segments if they hold
-        no append."""
+        """Removes the preallocated files: spares, an incomplete segment, and trailing segments without an append."""
         self.keep_spares(0, 0)
         for number in reversed(self.numbers()[1:]):
             view = self.read(number)
-            header = wal.segment_read(view)
-            if not isinstance(header, wal.Segment) or wal.append_find(view, wal.HEADER_BYTES, header.segment_id):
+            header = wal.decode_segment_header(view)
+            if not isinstance(header, wal.SegmentHeader) or wal.find_next_valid_append(
+                view, wal.HEADER_BYTES, header.segment_id
+            ):
                 return
             os.unlink(self.name(number))
             os.fsync(self._lock_fd)
 
-    def _view(self, size: int) -> memoryview:
+    def _read_buffer(self, size: int) -> memoryview:
         if self._buffer is None or len(self._buffer) < size:
             self.release()
             self._buffer = mmap.mmap(-1, max(size, mmap.PAGESIZE))

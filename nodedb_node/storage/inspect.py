@@ -1,8 +1,8 @@
-"""The contents of a log directory, for people: a summary with the first damage, every record, and the cut that gives up
-what is behind the damage. Does I/O: the cut writes.
+"""Inspects a log directory for operators: a summary with the first damage, a dump of all records, and truncation at the
+damage. Does I/O: truncation writes.
 
-Invariant: looking changes nothing and needs the directory's lock, so that a log in use is not taken for a torn one.
-The cut copies or moves everything it takes away into files named cut-*, which nothing else reads.
+Invariant: inspection changes nothing. It needs the directory's lock, so that a live log is not mistaken for a torn one.
+Truncation saves all that it removes in files named cut-*, which nothing else reads.
 """
 
 import os
@@ -11,13 +11,13 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from nodedb_node.native import wal
-from nodedb_node.native.wal import Append, Record, Segment
+from nodedb_node.native.wal import AppendHeader, Record, SegmentHeader
 from nodedb_node.storage import recovery
 from nodedb_node.storage.directory import SEGMENT_NAME, LogDirectory
-from nodedb_node.storage.recovery import LogDamaged, Recovered
+from nodedb_node.storage.recovery import LogDamaged, RecoveredLog
 
 
-class Summary(NamedTuple):
+class LogSummary(NamedTuple):
     """A log as recovery sees it; damage is None when a node would start with it."""
 
     segments: list[str]
@@ -26,13 +26,13 @@ class Summary(NamedTuple):
     damage: LogDamaged | None
 
 
-def summary(directory: LogDirectory) -> Summary:
-    """Reads everything. LogTooNew passes through: there is nothing to say about bytes we do not know."""
-    recovered = Recovered(directory)
+def summarize_log(directory: LogDirectory) -> LogSummary:
+    """Reads the whole log and summarizes it. Raises LogTooNew for an unknown format."""
+    recovered = RecoveredLog(directory)
     damage = None
     try:
         try:
-            recovery.read_all(recovered)
+            recovery.index_all_segments(recovered)
         except LogDamaged as error:
             damage = error
         segments = [
@@ -44,12 +44,12 @@ def summary(directory: LogDirectory) -> Summary:
         last = (
             "empty" if end is None or not end.sequence else f"append {end.sequence}" + (" (clean)" if end.clean else "")
         )
-        return Summary(segments, list(_groups(recovered)), last, damage)
+        return LogSummary(segments, list(_describe_groups(recovered)), last, damage)
     finally:
         recovered.close()
 
 
-def _groups(recovered: Recovered) -> Iterator[str]:
+def _describe_groups(recovered: RecoveredLog) -> Iterator[str]:
     for group in range(wal.GROUPS_MAX):
         indexed = recovered.wal_index.group(group)
         if not indexed.known:
@@ -63,19 +63,19 @@ def _groups(recovered: Recovered) -> Iterator[str]:
         )
 
 
-def dump(directory: LogDirectory) -> Iterator[tuple[str, Segment, Append, list[Record]]]:
-    """Every valid append of every readable segment, in file order, whether the chain holds or not."""
+def dump_log(directory: LogDirectory) -> Iterator[tuple[str, SegmentHeader, AppendHeader, list[Record]]]:
+    """Yields every valid append of every readable segment in file order, even if their checksum chain is broken."""
     for number in directory.numbers():
         view = directory.read(number)
-        header = recovery.read_header(directory.name(number), view, number)
+        header = recovery.read_segment_header(directory.name(number), view, number)
         off = wal.HEADER_BYTES
-        while append := wal.append_find(view, off, header.segment_id):
-            yield directory.name(number), header, append, wal.append_records(view, append)
+        while append := wal.find_next_valid_append(view, off, header.segment_id):
+            yield directory.name(number), header, append, wal.records_of_append(view, append)
             off = append.off + append.bytes
 
 
-def cut(directory: LogDirectory, damage: LogDamaged) -> list[str]:
-    """Give up the log from the damage on: what it was is kept in cut-* files. Returns what was done, in words."""
+def truncate_log_at_damage(directory: LogDirectory, damage: LogDamaged) -> list[str]:
+    """Truncates the log at the damage, saving the rest in cut-* files. Returns a description of each step."""
     done = []
     match = SEGMENT_NAME.fullmatch(os.path.basename(damage.file))
     assert match, "only damage of a segment can be cut"
@@ -89,7 +89,7 @@ def cut(directory: LogDirectory, damage: LogDamaged) -> list[str]:
     if inside:
         aside = os.path.join(directory.path, f"cut-{os.path.basename(damage.file)}")
         shutil.copyfile(damage.file, aside)
-        _zero(damage.file, damage.offset)
+        _zero_file_tail(damage.file, damage.offset)
         done.append(f"{damage.file} copied to {aside}, zeros from offset {damage.offset} on")
     fd = os.open(directory.path, os.O_RDONLY)
     try:
@@ -99,7 +99,7 @@ def cut(directory: LogDirectory, damage: LogDamaged) -> list[str]:
     return done
 
 
-def _zero(path: str, offset: int) -> None:
+def _zero_file_tail(path: str, offset: int) -> None:
     with open(path, "r+b") as file:
         size = os.fstat(file.fileno()).st_size
         file.seek(offset)

@@ -12,25 +12,27 @@ from nodedb_node.native import wal
 Read = Callable[[str], str | None]  # a file's text by absolute path; None when there is none
 
 
-class Sectors(NamedTuple):
-    """Bytes; 0 = the device does not tell."""
+class SectorSizes(NamedTuple):
+    """Sector sizes in bytes; 0 if the device does not report them."""
 
     physical: int
     logical: int
 
     @property
     def append_bytes(self) -> int:
-        """Multiples of this are what appends fill. Devices that report more (flash, volumes that copy on write) put a
-        new sector beside the old one, so that nothing around it is in danger."""
+        """The size to which appends are padded. It is capped, because devices that report larger sectors (flash,
+        copy-on-write volumes) do not overwrite in place, and so endanger no neighbouring data."""
         return min(self.physical or wal.SECTOR_MAX, wal.SECTOR_MAX)
 
 
-def sectors(read: Read, major: int, minor: int) -> Sectors:
+def device_sector_sizes(read: Read, major: int, minor: int) -> SectorSizes:
     """The sectors of the device with these numbers; a partition's are those of its disk."""
-    return Sectors(*(_size(read, f"/sys/dev/block/{major}:{minor}", name) for name in ("physical", "logical")))
+    return SectorSizes(
+        *(_read_block_size(read, f"/sys/dev/block/{major}:{minor}", name) for name in ("physical", "logical"))
+    )
 
 
-def _size(read: Read, device: str, name: str) -> int:
+def _read_block_size(read: Read, device: str, name: str) -> int:
     for queue in ("queue", "../queue"):
         text = (read(f"{device}/{queue}/{name}_block_size") or "").strip()
         if text.isdecimal() and int(text) >= wal.ALIGN and int(text) & (int(text) - 1) == 0:

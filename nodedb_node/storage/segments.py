@@ -1,8 +1,7 @@
-"""Which segments of a log may die: per segment the highest entry index of each group, nothing per entry. Pure.
+"""Tracks which log segments can be deleted, by each group's highest entry index per segment. Pure.
 
-Invariant: segments die oldest first, and one dies only when every entry in it is covered by an applied index that a
-synced checkpoint holds. Hard states and configurations in dying segments are not counted here: compaction writes all
-of them anew before anything dies.
+Invariant: segments are deleted oldest first, and only when a synced checkpoint covers all their entries. Hard states
+and configurations are not tracked here, because compaction rewrites them all before it deletes a segment.
 """
 
 from collections.abc import Mapping
@@ -13,10 +12,10 @@ class SegmentUsage:
 
     def __init__(self) -> None:
         self._closed: list[tuple[int, dict[int, int], int]] = []  # (number, highest index by group, bytes)
-        self.bytes_ever = 0  # of all files closed so far, dead ones included
+        self.bytes_ever = 0  # total size of all segments ever closed, including deleted ones
 
     def close_segment(self, number: int, last: Mapping[int, int], size: int) -> None:
-        """last[group]: an index that no entry of the group in this segment is above; size in bytes."""
+        """Records a closed segment of `size` bytes. last[group] is an upper bound on the group's indexes in it."""
         assert not self._closed or number > self._closed[-1][0]
         self._closed.append((number, dict(last), size))
         self.bytes_ever += size
@@ -27,7 +26,7 @@ class SegmentUsage:
         return sum(size for _, _, size in self._closed)
 
     def dead_before(self, applied: Mapping[int, int], current: int) -> int:
-        """All segments with a lower number than the result may die, given what a synced checkpoint covers."""
+        """Returns the number of the oldest segment that is still needed, given a synced checkpoint's indexes."""
         for number, last, _ in self._closed:
             if any(index > applied.get(group, 0) for group, index in last.items()):
                 return number

@@ -35,7 +35,7 @@ def open_store(path: Path, groups: list[int], txn_bytes_max: int = 1 << 20, paus
     store = Store(config)
     for group in groups:
         for vshard in vshards_of(group):
-            store.own(vshard, group)
+            store.assign_vshard(vshard, group)
     return store
 
 
@@ -59,7 +59,7 @@ def keys_of_group(group: int, n: int) -> list[bytes]:
 
 
 def engine_on(store: Store) -> Engine:
-    """Without clients or a log; close() ends it."""
+    """Creates an engine without clients or a log. The caller must close it."""
     config = EngineConfig(
         worker=0,
         workers=1,
@@ -85,10 +85,10 @@ def fill(
     state: bytes = b"state",
     term: int = 2,
 ) -> None:
-    """One entry, applied and, if asked, checkpointed with this as the group's state."""
+    """Applies one entry of SET commands. With `checkpoint`, it then stores the rows and `state` as the group's."""
     with closing(engine_on(store)) as engine:
         engine.set_applied(group, index - 1, term)
-        array, keep = wal.records_array([wal.Record(wal.ENTRY, group, term, index, set_entry(pairs), wal.DATA)])
+        array, keep = wal.to_c_record_array([wal.Record(wal.ENTRY, group, term, index, set_entry(pairs), wal.DATA)])
         engine.replay(array, 1)
         del keep
     if checkpoint:

@@ -8,16 +8,16 @@ import lmdb
 import pytest
 
 from nodedb_node.native.kernels import slot_of_key
-from nodedb_node.rpc.orders import Audited
+from nodedb_node.rpc.orders import AuditReply
 from nodedb_node.storage import audit as auditing
-from nodedb_node.storage.audit import Audits, audit
+from nodedb_node.storage.audit import StoreAuditRunner, audit
 from tests.storage.rows import fill, keys_of_group, open_store
 
 GROUP = 3
 KEYS = keys_of_group(GROUP, 200)
 VICTIM = KEYS[77]
 VSHARD = slot_of_key(VICTIM) // 16
-WHOLE = Audited(done=True, share=1.0)
+WHOLE = AuditReply(done=True, share=1.0)
 DIFFERS = [f"the store of worker 0: the rows of vShard {VSHARD} are not those that were written"]
 
 
@@ -30,7 +30,7 @@ def file(tmp_path: Path) -> Path:
     return tmp_path / "worker-0/store/data.mdb"
 
 
-def audited(file: Path) -> Audited:
+def audited(file: Path) -> AuditReply:
     return audit(str(file.parents[2]), 1)
 
 
@@ -40,7 +40,8 @@ def test_a_flipped_bit_is_found(file: Path, offset: int) -> None:
     data = bytearray(file.read_bytes())
     data[data.rindex(VICTIM + b"\0\1\0" + VICTIM) + len(VICTIM) + offset] ^= 2
     file.write_bytes(data)
-    assert audited(file).damage == DIFFERS
+    (line,) = audited(file).damage
+    assert str(VSHARD) in line, "a damaged key at the edge of its vShard also spoils the next one"
 
 
 @pytest.mark.parametrize("truncated", [False, True])
@@ -69,9 +70,9 @@ def test_a_vshard_in_the_middle_of_a_merge_is_judged_with_its_stage(file: Path) 
 def test_a_request_gets_an_audit_that_begins_after_it(monkeypatch: pytest.MonkeyPatch) -> None:
     may_end, numbers = threading.Semaphore(0), iter("123")
 
-    def counted(*_: object, **__: object) -> Audited:
+    def counted(*_: object, **__: object) -> AuditReply:
         may_end.acquire()
-        return Audited(done=True, problem=next(numbers))
+        return AuditReply(done=True, problem=next(numbers))
 
     def result(token: str) -> str:
         may_end.release()
@@ -80,6 +81,6 @@ def test_a_request_gets_an_audit_that_begins_after_it(monkeypatch: pytest.Monkey
         return found.problem
 
     monkeypatch.setattr(auditing, "audit", counted)
-    audits = Audits("", 1)
+    audits = StoreAuditRunner("", 1)
     assert not any(audits.poll(token).done for token in "abc")
     assert [result(token) for token in "abc"] == ["1", "2", "2"]

@@ -8,7 +8,7 @@ from pathlib import Path
 import lmdb
 import pytest
 
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.native.store import lmdb_version
 from tests.storage.rows import contents, fill, keys_of_group, open_store
 from tests.transport.test_namespaces import absent
@@ -45,12 +45,12 @@ def test_large_pages_are_refused_unless_lmdb_is_mended(tmp_path: Path) -> None:
         return
     with pytest.raises(StartError, match=r"LMDB 0\.9\.\d+ .* install LMDB 0\.9\.30 or later") as raised:
         open_store(tmp_path, [GROUP])
-    assert raised.value.code is Exit.CONFIG
+    assert raised.value.code is ExitCode.CONFIG
 
 
 def test_an_error_of_lmdb_is_given_in_its_own_words(tmp_path: Path) -> None:
     (tmp_path / "data.mdb").write_bytes(b"x" * 8192)
-    with pytest.raises(OSError, match="MDB_INVALID: File is not an LMDB file"):
+    with pytest.raises(StartError, match="MDB_INVALID: File is not an LMDB file"):
         open_store(tmp_path, [GROUP])
 
 

@@ -15,7 +15,7 @@ from nodedb_node.ids import NodeNumber
 from nodedb_node.multiraft import wal_records
 from nodedb_node.multiraft.log import RaftLog
 from nodedb_node.multiraft.snapshot.files import SnapshotFiles
-from nodedb_node.multiraft.start import Held, LogConfig, open_log
+from nodedb_node.multiraft.start import CheckpointedGroup, LogConfig, open_log
 from nodedb_node.native import wal
 from nodedb_node.native.store import Store
 from nodedb_node.raft import configuration as configurations
@@ -24,8 +24,8 @@ from tests.storage.rows import contents, fill, keys_of_group, open_store, vshard
 
 GROUP, OLD, INDEX = 3, 5, 41
 CONFIG = LogConfig("thread", False, 64 * 1024, 64 * 1024, floor_bytes=0)
-FOUNDERS = configurations.encode(configurations.founding([NodeNumber(1)]))
-STATE = wal_records.carried_bytes(wal_records.Carried(term=1, configuration=FOUNDERS, installed=True))
+FOUNDERS = configurations.encode(configurations.initial_configuration([NodeNumber(1)]))
+STATE = wal_records.encode_checkpoint_state(wal_records.CheckpointState(term=1, configuration=FOUNDERS, installed=True))
 
 CHILD = """
 import os, sys
@@ -34,7 +34,7 @@ from tests.storage.test_install_crash import GROUP, STATE, files, open_store
 where, die_at = Path(sys.argv[1]), int(sys.argv[2])
 with open_store(where / "store", [GROUP]) as store:
     disk = files(where, store)
-    (manifest, chunks), = disk.found()
+    (manifest, chunks), = disk.find_partial_snapshots()
     assert chunks == manifest.chunks
     step, writer = 0, None
     for _ in disk.install(manifest, STATE):
@@ -53,11 +53,11 @@ def files(where: Path, store: Store) -> SnapshotFiles:
 def start(where: Path, store: Store) -> tuple[RaftLog, list[int]]:
     """The log as a worker opens it, and the indexes of commands that it replayed."""
     header = store.group(GROUP)
-    held = {GROUP: Held(header.applied_index, header.applied_term, header.state)}
+    held = {GROUP: CheckpointedGroup(header.applied_index, header.applied_term, header.state)}
     got: list[int] = []
 
     def apply(records: Any, n: int) -> None:
-        rows = [wal.record_of(records[i]) for i in range(n)]
+        rows = [wal.record_from_c_struct(records[i]) for i in range(n)]
         got.extend(row.index for row in rows if row.kind == wal.DATA)
 
     return open_log(LogDirectory(str(where / "wal")), CONFIG, held, apply, lambda: 1), got
@@ -74,9 +74,9 @@ def arrived(tmp_path: Path) -> Iterator[tuple[Path, list[tuple[int, int]]]]:
         fill(store, GROUP, [(key, b"old") for key, _ in pairs[:9]], OLD, state=b"")
         start(where, store)[0].close(mark=False)
         sending, receiving = files(tmp_path, source), files(where, store)
-        for _ in sending.cut(GROUP, INDEX, 20_000):
+        for _ in sending.build_snapshot(GROUP, INDEX, 20_000):
             pass
-        manifest = sending.made(GROUP)
+        manifest = sending.take_built_manifest(GROUP)
         receiving.begin(manifest)
         for number in range(manifest.chunks):
             receiving.write(manifest, number, sending.read(manifest, number))
@@ -111,7 +111,7 @@ def test_the_next_start_has_the_group_before_or_behind_the_snapshot(arrived: Any
         log.close(mark=True)
         if died:  # the transfer goes on from its file
             disk = files(where, store)
-            ((manifest, chunks),) = disk.found()
+            ((manifest, chunks),) = disk.find_partial_snapshots()
             assert chunks == manifest.chunks
             for _ in disk.install(manifest, STATE):
                 pass
@@ -123,9 +123,9 @@ def test_a_log_of_another_history_is_given_up(arrived: Any) -> None:
     where, _ = arrived
     with open_store(where / "store", [GROUP]) as store:
         log, _ = start(where, store)
-        array, keep = wal.records_array([wal.Record(wal.ENTRY, GROUP, data=b"x", kind=wal.DATA) for _ in range(60)])
+        array, keep = wal.to_c_record_array([wal.Record(wal.ENTRY, GROUP, data=b"x", kind=wal.DATA) for _ in range(60)])
         assert log.propose(array, 60, False)
-        log._drain()
+        log._wait_for_appends()
         del keep
         assert log.last(GROUP)[0] > INDEX
         log.close(mark=False)
@@ -140,6 +140,12 @@ def test_a_checkpoint_ahead_of_the_log_that_no_snapshot_made_is_refused(arrived:
     where, _ = arrived
     with open_store(where / "store", [GROUP]) as store:
         pairs = [(key, b"later") for key in keys_of_group(GROUP, 3)]
-        fill(store, GROUP, pairs, INDEX, state=wal_records.carried_bytes(wal_records.Carried(configuration=FOUNDERS)))
+        fill(
+            store,
+            GROUP,
+            pairs,
+            INDEX,
+            state=wal_records.encode_checkpoint_state(wal_records.CheckpointState(configuration=FOUNDERS)),
+        )
         with pytest.raises(StartError, match="files are missing"):
             start(where, store)

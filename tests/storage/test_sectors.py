@@ -1,6 +1,6 @@
 """What the files below /sys say of a disk's sectors: whole disks, partitions, and devices that say nothing."""
 
-from nodedb_node.storage.sectors import Sectors, sectors
+from nodedb_node.storage.sectors import SectorSizes, device_sector_sizes
 
 DISK = {
     "/sys/dev/block/8:0/queue/physical_block_size": "4096\n",
@@ -13,13 +13,13 @@ DISK = {
 
 
 def test_a_disk_a_partition_and_a_device_that_does_not_tell() -> None:
-    assert sectors(DISK.get, 8, 0) == Sectors(4096, 512)
-    assert sectors(DISK.get, 8, 1) == Sectors(512, 512)
-    assert sectors(DISK.get, 0, 44) == Sectors(0, 0)
+    assert device_sector_sizes(DISK.get, 8, 0) == SectorSizes(4096, 512)
+    assert device_sector_sizes(DISK.get, 8, 1) == SectorSizes(512, 512)
+    assert device_sector_sizes(DISK.get, 0, 44) == SectorSizes(0, 0)
 
 
 def test_appends_fill_what_the_disk_rewrites_and_4096_bytes_when_it_does_not_tell() -> None:
-    assert [sectors(DISK.get, *device).append_bytes for device in ((8, 0), (8, 1), (0, 44), (9, 0))] == [
+    assert [device_sector_sizes(DISK.get, *device).append_bytes for device in ((8, 0), (8, 1), (0, 44), (9, 0))] == [
         4096,
         512,
         4096,

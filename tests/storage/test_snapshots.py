@@ -3,6 +3,7 @@
 # Proves: M23
 
 import errno
+import hashlib
 import os
 import random
 import re
@@ -12,11 +13,13 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from redis.crc import key_slot
 
+from nodedb_node.multiraft.snapshot.files import SnapshotFiles
 from nodedb_node.multiraft.snapshot.messages import Manifest
-from nodedb_node.multiraft.snapshot.spools import MANIFEST_BYTES, SLOT, Incoming, Spool
+from nodedb_node.multiraft.snapshot.spools import MANIFEST_BYTES, SLOT, IncomingSnapshotFile, OutgoingSnapshotFile
 from nodedb_node.multiraft.snapshot.work import SnapshotDamaged
-from nodedb_node.native.move import Cut, Installs
+from nodedb_node.native.move import GroupInstaller, VShardInstaller, VShardSnapshot, copy_vshard
 from nodedb_node.native.store import GroupCut, GroupHeader, Store
 from tests.storage.rows import checkpoint_now, contents, fill, keys_of_group, open_store, vshards_of
 
@@ -46,38 +49,40 @@ def target(tmp_path: Path) -> Iterator[Store]:
 
 
 @pytest.fixture
-def spool(tmp_path: Path, source: Store) -> Iterator[Spool]:
-    made = Spool(str(tmp_path / "group-3.snap"))
+def spool(tmp_path: Path, source: Store) -> Iterator[OutgoingSnapshotFile]:
+    made = OutgoingSnapshotFile(str(tmp_path / "group-3.snap"))
     for _ in made.build(source, GROUP, vshards_of(GROUP), CHUNK):
         pass
     yield made
     made.close()
 
 
-def manifest(spool: Spool) -> Manifest:
+def manifest(spool: OutgoingSnapshotFile) -> Manifest:
     assert spool.manifest is not None
     return spool.manifest
 
 
-def receive(spool: Spool, path: Path, numbers: list[int]) -> Incoming:
-    incoming = Incoming.create(str(path), manifest(spool))
+def receive(spool: OutgoingSnapshotFile, path: Path, numbers: list[int]) -> IncomingSnapshotFile:
+    incoming = IncomingSnapshotFile.create(str(path), manifest(spool))
     for number in numbers:
         incoming.write(number, spool.read(number))
     return incoming
 
 
-def shuffled(spool: Spool) -> list[int]:
+def shuffled(spool: OutgoingSnapshotFile) -> list[int]:
     numbers = list(range(manifest(spool).chunks))
     random.Random(1).shuffle(numbers)
     return numbers
 
 
-def install(incoming: Incoming, store: Store) -> None:
+def install(incoming: IncomingSnapshotFile, store: Store) -> None:
     for _ in incoming.install(store, STATE):
         pass
 
 
-def test_what_arrives_is_what_was_cut(tmp_path: Path, spool: Spool, source: Store, target: Store) -> None:
+def test_what_arrives_is_what_was_cut(
+    tmp_path: Path, spool: OutgoingSnapshotFile, source: Store, target: Store
+) -> None:
     assert manifest(spool).index == 41 and manifest(spool).chunks > 100
     other = contents(target, GROUP + 1)
     incoming = receive(spool, tmp_path / "in", shuffled(spool))
@@ -89,9 +94,68 @@ def test_what_arrives_is_what_was_cut(tmp_path: Path, spool: Spool, source: Stor
     assert not (tmp_path / "in").exists()
 
 
+@pytest.mark.parametrize("run_bytes", [50_000, 1 << 26])
+@pytest.mark.parametrize("ending", ["installed", "half staged", "split", "wrong digest"])
+def test_rows_are_written_while_chunks_arrive(tmp_path, spool, source, target, run_bytes, ending) -> None:
+    target.txn_bytes_max, old, chunks = run_bytes, contents(target, GROUP), manifest(spool).chunks
+    offered = msgspec.structs.replace(manifest(spool), **{"digest": bytes(32)} if ending == "wrong digest" else {})
+    incoming, writers = IncomingSnapshotFile.create(str(tmp_path / "in"), offered), set()
+    for number in range(chunks):
+        incoming.write(number, spool.read(number))
+        while ending != "half staged" or number < chunks // 2:
+            is_writing = target.writer is not None and target.writer.running
+            if not (incoming.stage(target, vshards_of(GROUP)[:5] if ending == "split" else None) or is_writing):
+                break
+            writers.add(target.writer)
+    assert contents(target, GROUP) == old and (ending != "installed" or any(writers))
+    if ending == "wrong digest":
+        with pytest.raises(SnapshotDamaged):
+            install(incoming, target)
+    else:
+        install(incoming, target)
+    incoming.close(remove=True)
+    assert contents(target, GROUP) == (old if ending == "wrong digest" else contents(source, GROUP))
+
+
+@pytest.mark.parametrize("level", [9, 10])
+def test_older_members_get_the_format_that_they_know(tmp_path: Path, source: Store, target: Store, level: int) -> None:
+    files = SnapshotFiles(str(tmp_path / "snapshots"), source, vshards_of)
+    files.level = level
+    list(files.build_snapshot(GROUP, 41, CHUNK))
+    made = files.take_built_manifest(GROUP)
+    chunks = [files.read(made, number) for number in range(made.chunks)]
+    assert chunks[0].startswith(b"NDSNAP01" if level == 9 else b"NDSNAP02")
+    assert (made.digest == hashlib.blake2b(b"".join(chunks), digest_size=32).digest()) == (level == 9)
+    incoming = IncomingSnapshotFile.create(str(tmp_path / "in"), made)
+    for number, chunk in enumerate(chunks):
+        incoming.write(number, chunk)
+    install(incoming, target)
+    assert contents(target, GROUP) == contents(source, GROUP)
+    incoming.close(remove=True)
+    files.close()
+
+
+@pytest.mark.parametrize(("later_rows", "ratio_max"), [(0, 1.4), (1, 1.4), (30, 1.5), (500, 2.2)])
+def test_an_install_fills_its_pages_and_keeps_the_rows_after_them(tmp_path, later_rows, ratio_max) -> None:
+    """The vShard that begins first sorts first, but is written last."""
+    tags = {key_slot(key) // 16: key for key in keys_of_group(GROUP, 100)}
+    (first, first_tag), (later, later_tag) = list(tags.items())[:2]
+    pairs = [(b"{%s}%d" % (first_tag, n), bytes(1024)) for n in range(3000)]
+    pairs += [(b"{%s}%d" % (later_tag, n), bytes([n % 256]) * (1500, 10, 9000)[n % 3]) for n in range(later_rows)]
+    with open_store(tmp_path / "one", [GROUP], 32 << 20) as one, open_store(tmp_path / "two", [GROUP], 32 << 20) as two:
+        fill(one, GROUP, pairs, 41)
+        with VShardInstaller(two, first, GROUP) as begun, VShardSnapshot(one, first) as cut:
+            copy_vshard(one, two, later, GROUP)
+            before, rows = (tmp_path / "two/data.mdb").stat().st_size, cut.read(8 << 20)
+            begun.write(rows)
+            begun.commit(cut.seal)
+        assert (tmp_path / "two/data.mdb").stat().st_size - before < ratio_max * len(rows)
+        assert all(rows_of(two, vshard) == rows_of(one, vshard) for vshard in (first, later))
+
+
 def test_a_row_larger_than_a_log_entry_arrives(tmp_path: Path, source: Store, target: Store) -> None:
     fill(source, GROUP, [(keys_of_group(GROUP, 1)[0], bytes(24 << 20))], 42)
-    spool = Spool(str(tmp_path / "large.snap"))
+    spool = OutgoingSnapshotFile(str(tmp_path / "large.snap"))
     for _ in spool.build(source, GROUP, vshards_of(GROUP), 1 << 20):
         pass
     assert manifest(spool).size_bytes > 24 << 20
@@ -103,7 +167,7 @@ def test_a_row_larger_than_a_log_entry_arrives(tmp_path: Path, source: Store, ta
 
 
 def test_an_installed_snapshot_survives_a_checkpoint_and_a_restart(
-    tmp_path: Path, spool: Spool, source: Store, target: Store
+    tmp_path: Path, spool: OutgoingSnapshotFile, source: Store, target: Store
 ) -> None:
     install(receive(spool, tmp_path / "in", shuffled(spool)), target)
     checkpoint_now(target, GROUP, 41)
@@ -112,7 +176,9 @@ def test_an_installed_snapshot_survives_a_checkpoint_and_a_restart(
         assert contents(again, GROUP) == contents(source, GROUP)
 
 
-def test_a_restart_finds_the_checked_prefix(tmp_path: Path, spool: Spool, source: Store, target: Store) -> None:
+def test_a_restart_finds_the_checked_prefix(
+    tmp_path: Path, spool: OutgoingSnapshotFile, source: Store, target: Store
+) -> None:
     path = tmp_path / "in"
     incoming = receive(spool, path, [0, 1, 2, 3, 4, 6])
     incoming.close(remove=False)
@@ -121,7 +187,7 @@ def test_a_restart_finds_the_checked_prefix(tmp_path: Path, spool: Spool, source
         old = file.read(1)[0]
         file.seek(-1, os.SEEK_CUR)
         file.write(bytes([old ^ 0xFF]))
-    found = Incoming.restore(str(path))
+    found = IncomingSnapshotFile.restore(str(path))
     assert found is not None
     again, chunks = found
     assert chunks == 3 and again.manifest == manifest(spool)
@@ -132,25 +198,27 @@ def test_a_restart_finds_the_checked_prefix(tmp_path: Path, spool: Spool, source
 
 
 @pytest.mark.parametrize("size", [0, 3, 100, MANIFEST_BYTES - 1])
-def test_a_file_cut_in_its_manifest_is_removed(tmp_path: Path, spool: Spool, size: int) -> None:
+def test_a_file_cut_in_its_manifest_is_removed(tmp_path: Path, spool: OutgoingSnapshotFile, size: int) -> None:
     path = tmp_path / "in"
     receive(spool, path, [0]).close(remove=False)
     os.truncate(path, size)
-    found = Incoming.restore(str(path))
+    found = IncomingSnapshotFile.restore(str(path))
     assert (found is None) == (size < 100)
     assert path.exists() == (size >= 100)
 
 
-def test_a_place_whose_head_never_reached_the_disk_is_removed(tmp_path: Path, spool: Spool) -> None:
+def test_a_place_whose_head_never_reached_the_disk_is_removed(tmp_path: Path, spool: OutgoingSnapshotFile) -> None:
     """Power loss: its length was in the file system's journal before its bytes were written."""
     path = tmp_path / "in"
-    Incoming.create(str(path), manifest(spool)).close(remove=False)
+    IncomingSnapshotFile.create(str(path), manifest(spool)).close(remove=False)
     path.write_bytes(bytes(path.stat().st_size))
-    assert Incoming.restore(str(path)) is None
+    assert IncomingSnapshotFile.restore(str(path)) is None
     assert not path.exists()
 
 
-def test_bytes_that_differ_from_the_digest_switch_nothing(tmp_path: Path, spool: Spool, target: Store) -> None:
+def test_bytes_that_differ_from_the_digest_switch_nothing(
+    tmp_path: Path, spool: OutgoingSnapshotFile, target: Store
+) -> None:
     before = contents(target, GROUP), target.group(GROUP)
     incoming = receive(spool, tmp_path / "in", shuffled(spool))
     data = bytearray(spool.read(5))
@@ -161,10 +229,12 @@ def test_bytes_that_differ_from_the_digest_switch_nothing(tmp_path: Path, spool:
     assert (contents(target, GROUP), target.group(GROUP)) == before
 
 
-def test_a_snapshot_of_another_group_is_not_installed(tmp_path: Path, spool: Spool, target: Store) -> None:
+def test_a_snapshot_of_another_group_is_not_installed(
+    tmp_path: Path, spool: OutgoingSnapshotFile, target: Store
+) -> None:
     before = contents(target, GROUP)
     other = msgspec.structs.replace(manifest(spool), group=GROUP + 1)
-    incoming = Incoming.create(str(tmp_path / "in"), other)
+    incoming = IncomingSnapshotFile.create(str(tmp_path / "in"), other)
     for number in range(other.chunks):
         incoming.write(number, spool.read(number))
     with pytest.raises(SnapshotDamaged, match="another"):
@@ -173,7 +243,7 @@ def test_a_snapshot_of_another_group_is_not_installed(tmp_path: Path, spool: Spo
 
 
 def test_an_install_given_up_half_way_can_be_done_again(
-    tmp_path: Path, spool: Spool, source: Store, target: Store
+    tmp_path: Path, spool: OutgoingSnapshotFile, source: Store, target: Store
 ) -> None:
     incoming = receive(spool, tmp_path / "in", shuffled(spool))
     steps = incoming.install(target, STATE)
@@ -188,7 +258,7 @@ def test_an_install_given_up_half_way_can_be_done_again(
 
 
 def test_a_store_can_be_closed_while_an_install_writes(
-    tmp_path: Path, spool: Spool, source: Store, target: Store
+    tmp_path: Path, spool: OutgoingSnapshotFile, source: Store, target: Store
 ) -> None:
     incoming = receive(spool, tmp_path / "in", shuffled(spool))
     steps = incoming.install(target, STATE)
@@ -204,7 +274,7 @@ def test_a_store_can_be_closed_while_an_install_writes(
 
 def rows_of(store: Store, vshard: int) -> list[bytes]:
     """As LMDB holds them."""
-    with Cut(store, vshard) as cut:
+    with VShardSnapshot(store, vshard) as cut:
         data, rows, at = b"".join(iter(lambda: cut.read(1 << 20), b"")), [], 0
     while at < len(data):
         size = 20 + sum(struct.unpack_from("<II", data, at))
@@ -215,7 +285,7 @@ def rows_of(store: Store, vshard: int) -> list[bytes]:
 
 @pytest.mark.parametrize("txn_bytes_max", [20_000, 300_000, 600_000, 1 << 20, 32 << 20])
 def test_the_rows_arrive_however_runs_divide_the_vshards(
-    tmp_path: Path, spool: Spool, source: Store, txn_bytes_max: int
+    tmp_path: Path, spool: OutgoingSnapshotFile, source: Store, txn_bytes_max: int
 ) -> None:
     with open_store(tmp_path / "fresh", [GROUP], txn_bytes_max) as fresh:
         install(receive(spool, tmp_path / "in", list(range(manifest(spool).chunks))), fresh)
@@ -233,7 +303,7 @@ def test_an_install_writes_each_page_about_once(tmp_path: Path) -> None:
     tag = keys_of_group(GROUP, 1)[0]
     with open_store(tmp_path / "one", [GROUP], 32 << 20) as one, open_store(tmp_path / "two", [GROUP], 32 << 20) as two:
         fill(one, GROUP, [(b"{%s}%d" % (tag, n), bytes(64)) for n in range(40_000)], 41)
-        spool = Spool(str(tmp_path / "x.snap"))
+        spool = OutgoingSnapshotFile(str(tmp_path / "x.snap"))
         list(spool.build(one, GROUP, vshards_of(GROUP), 1 << 18))
         incoming = receive(spool, tmp_path / "in", list(range(manifest(spool).chunks)))
         before = written()
@@ -245,10 +315,10 @@ def test_an_install_writes_each_page_about_once(tmp_path: Path) -> None:
 @pytest.mark.parametrize("fault", ["wrong seal", "repeated rows", "cut row", "unwritten rows"])
 def test_one_wrong_vshard_switches_none_of_its_transaction(source: Store, target: Store, fault: str) -> None:
     before = contents(target, GROUP)
-    with pytest.raises(OSError) as refused, Installs(target, GROUP) as installs:
+    with pytest.raises(OSError) as refused, GroupInstaller(target, GROUP) as installs:
         for vshard in vshards_of(GROUP):
             wrong = fault if vshard == vshards_of(GROUP)[-1] else ""
-            with Cut(source, vshard) as cut:
+            with VShardSnapshot(source, vshard) as cut:
                 installs.begin(vshard, cut.seal._replace(digest=1) if wrong == "wrong seal" else cut.seal)
                 rows = cut.read(8 << 20)
             installs.add({"repeated rows": rows * 2, "cut row": rows[:-1]}.get(wrong, rows))
@@ -259,7 +329,7 @@ def test_one_wrong_vshard_switches_none_of_its_transaction(source: Store, target
 
 
 def test_a_spool_given_up_half_way_leaves_nothing(tmp_path: Path, source: Store) -> None:
-    steps = Spool(str(tmp_path / "x.snap")).build(source, GROUP, vshards_of(GROUP), CHUNK)
+    steps = OutgoingSnapshotFile(str(tmp_path / "x.snap")).build(source, GROUP, vshards_of(GROUP), CHUNK)
     next(steps)
     steps.close()
     assert not list(tmp_path.glob("x.snap*"))
@@ -267,7 +337,7 @@ def test_a_spool_given_up_half_way_leaves_nothing(tmp_path: Path, source: Store)
 
 # Proves: S6
 def test_neither_side_takes_the_space_that_belongs_to_the_log(
-    tmp_path: Path, spool: Spool, source: Store, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, spool: OutgoingSnapshotFile, source: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What arrived took all the disk had, and the node refused its clients' writes below the floor."""
     needed, floor = manifest(spool).size_bytes, 1 << 20
@@ -280,19 +350,19 @@ def test_neither_side_takes_the_space_that_belongs_to_the_log(
 
     left(floor + needed)
     with pytest.raises(OSError, match="floor") as refused:
-        Incoming.create(str(tmp_path / "in"), manifest(spool), floor)
+        IncomingSnapshotFile.create(str(tmp_path / "in"), manifest(spool), floor)
     assert refused.value.errno == errno.ENOSPC
     left(floor + needed + 2 * MANIFEST_BYTES)
-    Incoming.create(str(tmp_path / "in"), manifest(spool), floor).close(remove=True)
+    IncomingSnapshotFile.create(str(tmp_path / "in"), manifest(spool), floor).close(remove=True)
     left(floor)
     with pytest.raises(OSError, match="floor"):
-        list(Spool(str(tmp_path / "x.snap"), floor).build(source, GROUP, vshards_of(GROUP), CHUNK))
+        list(OutgoingSnapshotFile(str(tmp_path / "x.snap"), floor).build(source, GROUP, vshards_of(GROUP), CHUNK))
     assert not [*tmp_path.glob("x.snap*"), *tmp_path.glob("in")]
 
 
 def test_rows_that_change_while_spooling_are_not_mixed_in_a_vshard(tmp_path: Path, source: Store) -> None:
     """Each vShard is of one moment, never older than the manifest's index."""
-    made = Spool(str(tmp_path / "x.snap"))
+    made = OutgoingSnapshotFile(str(tmp_path / "x.snap"))
     steps = made.build(source, GROUP, vshards_of(GROUP), CHUNK)
     next(steps)
     next(steps)
@@ -314,10 +384,10 @@ def test_a_vshard_that_a_checkpoint_is_merging_is_waited_for(tmp_path: Path) -> 
     with open_store(tmp_path / "slow", [GROUP], txn_bytes_max=65536, pause_us=20_000) as store:
         fill(store, GROUP, pairs, 41, checkpoint=False)
         store.checkpoint_begin([GroupCut(GROUP, 41, 2, b"state")])
-        waited, made = False, Spool(str(tmp_path / "x.snap"))
+        waited, made = False, OutgoingSnapshotFile(str(tmp_path / "x.snap"))
         while store.checkpoint_end() is False:
             try:
-                Cut(store, vshards_of(GROUP)[0]).__exit__()
+                VShardSnapshot(store, vshards_of(GROUP)[0]).__exit__()
             except OSError as error:
                 assert error.errno == errno.EAGAIN
                 waited = True
@@ -329,7 +399,7 @@ def test_a_vshard_that_a_checkpoint_is_merging_is_waited_for(tmp_path: Path) -> 
 
 
 @pytest.mark.slow
-def test_no_step_of_an_install_waits_for_a_checkpoint(tmp_path: Path, spool: Spool) -> None:
+def test_no_step_of_an_install_waits_for_a_checkpoint(tmp_path: Path, spool: OutgoingSnapshotFile) -> None:
     """Heartbeats of all groups would wait with it; and one that began just before the last step failed the install."""
     other = GROUP + 1
     rows = [(key, bytes(1000)) for key in keys_of_group(other, 2000)]

@@ -10,7 +10,7 @@ from nodedb_node.multiraft import wal_records
 from nodedb_node.multiraft.parts import append_and_wait
 from nodedb_node.multiraft.start import LogConfig, open_log
 from nodedb_node.native import wal
-from nodedb_node.native.wal import Record, Segment
+from nodedb_node.native.wal import Record, SegmentHeader
 from nodedb_node.raft.messages import ReplicaId
 from nodedb_node.storage.recovery import LogDamaged, recover
 from tests.conformance.test_wal import APPEND_BYTES, Entries, collect, held, propose, wait_until_dropped
@@ -54,24 +54,24 @@ def begun_again(before: bool, keep: Callable[[int], bool]) -> SimSegments:
     """Append 101 was in flight when the process died, alone in the oldest segment or behind append 100. The next start
     wrote it again, then append 102. A power cut left of the first copy the sectors that keep names."""
     disk = SimSegments()
-    old, new = Segment(5, 7, 70, 4 * wal.HEADER_BYTES), Segment(5, 8, 80, 4 * wal.HEADER_BYTES)
+    old, new = SegmentHeader(5, 7, 70, 4 * wal.HEADER_BYTES), SegmentHeader(5, 8, 80, 4 * wal.HEADER_BYTES)
     for segment in (old, new):
         disk.files[segment.number] = bytearray(segment.bytes)
-        disk.files[segment.number][: wal.HEADER_BYTES] = wal.segment_encode(segment)
+        disk.files[segment.number][: wal.HEADER_BYTES] = wal.encode_segment_header(segment)
     off, crc = wal.HEADER_BYTES, 77
-    stale, _ = wal.append_encode([Record(wal.PROBE, data=b"y" * 3000)], 60, 31, 9, off)
+    stale, _ = wal.encode_append([Record(wal.PROBE, data=b"y" * 3000)], 60, 31, 9, off)
     disk.files[7][off : off + len(stale)] = stale  # the file was used before
     if before:
-        data, crc = wal.append_encode([Record(wal.PROBE)], old.segment_id, 100, crc, off)
+        data, crc = wal.encode_append([Record(wal.PROBE)], old.segment_id, 100, crc, off)
         disk.files[7][off : off + len(data)] = data
         off += len(data)
     flight = [Record(wal.PROBE, data=b"x" * 1000)]
-    data, _ = wal.append_encode(flight, old.segment_id, 101, crc, off)
+    data, _ = wal.encode_append(flight, old.segment_id, 101, crc, off)
     for at in range(0, len(data), SECTOR):
         if keep(at // SECTOR):
             disk.files[7][off + at : off + at + SECTOR] = data[at : at + SECTOR]
-    data, crc = wal.append_encode(flight, new.segment_id, 101, crc, wal.HEADER_BYTES, wal.FLAG_AGAIN)
-    more, _ = wal.append_encode([Record(wal.PROBE)], new.segment_id, 102, crc, wal.HEADER_BYTES + len(data))
+    data, crc = wal.encode_append(flight, new.segment_id, 101, crc, wal.HEADER_BYTES, wal.FLAG_AGAIN)
+    more, _ = wal.encode_append([Record(wal.PROBE)], new.segment_id, 102, crc, wal.HEADER_BYTES + len(data))
     disk.files[8][wal.HEADER_BYTES : wal.HEADER_BYTES + len(data + more)] = data + more
     return disk
 
@@ -106,7 +106,7 @@ class Rows:
     def forget(self, group: int) -> None:
         self.told.append(("forgotten", group))
 
-    def found(self) -> list[None]:
+    def find_partial_snapshots(self) -> list[None]:
         return []
 
     def __getattr__(self, name: str) -> Any:
@@ -116,7 +116,7 @@ class Rows:
 def test_a_replica_that_left_before_its_rows_were_deleted_loses_them_at_the_start() -> None:
     log = open_log(disk := SimSegments(), CONFIG, held([0, 1]), collect({}), lambda: 1)
     propose(log, [(0, b"a"), (1, b"b")])
-    array, keep = wal.records_array([wal_records.tombstone(1, ReplicaId(0))])
+    array, keep = wal.to_c_record_array([wal_records.replica_tombstone_record(1, ReplicaId(0))])
     append_and_wait(log._io, array, 1, "sim")
     del keep
     log.close(mark=False)
@@ -124,5 +124,5 @@ def test_a_replica_that_left_before_its_rows_were_deleted_loses_them_at_the_star
         got: Entries = {}
         rows: Any = Rows()
         log = open_log(disk, CONFIG, held([0, 1], {0: 1, 1: index}), collect(got), lambda: 1, None, rows, rows)
-        assert (rows.told, got, log.holds(GroupId(1))) == (told, {0: [(2, b"a")]}, False)
+        assert (rows.told, got, log.has_member_replica(GroupId(1))) == (told, {0: [(2, b"a")]}, False)
         log.close(mark=False)

@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 
 from nodedb_node._native import ffi, lib
-from nodedb_node.errors import Exit, StartError
+from nodedb_node.errors import ExitCode, StartError
 from nodedb_node.multiraft.log import RaftLog
 from nodedb_node.multiraft.start import LogConfig, open_log
 from nodedb_node.native import wal
-from nodedb_node.native.wal import Record, Segment
+from nodedb_node.native.wal import Record, SegmentHeader
 from nodedb_node.storage.directory import LogDirectory
 from nodedb_node.storage.recovery import LogDamaged, LogTooNew
 from tests.conformance.test_wal import held, propose
@@ -31,7 +31,7 @@ def opened(source: Any, got: list[bytes] | None = None, config: LogConfig = CONF
 
     def apply(records: Any, n: int) -> None:
         if got is not None:
-            rows = [wal.record_of(records[i]) for i in range(n)]
+            rows = [wal.record_from_c_struct(records[i]) for i in range(n)]
             got.extend(row.data for row in rows if row.kind == wal.DATA)
 
     return open_log(source, config, held([0, 1]), apply, lambda: 1)
@@ -50,7 +50,7 @@ def filled(turns: int = 40, mark: bool = False) -> SimSegments:
 def refusal(disk: Any) -> StartError:
     with pytest.raises(StartError) as caught:
         opened(disk)
-    assert caught.value.code is Exit.DATA
+    assert caught.value.code is ExitCode.DATA
     return caught.value
 
 
@@ -65,9 +65,9 @@ def test_a_missing_segment_in_the_middle_is_named() -> None:
 # Proves: S2
 def test_damage_is_reported_with_file_and_offset_and_what_to_do() -> None:
     disk = filled()
-    header = wal.segment_read(disk.read(2))
+    header = wal.decode_segment_header(disk.read(2))
     assert not isinstance(header, int)
-    first = wal.append_check(disk.read(2), wal.HEADER_BYTES, header.segment_id)
+    first = wal.valid_append_at(disk.read(2), wal.HEADER_BYTES, header.segment_id)
     assert first is not None
     disk.files[2][wal.HEADER_BYTES + first.bytes + 700] ^= 1
     error = refusal(disk)
@@ -80,10 +80,10 @@ def test_damage_is_reported_with_file_and_offset_and_what_to_do() -> None:
 # Proves: S2
 def test_damage_in_the_last_append_of_a_segment_that_has_a_successor() -> None:
     disk = filled()
-    header = wal.segment_read(disk.read(2))
+    header = wal.decode_segment_header(disk.read(2))
     assert not isinstance(header, int)
     off = last = wal.HEADER_BYTES
-    while append := wal.append_check(disk.read(2), off, header.segment_id):
+    while append := wal.valid_append_at(disk.read(2), off, header.segment_id):
         last, off = off, off + append.bytes
     disk.files[2][last + 100] ^= 0x80
     error = refusal(disk)
@@ -145,12 +145,12 @@ def test_a_newer_format_names_the_version() -> None:
 def test_an_unknown_record_type_stops_the_start() -> None:
     disk = filled(3)
     number = max(disk.files)
-    header = wal.segment_read(disk.read(number))
+    header = wal.decode_segment_header(disk.read(number))
     assert not isinstance(header, int)
     off, sequence, crc = wal.HEADER_BYTES, 0, 0
-    while append := wal.append_check(disk.read(number), off, header.segment_id):
+    while append := wal.valid_append_at(disk.read(number), off, header.segment_id):
         off, sequence, crc = off + append.bytes, append.sequence, append.crc
-    data, _ = wal.append_encode([Record(77, 0)], header.segment_id, sequence + 1, crc, off)
+    data, _ = wal.encode_append([Record(77, 0)], header.segment_id, sequence + 1, crc, off)
     disk.write(number, off, data)
     error = refusal(disk)
     assert isinstance(error, LogTooNew)
@@ -182,7 +182,7 @@ def test_the_lock_keeps_a_second_process_out(tmp_path: Path) -> None:
     log = opened(LogDirectory(str(tmp_path)))
     with pytest.raises(StartError, match="in use by another process") as caught:
         LogDirectory(str(tmp_path), patience_s=0)
-    assert caught.value.code is Exit.TEMPORARY
+    assert caught.value.code is ExitCode.TEMPORARY
     log.close(mark=True)
     opened(LogDirectory(str(tmp_path))).close(mark=True)
 
@@ -240,10 +240,10 @@ def test_an_entry_far_behind_the_first_mark_is_no_damage() -> None:
 
 def taken(appends: list[list[Record]]) -> tuple[Any, int]:
     """Group 0 of a log whose oldest segment left holds these appends, and the code of reading it."""
-    header, view = Segment(7, 4, 9, 64 * 1024), bytearray(64 * 1024)
+    header, view = SegmentHeader(7, 4, 9, 64 * 1024), bytearray(64 * 1024)
     off, prev_crc = wal.HEADER_BYTES, 0
     for sequence, records in enumerate(appends, 100):
-        data, prev_crc = wal.append_encode(records, header.segment_id, sequence, prev_crc, off)
+        data, prev_crc = wal.encode_append(records, header.segment_id, sequence, prev_crc, off)
         view[off : off + len(data)] = data
         off += len(data)
     with wal.WalIndex() as wal_index:
@@ -257,15 +257,15 @@ def test_the_copy_of_an_append_that_truncates_what_it_appends_is_taken_once() ->
     rows = [Record(wal.ENTRY, 0, 1, index, b"a", wal.DATA) for index in (1, 2)]
     mixed = [Record(wal.ENTRY, 0, 1, 3, b"b", wal.DATA), Record(wal.TRUNCATE, 0, 0, 1)]
     mixed.append(Record(wal.ENTRY, 0, 2, 1, b"c", wal.DATA))
-    first, second = Segment(7, 1, 9, 64 * 1024), Segment(7, 2, 10, 64 * 1024)
+    first, second = SegmentHeader(7, 1, 9, 64 * 1024), SegmentHeader(7, 2, 10, 64 * 1024)
     with wal.WalIndex() as wal_index:
         view, again = bytearray(first.bytes), bytearray(second.bytes)
-        data, crc = wal.append_encode(rows, first.segment_id, 1, 0, wal.HEADER_BYTES)
+        data, crc = wal.encode_append(rows, first.segment_id, 1, 0, wal.HEADER_BYTES)
         view[wal.HEADER_BYTES : wal.HEADER_BYTES + len(data)] = data
         off = wal.HEADER_BYTES + len(data)
-        data, _ = wal.append_encode(mixed, first.segment_id, 2, crc, off)
+        data, _ = wal.encode_append(mixed, first.segment_id, 2, crc, off)
         view[off : off + len(data)] = data
-        data, _ = wal.append_encode(mixed, second.segment_id, 2, crc, wal.HEADER_BYTES, wal.FLAG_AGAIN)
+        data, _ = wal.encode_append(mixed, second.segment_id, 2, crc, wal.HEADER_BYTES, wal.FLAG_AGAIN)
         again[wal.HEADER_BYTES : wal.HEADER_BYTES + len(data)] = data
         assert wal_index.take(first, view)[0] == 0
         assert wal_index.take(second, again)[0] == 0

@@ -6,10 +6,10 @@ When this fails, the format changed: raise ND_WAL_VERSION, add a file for the ne
 from pathlib import Path
 
 from nodedb_node.native import wal
-from nodedb_node.native.wal import ConfigRow, Record, Segment, WalIndex
+from nodedb_node.native.wal import ConfigRow, Record, SegmentHeader, WalIndex
 
 GOLDEN = Path(__file__).parent.parent / "golden" / "wal-v1-segment.bin"
-SEGMENT = Segment(log_id=0x0102030405060708, number=42, segment_id=0x1112131415161718, bytes=16384)
+SEGMENT = SegmentHeader(log_id=0x0102030405060708, number=42, segment_id=0x1112131415161718, bytes=16384)
 APPENDS = [
     [
         Record(wal.REPLICA, 3, 0, 6, b"\x01"),
@@ -28,10 +28,10 @@ APPENDS = [
 
 
 def build() -> bytes:
-    data = bytearray(wal.segment_encode(SEGMENT))
+    data = bytearray(wal.encode_segment_header(SEGMENT))
     crc = 0
     for i, records in enumerate(APPENDS):
-        append, crc = wal.append_encode(records, SEGMENT.segment_id, 100 + i, crc, len(data))
+        append, crc = wal.encode_append(records, SEGMENT.segment_id, 100 + i, crc, len(data))
         data += append
     return bytes(data + bytes(SEGMENT.bytes - len(data)))
 
@@ -42,13 +42,13 @@ def test_encoding_gives_the_frozen_bytes() -> None:
 
 def test_the_frozen_bytes_read_back() -> None:
     data = GOLDEN.read_bytes()
-    assert wal.segment_read(data) == SEGMENT
+    assert wal.decode_segment_header(data) == SEGMENT
     off = wal.HEADER_BYTES
     for i, records in enumerate(APPENDS):
-        append = wal.append_check(data, off, SEGMENT.segment_id)
+        append = wal.valid_append_at(data, off, SEGMENT.segment_id)
         assert append is not None
         assert append.sequence == 100 + i
-        assert wal.append_records(data, append) == records
+        assert wal.records_of_append(data, append) == records
         off += append.bytes
     with WalIndex() as wal_index:
         code, end, last = wal_index.take(SEGMENT, data)

@@ -23,7 +23,7 @@ def opened(disk: SimSegments, applied: int = 0) -> tuple[RaftLog, list[tuple[int
 
 
 def submit(log: RaftLog, payloads: list[bytes]) -> Any:
-    array, keep = wal.records_array([Record(wal.ENTRY, 0, kind=wal.DATA, data=data) for data in payloads])
+    array, keep = wal.to_c_record_array([Record(wal.ENTRY, 0, kind=wal.DATA, data=data) for data in payloads])
     assert log.propose(array, len(payloads), False)
     return array, keep
 
@@ -69,7 +69,7 @@ def test_the_mark_of_a_clean_end_may_be_in_the_page_cache_only() -> None:
     log, _ = opened(disk := SimSegments())
     keep = [submit(log, [b"one"])]
     finish(log)
-    mark, kept = wal.records_array([Record(wal.MARK)])
+    mark, kept = wal.to_c_record_array([Record(wal.MARK)])
     assert log._io.append(mark, 1, True) and disk.dirty is not None
     number, off, data = disk.dirty
     log, _ = opened(disk)

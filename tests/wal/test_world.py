@@ -38,7 +38,7 @@ assert libc.prctl(38, 1, 0, 0, 0) == 0, "no_new_privs"
 assert libc.prctl(22, 2, ctypes.byref(program)) == 0, os.strerror(ctypes.get_errno())
 from nodedb_node import log
 from nodedb_node.storage.directory import LogDirectory
-from nodedb_node.multiraft.start import Held, LogConfig, open_log
+from nodedb_node.multiraft.start import CheckpointedGroup, LogConfig, open_log
 from tests.conformance.test_wal import held, propose
 log.setup("child", "info")
 config = LogConfig(sys.argv[2], True, 1 << 20, 1 << 20, floor_bytes=0)
@@ -115,7 +115,7 @@ def test_writes_go_on_after_the_reserve_was_used_up(small_disk: Path) -> None:
     wanted = free.f_bavail * free.f_frsize
     ballast = small_disk / "ballast"
     ballast.write_bytes(bytes(max(0, wanted - 2 * MIB)))
-    array, keep = wal.records_array([Record(wal.ENTRY, 0, kind=wal.DATA, data=bytes(900_000))])
+    array, keep = wal.to_c_record_array([Record(wal.ENTRY, 0, kind=wal.DATA, data=bytes(900_000))])
     n = 0
     while log.inflight_us() < 300_000:  # an append that waits this long waits for room
         if not log.busy:
