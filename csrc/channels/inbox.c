@@ -5,18 +5,18 @@
 
 typedef struct entry {
     uint64_t published_ns;
-    size_t at; /* in inbox.messages */
+    size_t at; /* offset in inbox.messages */
 } entry;
 
 uint8_t *inbox_add(inbox *box, uint64_t published_ns, size_t n)
 {
     bytes_add(&box->entries, &(entry){published_ns, box->messages.len}, sizeof(entry));
-    uint8_t *room = bytes_room(&box->messages, n);
+    uint8_t *room = bytes_reserve(&box->messages, n);
     box->messages.len += n;
     return room;
 }
 
-static int by_time(const void *a, const void *b)
+static int compare_publish_times(const void *a, const void *b)
 {
     const entry *x = a, *y = b;
     if (x->published_ns != y->published_ns)
@@ -24,12 +24,12 @@ static int by_time(const void *a, const void *b)
     return (x->at > y->at) - (x->at < y->at);
 }
 
-void inbox_empty(inbox *box, inbox_reader *read, void *ctx)
+void inbox_drain(inbox *box, inbox_reader *read, void *ctx)
 {
     entry *entries = (void *)box->entries.p;
     const size_t n = box->entries.len / sizeof *entries;
     if (n > 1)
-        qsort(entries, n, sizeof *entries, by_time);
+        qsort(entries, n, sizeof *entries, compare_publish_times);
     for (size_t i = 0; i < n; i++)
         read(ctx, box->messages.p + entries[i].at);
     box->messages.len = box->entries.len = 0;

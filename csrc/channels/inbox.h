@@ -15,6 +15,6 @@ typedef struct inbox {
 typedef void inbox_reader(void *ctx, const uint8_t *message);
 
 uint8_t *inbox_add(inbox *box, uint64_t published_ns, size_t n); /* returns room for a message of n bytes */
-void inbox_empty(inbox *box, inbox_reader *read, void *ctx);     /* oldest first; `read` must add nothing */
+void inbox_drain(inbox *box, inbox_reader *read, void *ctx);     /* oldest first; `read` must add nothing */
 void inbox_free(inbox *box);
 #endif

@@ -10,18 +10,19 @@
 #include "base/database.h"
 #include "commands/cmd_util.h"
 
-#define ESCAPED_BYTES 4 /* of one byte, at most: \x00 */
+#define ESCAPED_BYTES 4 /* the longest escape of one byte: \x00 */
 #define HEAD_BYTES 128
 
 static const nd_arg hidden = {(const uint8_t *)"(redacted)", 10};
 
-/* In double quotes, as redis-cli takes it. */
+/* Appends the argument, quoted and escaped as for redis-cli. */
 static void put_argument(bytes *b, const nd_arg *arg)
 {
     static const char named[256] = {['\\'] = '\\', ['"'] = '"',  ['\n'] = 'n', ['\r'] = 'r',
                                     ['\t'] = 't',  ['\a'] = 'a', ['\b'] = 'b'};
-    uint8_t *begun = bytes_room(b, (size_t)arg->len * ESCAPED_BYTES + 3), *p = begun;
-    const uint32_t prefix = nd_db_prefix(arg->ptr, arg->len); /* of a key that waited */
+    uint8_t *begun = bytes_reserve(b, (size_t)arg->len * ESCAPED_BYTES + 3), *p = begun;
+    /* A deferred command's keys already have their database prefix. */
+    const uint32_t prefix = nd_db_prefix_length(arg->ptr, arg->len);
     *p++ = ' ';
     *p++ = '"';
     for (uint32_t i = prefix; i < arg->len; i++) {
@@ -42,29 +43,29 @@ static void put_argument(bytes *b, const nd_arg *arg)
     b->len += (size_t)(p - begun);
 }
 
-/* Whether the argument tells a password or whose it is. A client of HELLO may have the name or the user "auth". */
-static bool is_secret(const nd_cmdrow *row, const nd_arg *argv, uint32_t i)
+/* Whether the argument is a user name or a password. In HELLO, the client or user may itself be called "auth". */
+static bool is_credential_arg(const nd_cmdrow *row, const nd_arg *argv, uint32_t i)
 {
     if (strcmp(row->name, "auth") == 0)
         return i > 0;
     return strcmp(row->name, "hello") == 0 &&
-           ((i > 1 && cmd_word(&argv[i - 1], "auth")) || (i > 2 && cmd_word(&argv[i - 2], "auth")));
+           ((i > 1 && cmd_is_word(&argv[i - 1], "auth")) || (i > 2 && cmd_is_word(&argv[i - 2], "auth")));
 }
 
 static void put_line(bytes *b, uint32_t db, const char *who, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     struct timespec now;
-    char *head = (char *)bytes_room(b, HEAD_BYTES);
+    char *head = (char *)bytes_reserve(b, HEAD_BYTES);
     clock_gettime(CLOCK_REALTIME, &now);
     b->len +=
         (size_t)snprintf(head, HEAD_BYTES, "+%lld.%06ld [%u %s]", (long long)now.tv_sec, now.tv_nsec / 1000, db, who);
     for (uint32_t i = 0; i < argc; i++)
-        put_argument(b, is_secret(row, argv, i) ? &hidden : &argv[i]);
-    memcpy(bytes_room(b, 2), "\r\n", 2);
+        put_argument(b, is_credential_arg(row, argv, i) ? &hidden : &argv[i]);
+    memcpy(bytes_reserve(b, 2), "\r\n", 2);
     b->len += 2;
 }
 
-static void address_of(const conn *c, char *text, size_t n)
+static void format_client_address(const conn *c, char *text, size_t n)
 {
     struct sockaddr_in6 from = {0};
     socklen_t len = sizeof from;
@@ -75,46 +76,46 @@ static void address_of(const conn *c, char *text, size_t n)
     snprintf(text, n, strchr(host, ':') ? "[%s]:%u" : "%s:%u", host, ntohs(from.sin6_port));
 }
 
-static void send_all(nd_engine *e, bytes *lines)
+static void send_lines(nd_engine *e, bytes *lines)
 {
     if (lines->len)
-        pubsub_show(e, &(nd_arg){lines->p, (uint32_t)lines->len});
+        pubsub_send_monitor_lines(e, &(nd_arg){lines->p, (uint32_t)lines->len});
     free(lines->p);
     *lines = (bytes){0};
 }
 
-void monitor_show(nd_engine *e, conn *c, const nd_arg *argv, uint32_t argc)
+void monitor_show_command(nd_engine *e, conn *c, const nd_arg *argv, uint32_t argc)
 {
     char who[INET6_ADDRSTRLEN + 10];
     const nd_cmdrow *row = c->last;
     if (!row || c->solo == SOLO_WAITS || c->asked || c->sidecar)
         return;
     if (strcmp(row->name, "discard") == 0)
-        c->told.len = 0;
+        c->monitor_lines.len = 0;
     if (!(row->flags & ND_CMD_ADMIN)) {
-        address_of(c, who, sizeof who);
-        put_line(&c->told, c->db, who, row, argv, argc);
+        format_client_address(c, who, sizeof who);
+        put_line(&c->monitor_lines, c->db, who, row, argv, argc);
     }
     if (c->queueing && strcmp(row->name, "multi") != 0)
         return;
-    send_all(e, &c->told);
-    monitor_flush(e); /* of a script that ran at once */
+    send_lines(e, &c->monitor_lines);
+    monitor_flush(e); /* the calls of a script that ran at once */
 }
 
 void monitor_flush(nd_engine *e)
 {
-    send_all(e, &e->pubsub->called);
+    send_lines(e, &e->pubsub->called);
     e->pubsub->ended = 0;
 }
 
-void monitor_call(nd_engine *e, uint32_t db, const nd_arg *argv, uint32_t argc)
+void monitor_record_script_call(nd_engine *e, uint32_t db, const nd_arg *argv, uint32_t argc)
 {
     const nd_cmdrow *row = nd_cmdtab_find(e->tab, argv, argc);
     if (row && !(row->flags & ND_CMD_ADMIN))
         put_line(&e->pubsub->called, db, "lua", row, argv, argc);
 }
 
-void monitor_called(nd_engine *e, bool done)
+void monitor_end_script(nd_engine *e, bool done)
 {
     if (!done)
         e->pubsub->called.len = e->pubsub->ended;

@@ -1,8 +1,8 @@
-/* notify.h: keyspace notifications: subscribers of __keyspace@DB__:key and __keyevent@DB__:event hear what is done to keys.
+/* notify.h: keyspace notifications on the channels __keyspace@DB__:key and __keyevent@DB__:event.
  *
- * The worker that applies a write tells of it, for the node whose client asked for the write: replicas and replays are silent, so that
- * a change is told once in the cluster. The event of a command is in the table (workers/commands/events.py); whether it did anything
- * follows from its reply and from its keys before and after. While nobody asks for events nothing of this is done.
+ * Only the worker that builds a write's reply publishes its events. Followers and replays do not, so the cluster
+ * publishes each change once. workers/commands/events.py names each command's event. The reply, and the keys before
+ * and after, show whether the command changed anything. While notifications are off, none of this runs.
  */
 #ifndef ND_NOTIFY_H
 #define ND_NOTIFY_H
@@ -24,34 +24,38 @@
 #define ND_NOTIFY_EVICTED 2048
 #define ND_NOTIFY_STREAM 4096
 #define ND_NOTIFY_MODULE 8192 /* JSON documents */
-/* Live setting: the channels and classes that are told; 0 = nothing is. */
-void nd_engine_notify(nd_engine *e, uint32_t classes);
+/* Sets the channels and classes to publish; 0 turns notifications off. */
+void nd_engine_set_keyspace_events(nd_engine *e, uint32_t classes);
 /* cffi:end */
 
 typedef struct noted_key {
     nd_arg key;
     bool there;
-    bool again;        /* the command has named it before */
-    int64_t expire_ms; /* also of a row whose time has passed */
-    uint64_t entries;  /* of a stream */
-    uint32_t numbers;  /* that its groups and consumers were given */
+    bool again;        /* the key also occurs earlier in the command */
+    int64_t expire_ms; /* set even if the row has expired */
+    uint64_t entries;  /* a stream's length */
+    uint32_t numbers;  /* how many numbers a stream has assigned to groups and consumers */
 } noted_key;
 
-typedef struct notify { /* of the engine */
+typedef struct notify { /* one per worker */
     uint32_t classes;
-    noted_key *keys; /* of the write that runs */
+    noted_key *keys; /* the running write's keys, before it ran */
     uint32_t n, cap;
-    uint64_t members; /* of the set that SMOVE adds to */
-    bytes channel;    /* scratch */
+    uint64_t members; /* size of SMOVE's destination before the write */
+    bytes channel;    /* scratch buffer for a channel name */
+    /* While a write runs on copies of its keys, its events of all classes are appended here instead of being sent. Each
+     * is the command `nd.event key class name`, encoded as in a log entry, which sends the event when it is applied. */
+    bytes *recorded;
+    const nd_cmdrow *event_row;
 } notify;
 
 void notify_free(nd_engine *e);
-/* Before a write: how its keys are. */
-void notify_before(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                   int64_t now_ms);
-/* Behind it: tell what it did. reply: its own; changed: rows of the vShard are not as they were. */
-void notify_after(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                  int64_t now_ms, const uint8_t *reply, bool changed);
-/* Behind a read: tell which of its keys are not there. */
-void notify_misses(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
+/* Records the state of a write's keys before it runs. */
+void notify_before_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                         int64_t now_ms);
+/* Publishes a write's events. `changed`: the vShard's rows differ from before. */
+void notify_after_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                        int64_t now_ms, const uint8_t *reply, bool changed);
+/* Publishes a keymiss event for each missing key of a read. */
+void notify_missed_keys(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
 #endif

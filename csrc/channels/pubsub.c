@@ -4,8 +4,8 @@
  *   MSG_HEARD    u64 number of the last change taken in
  *   MSG_PUBLISH  u64 time (inbox.h; not between nodes), u8 kind (channel or shard channel; between nodes also those of wait_queue.h and remote_changes.h), u32 length, u32 length, name, message
  *
- * and between nodes also PUBSUB_TOPIC, whose message is u8 kind of the name, u32 who tells, u32 its subscribers. Kind ALL_ANEW: forget what
- * it has told.
+ * and between nodes also PUBSUB_TOPIC, whose message is u8 kind of the name, u32 sender, u32 its subscribers. Kind
+ * RESET_COUNTS: forget what the sender has reported.
  */
 #include "channels/pubsub.h"
 
@@ -16,29 +16,28 @@
 #include "channels/remote_changes.h"
 #include "clients/backpressure.h"
 #include "clients/clients.h"
-#include "clients/moved.h"
 #include "commands/cmd_util.h"
 #include "engine/entry.h"
 #include "engine/remotes.h"
 #include "store/rowhash.h"
 
 #define TOPIC_BYTES 21
-#define TOLD_BYTES 9
-#define ALL_ANEW 255
+#define COUNT_BYTES 9
+#define RESET_COUNTS 255
 #define MESSAGE_BYTES 9
 #define TIME_BYTES 8
 #define CAP_MIN 256
 
 struct topic {
-    topic *next; /* in its bucket */
+    topic *next; /* next topic in the hash bucket */
     uint64_t hash;
-    list here;                  /* connections */
-    list places;                /* for each of them, this topic's index in its subscriptions */
-    uint32_t pattern_place;     /* of a pattern: its index in pubsub.patterns */
+    list here;                  /* the subscribed connections of this worker */
+    list places;                /* for each connection in `here`, this topic's index in its subscriptions */
+    uint32_t pattern_place;     /* a pattern's index in pubsub.patterns */
     uint32_t others;            /* subscribers of all other workers, with those that these know of on other nodes */
-    uint32_t *counts;           /* of each of them; behind these what it knows of on other nodes */
-    uint32_t away;              /* those that workers of this number have on other nodes */
-    uint32_t *remote, remote_n; /* of each of the first `remote_n` of e->remotes */
+    uint32_t *counts;           /* by worker: its own subscribers; then by worker: those that it knows on other nodes */
+    uint32_t away;              /* subscribers that other nodes have reported to this worker */
+    uint32_t *remote, remote_n; /* remote subscriber counts, by index in e->remotes */
     uint8_t kind;
     uint32_t len;
     uint8_t name[];
@@ -49,17 +48,17 @@ typedef struct subscription {
     uint32_t place; /* the connection's index in topic.here */
 } subscription;
 
-typedef struct subscriptions { /* of a connection */
+typedef struct subscriptions { /* one per subscribed connection */
     subscription *v[PUBSUB_ALL_KINDS];
     uint32_t n[PUBSUB_ALL_KINDS], cap[PUBSUB_ALL_KINDS];
-    uint64_t told; /* its newest one */
+    uint64_t announced; /* number of the change that announced its newest subscription */
 } subscriptions;
 
 /* ---- topics ---- */
 
-static nd_arg name_of(const topic *t) { return (nd_arg){t->name, t->len}; }
+static nd_arg topic_name(const topic *t) { return (nd_arg){t->name, t->len}; }
 
-static topic **find(const pubsub *p, uint8_t kind, const nd_arg *name, uint64_t hash)
+static topic **find_topic_link(const pubsub *p, uint8_t kind, const nd_arg *name, uint64_t hash)
 {
     topic **at = &p->buckets[hash & (p->cap - 1)];
     while (*at && !((*at)->hash == hash && (*at)->kind == kind && (*at)->len == name->len &&
@@ -68,14 +67,14 @@ static topic **find(const pubsub *p, uint8_t kind, const nd_arg *name, uint64_t 
     return at;
 }
 
-static uint64_t hash_of(uint8_t kind, const nd_arg *name) { return nd_rowhash_key(name->ptr, name->len) + kind; }
+static uint64_t topic_hash(uint8_t kind, const nd_arg *name) { return nd_rowhash_key(name->ptr, name->len) + kind; }
 
-static topic *known(const pubsub *p, uint8_t kind, const nd_arg *name)
+static topic *find_topic(const pubsub *p, uint8_t kind, const nd_arg *name)
 {
-    return p->cap ? *find(p, kind, name, hash_of(kind, name)) : NULL;
+    return p->cap ? *find_topic_link(p, kind, name, topic_hash(kind, name)) : NULL;
 }
 
-static void grow(pubsub *p)
+static void grow_topic_table(pubsub *p)
 {
     uint32_t cap = p->cap ? p->cap * 2 : CAP_MIN;
     topic **bigger = calloc(cap, sizeof *bigger);
@@ -91,18 +90,18 @@ static void grow(pubsub *p)
     p->cap = cap;
 }
 
-static topic *get(nd_engine *e, uint8_t kind, const nd_arg *name)
+static topic *find_or_add_topic(nd_engine *e, uint8_t kind, const nd_arg *name)
 {
     pubsub *p = e->pubsub;
     if (p->n >= p->cap)
-        grow(p);
-    topic **at = find(p, kind, name, hash_of(kind, name)), *t = *at;
+        grow_topic_table(p);
+    topic **at = find_topic_link(p, kind, name, topic_hash(kind, name)), *t = *at;
     if (t)
         return t;
     t = calloc(1, sizeof *t + name->len + 1);
     uint32_t *counts = calloc(2 * (size_t)e->cfg.workers, sizeof *counts);
     ND_ASSERT(t && counts);
-    *t = (topic){.hash = hash_of(kind, name), .kind = kind, .len = name->len, .counts = counts};
+    *t = (topic){.hash = topic_hash(kind, name), .kind = kind, .len = name->len, .counts = counts};
     memcpy(t->name, name->ptr, name->len);
     *at = t;
     p->n++;
@@ -119,7 +118,7 @@ static topic *get(nd_engine *e, uint8_t kind, const nd_arg *name)
     return t;
 }
 
-static uint64_t listeners(const topic *t) { return (uint64_t)t->here.n + t->others + t->away; }
+static uint64_t total_subscribers(const topic *t) { return (uint64_t)t->here.n + t->others + t->away; }
 
 static void topic_free(topic *t)
 {
@@ -133,10 +132,10 @@ static void topic_free(topic *t)
 static void drop_if_unused(nd_engine *e, topic *t)
 {
     pubsub *p = e->pubsub;
-    if (listeners(t))
+    if (total_subscribers(t))
         return;
-    nd_arg name = name_of(t);
-    *find(p, t->kind, &name, t->hash) = t->next;
+    nd_arg name = topic_name(t);
+    *find_topic_link(p, t->kind, &name, t->hash) = t->next;
     p->n--;
     p->monitored &= t->kind != PUBSUB_MONITOR;
     if (t->kind == PUBSUB_PATTERN) {
@@ -147,12 +146,12 @@ static void drop_if_unused(nd_engine *e, topic *t)
     topic_free(t);
 }
 
-/* Others learn how many subscribers the topic has here. */
-static void tell(nd_engine *e, const topic *t, uint32_t worker)
+/* Sends the topic's subscriber counts to a worker. */
+static void send_subscriber_counts(nd_engine *e, const topic *t, uint32_t worker)
 {
     bytes *b = &e->pubsub->peers[worker].changes;
-    uint8_t *p = bytes_room(b, TOPIC_BYTES + t->len);
-    put64(p, e->pubsub->told);
+    uint8_t *p = bytes_reserve(b, TOPIC_BYTES + t->len);
+    put64(p, e->pubsub->announced);
     p[8] = t->kind;
     put32(p + 9, t->here.n);
     put32(p + 13, t->away);
@@ -161,19 +160,22 @@ static void tell(nd_engine *e, const topic *t, uint32_t worker)
     b->len += TOPIC_BYTES + t->len;
 }
 
-static void tell_workers(nd_engine *e, const topic *t)
+static void send_counts_to_workers(nd_engine *e, const topic *t)
 {
-    e->pubsub->told++;
+    e->pubsub->announced++;
     for (uint32_t w = 0; w < e->cfg.workers; w++)
         if (w != e->cfg.self)
-            tell(e, t, w);
+            send_subscriber_counts(e, t, w);
     if (e->cfg.workers == 1)
-        e->pubsub->heard = e->pubsub->told;
+        e->pubsub->acknowledged = e->pubsub->announced;
 }
 
-/* ---- other nodes: each worker tells one of theirs ---- */
+/* ---- other nodes: each worker reports to one worker of each ---- */
 
-static size_t size_of(const nd_arg *name, const nd_arg *message) { return MESSAGE_BYTES + name->len + message->len; }
+static size_t message_size(const nd_arg *name, const nd_arg *message)
+{
+    return MESSAGE_BYTES + name->len + message->len;
+}
 
 static void put_message(uint8_t *p, uint8_t kind, const nd_arg *name, const nd_arg *message)
 {
@@ -184,49 +186,49 @@ static void put_message(uint8_t *p, uint8_t kind, const nd_arg *name, const nd_a
     memcpy(p + MESSAGE_BYTES + name->len, message->ptr, message->len);
 }
 
-/* A node for which there is no room is told everything anew. */
-static void tell_node(nd_engine *e, uint32_t remote, uint8_t kind, const nd_arg *name, uint32_t subscribers)
+/* Sends a count to another node. If the lane is full, the node gets all counts again later. */
+static void send_count_to_node(nd_engine *e, uint32_t remote, uint8_t kind, const nd_arg *name, uint32_t subscribers)
 {
-    uint8_t body[TOLD_BYTES] = {kind};
+    uint8_t body[COUNT_BYTES] = {kind};
     nd_arg message = {body, sizeof body};
-    if (kind != ALL_ANEW && !remote_takes_broadcasts(e, &e->remotes[remote]))
+    if (kind != RESET_COUNTS && !remote_takes_broadcasts(e, &e->remotes[remote]))
         return;
-    put32(body + 1, e->member); /* for older versions, which do not look at the lane */
+    put32(body + 1, e->member); /* older versions do not take the sender from the lane */
     put32(body + 5, subscribers);
-    uint8_t *p = remote_message(e, remote, size_of(name, &message));
+    uint8_t *p = remote_reserve_pubsub_message(e, remote, message_size(name, &message));
     if (p)
         put_message(p, PUBSUB_TOPIC, name, &message);
     else
-        remote_set_put(&e->pubsub->owed, remote, true);
+        remote_set_assign_bit(&e->pubsub->outdated_nodes, remote, true);
 }
 
-static void tell_all(nd_engine *e, const topic *t)
+static void send_all_counts(nd_engine *e, const topic *t)
 {
-    nd_arg name = name_of(t);
-    tell_workers(e, t);
+    nd_arg name = topic_name(t);
+    send_counts_to_workers(e, t);
     for (uint32_t i = 0; i < e->remotes_n && t->kind != PUBSUB_MONITOR; i++)
         if (e->remotes[i].up)
-            tell_node(e, i, t->kind, &name, t->here.n);
+            send_count_to_node(e, i, t->kind, &name, t->here.n);
 }
 
 void pubsub_tick(nd_engine *e)
 {
     pubsub *p = e->pubsub;
-    for (uint32_t i = 0; i < e->remotes_n && remote_set_any(&p->owed); i++) {
-        if (!remote_set_has(&p->owed, i) || !e->remotes[i].up)
+    for (uint32_t i = 0; i < e->remotes_n && remote_set_any(&p->outdated_nodes); i++) {
+        if (!remote_set_has(&p->outdated_nodes, i) || !e->remotes[i].up)
             continue;
-        remote_set_put(&p->owed, i, false);
-        tell_node(e, i, ALL_ANEW, &(nd_arg){(const uint8_t *)"", 0}, 0);
+        remote_set_assign_bit(&p->outdated_nodes, i, false);
+        send_count_to_node(e, i, RESET_COUNTS, &(nd_arg){(const uint8_t *)"", 0}, 0);
         for (uint32_t k = 0; k < p->cap; k++)
             for (const topic *t = p->buckets[k]; t; t = t->next) {
-                nd_arg name = name_of(t);
+                nd_arg name = topic_name(t);
                 if (t->here.n && t->kind != PUBSUB_MONITOR)
-                    tell_node(e, i, t->kind, &name, t->here.n);
+                    send_count_to_node(e, i, t->kind, &name, t->here.n);
             }
     }
 }
 
-static void count_remote(nd_engine *e, topic *t, uint32_t remote, uint32_t subscribers)
+static void set_remote_count(nd_engine *e, topic *t, uint32_t remote, uint32_t subscribers)
 {
     if (remote >= t->remote_n) {
         t->remote = realloc(t->remote, e->remotes_n * sizeof *t->remote);
@@ -236,22 +238,22 @@ static void count_remote(nd_engine *e, topic *t, uint32_t remote, uint32_t subsc
     }
     t->away += subscribers - t->remote[remote];
     t->remote[remote] = subscribers;
-    tell_workers(e, t);
+    send_counts_to_workers(e, t);
     drop_if_unused(e, t);
 }
 
-static void forget_remote(nd_engine *e, uint32_t remote)
+static void clear_remote_counts(nd_engine *e, uint32_t remote)
 {
     for (uint32_t i = 0; i < e->pubsub->cap; i++)
         for (topic *t = e->pubsub->buckets[i], *next; t; t = next) {
             next = t->next;
             if (remote < t->remote_n && t->remote[remote])
-                count_remote(e, t, remote, 0);
+                set_remote_count(e, t, remote, 0);
         }
 }
 
-/* e->remotes_n: it is none. */
-static uint32_t remote_number(const nd_engine *e, uint32_t member)
+/* Returns the member's index in e->remotes, or e->remotes_n if it is unknown. */
+static uint32_t remote_index_of_member(const nd_engine *e, uint32_t member)
 {
     uint32_t i = 0;
     while (i < e->remotes_n && e->remotes[i].member != member)
@@ -259,40 +261,40 @@ static uint32_t remote_number(const nd_engine *e, uint32_t member)
     return i;
 }
 
-void nd_engine_listeners_up(nd_engine *e, uint32_t member, uint32_t up)
+void nd_engine_pubsub_link_changed(nd_engine *e, uint32_t member, uint32_t up)
 {
-    uint32_t remote = remote_number(e, member);
+    uint32_t remote = remote_index_of_member(e, member);
     if (remote == e->remotes_n)
         return;
-    remote_changes_lane(e, remote);
+    remote_changes_on_link_change(e, remote);
     if (up)
-        remote_set_put(&e->pubsub->owed, remote, true);
+        remote_set_assign_bit(&e->pubsub->outdated_nodes, remote, true);
     else
-        forget_remote(e, remote);
+        clear_remote_counts(e, remote);
 }
 
-static bool take_told(nd_engine *e, uint32_t member, const nd_arg *name, const nd_arg *message)
+static bool handle_remote_count(nd_engine *e, uint32_t member, const nd_arg *name, const nd_arg *message)
 {
-    if (message->len != TOLD_BYTES || (message->ptr[0] >= PUBSUB_KINDS && message->ptr[0] != ALL_ANEW))
+    if (message->len != COUNT_BYTES || (message->ptr[0] >= PUBSUB_KINDS && message->ptr[0] != RESET_COUNTS))
         return false;
-    uint32_t remote = remote_number(e, member);
-    if (remote < e->remotes_n && message->ptr[0] == ALL_ANEW)
-        forget_remote(e, remote);
+    uint32_t remote = remote_index_of_member(e, member);
+    if (remote < e->remotes_n && message->ptr[0] == RESET_COUNTS)
+        clear_remote_counts(e, remote);
     else if (remote < e->remotes_n)
-        count_remote(e, get(e, message->ptr[0], name), remote, get32(message->ptr + 5));
+        set_remote_count(e, find_or_add_topic(e, message->ptr[0], name), remote, get32(message->ptr + 5));
     return true;
 }
 
 /* ---- subscribing ---- */
 
-/* Returns the kind of channel that SUBSCRIBE and its kin are about; shard channels count as keys to clients. */
-static uint8_t kind_of(const nd_cmdrow *row)
+/* Returns the kind of topic that a SUBSCRIBE variant names. Clients treat shard channels as keys. */
+static uint8_t topic_kind_of(const nd_cmdrow *row)
 {
     return row->name[0] == 'p' ? PUBSUB_PATTERN : row->key_first ? PUBSUB_SHARD : PUBSUB_CHANNEL;
 }
 
 /* Returns the topic's index in the connection's subscriptions, or -1. Searches the shorter of their two lists. */
-static int64_t index_in(const conn *c, const topic *t)
+static int64_t subscription_index(const conn *c, const topic *t)
 {
     const subscriptions *s = c->subscriptions;
     if (t->here.n < s->n[t->kind]) {
@@ -313,8 +315,8 @@ static void subscribe(nd_engine *e, conn *c, uint8_t kind, const nd_arg *name)
         c->subscriptions = calloc(1, sizeof *c->subscriptions);
     ND_ASSERT(c->subscriptions);
     subscriptions *s = c->subscriptions;
-    topic *t = get(e, kind, name);
-    if (index_in(c, t) >= 0)
+    topic *t = find_or_add_topic(e, kind, name);
+    if (subscription_index(c, t) >= 0)
         return;
     if (s->n[kind] == s->cap[kind]) {
         s->cap[kind] = s->cap[kind] ? 2 * s->cap[kind] : 4;
@@ -325,11 +327,11 @@ static void subscribe(nd_engine *e, conn *c, uint8_t kind, const nd_arg *name)
     s->v[kind][s->n[kind]++] = (subscription){t, t->here.n};
     list_push(&t->here, c->idx);
     e->pubsub->subscriptions++;
-    tell_all(e, t);
-    s->told = e->pubsub->told;
+    send_all_counts(e, t);
+    s->announced = e->pubsub->announced;
 }
 
-/* In both lists, the last entry takes the place of the removed one. */
+/* Removes a subscription from the connection's list and the topic's. The last entry of each fills the gap. */
 static void unsubscribe(nd_engine *e, conn *c, uint32_t kind, uint32_t index)
 {
     subscriptions *s = c->subscriptions;
@@ -343,17 +345,17 @@ static void unsubscribe(nd_engine *e, conn *c, uint32_t kind, uint32_t index)
     if (last.topic != t)
         last.topic->places.v[last.place] = index;
     e->pubsub->subscriptions--;
-    tell_all(e, t);
+    send_all_counts(e, t);
     drop_if_unused(e, t);
 }
 
-void pubsub_count(const conn *c, uint32_t n[PUBSUB_ALL_KINDS])
+void pubsub_count_subscriptions(const conn *c, uint32_t n[PUBSUB_ALL_KINDS])
 {
     for (uint32_t kind = 0; kind < PUBSUB_ALL_KINDS; kind++)
         n[kind] = c->subscriptions ? c->subscriptions->n[kind] : 0;
 }
 
-void pubsub_end(nd_engine *e, conn *c)
+void pubsub_drop_subscriptions(nd_engine *e, conn *c)
 {
     subscriptions *s = c->subscriptions;
     if (!s)
@@ -368,15 +370,15 @@ void pubsub_end(nd_engine *e, conn *c)
     c->listens = false;
 }
 
-bool pubsub_is_permitted(const nd_engine *e, const conn *c)
+bool pubsub_acl_allows_subscriptions(const nd_engine *e, const conn *c)
 {
     const subscriptions *s = c->subscriptions;
     if (!s || !c->user)
         return true;
     for (uint32_t kind = 0; kind < PUBSUB_KINDS; kind++)
         for (uint32_t i = 0; i < s->n[kind]; i++) {
-            const nd_arg name = name_of(s->v[kind][i].topic);
-            if (!acl_may_listen(c->user, kind == PUBSUB_PATTERN, &name))
+            const nd_arg name = topic_name(s->v[kind][i].topic);
+            if (!acl_may_subscribe(c->user, kind == PUBSUB_PATTERN, &name))
                 return false;
         }
     uint32_t at;
@@ -384,74 +386,75 @@ bool pubsub_is_permitted(const nd_engine *e, const conn *c)
     return s->n[PUBSUB_MONITOR] == 0 || nd_acl_check(c->user, e->tab, &command, 1, &at) == ND_ACL_OK;
 }
 
-/* In RESP3 out of band: the head says so. */
-static void push_head(nd_reply *r, uint32_t n)
+/* Writes the header of a pushed message, which is an array in RESP2. */
+static void write_push_header(nd_reply *r, uint32_t n)
 {
     char text[16];
     nd_reply_raw(r, text, (size_t)snprintf(text, sizeof text, "%c%u\r\n", r->resp == 3 ? '>' : '*', n));
 }
 
-static void confirm(const conn *c, const nd_cmdrow *row, const nd_arg *name, nd_reply *r)
+static void write_confirmation(const conn *c, const nd_cmdrow *row, const nd_arg *name, nd_reply *r)
 {
     uint32_t n[PUBSUB_ALL_KINDS];
-    pubsub_count(c, n);
-    push_head(r, 3);
+    pubsub_count_subscriptions(c, n);
+    write_push_header(r, 3);
     nd_reply_bulk(r, row->name, strlen(row->name));
     if (name)
         nd_reply_bulk(r, name->ptr, name->len);
     else
         nd_reply_nil(r);
-    nd_reply_int(r, kind_of(row) == PUBSUB_SHARD ? n[PUBSUB_SHARD] : n[PUBSUB_CHANNEL] + n[PUBSUB_PATTERN]);
+    nd_reply_int(r, topic_kind_of(row) == PUBSUB_SHARD ? n[PUBSUB_SHARD] : n[PUBSUB_CHANNEL] + n[PUBSUB_PATTERN]);
 }
 
-static void leave_all(nd_engine *e, conn *c, const nd_cmdrow *row, nd_reply *r)
+static void unsubscribe_all(nd_engine *e, conn *c, const nd_cmdrow *row, nd_reply *r)
 {
     subscriptions *s = c->subscriptions;
-    uint8_t kind = kind_of(row);
+    uint8_t kind = topic_kind_of(row);
     if (!s || s->n[kind] == 0) {
-        confirm(c, row, NULL, r);
+        write_confirmation(c, row, NULL, r);
         return;
     }
     while (s->n[kind]) {
-        nd_arg name = name_of(s->v[kind][s->n[kind] - 1].topic);
+        nd_arg name = topic_name(s->v[kind][s->n[kind] - 1].topic);
         uint8_t *copy = malloc(name.len + 1); /* the topic may go with its last subscriber */
         ND_ASSERT(copy);
         memcpy(copy, name.ptr, name.len);
         unsubscribe(e, c, kind, s->n[kind] - 1);
-        confirm(c, row, &(nd_arg){copy, name.len}, r);
+        write_confirmation(c, row, &(nd_arg){copy, name.len}, r);
         free(copy);
     }
 }
 
-static void monitor(nd_engine *e, conn *c, nd_reply *r)
+static void start_monitoring(nd_engine *e, conn *c, nd_reply *r)
 {
     subscribe(e, c, PUBSUB_MONITOR, &(nd_arg){(const uint8_t *)"", 0});
     c->listens = true;
     nd_reply_simple(r, "OK");
 }
 
-static void change(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *r)
+static void change_subscriptions(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                                 nd_reply *r)
 {
     bool leaves = strstr(row->name, "unsubscribe") != NULL;
     if (leaves && argc == 1)
-        leave_all(e, c, row, r);
+        unsubscribe_all(e, c, row, r);
     for (uint32_t i = 1; i < argc; i++) {
-        const topic *t = leaves && c->subscriptions ? known(e->pubsub, kind_of(row), &argv[i]) : NULL;
-        const int64_t index = t ? index_in(c, t) : -1;
+        const topic *t = leaves && c->subscriptions ? find_topic(e->pubsub, topic_kind_of(row), &argv[i]) : NULL;
+        const int64_t index = t ? subscription_index(c, t) : -1;
         if (!leaves)
-            subscribe(e, c, kind_of(row), &argv[i]);
+            subscribe(e, c, topic_kind_of(row), &argv[i]);
         else if (index >= 0)
             unsubscribe(e, c, t->kind, (uint32_t)index);
-        confirm(c, row, &argv[i], r);
+        write_confirmation(c, row, &argv[i], r);
     }
     uint32_t n[PUBSUB_ALL_KINDS];
-    pubsub_count(c, n);
+    pubsub_count_subscriptions(c, n);
     c->listens = n[0] + n[1] + n[2] + n[PUBSUB_MONITOR] > 0;
 }
 
 /* ---- publishing ---- */
 
-static void send_to(nd_engine *e, const list *to, nd_reply *message)
+static void send_to_subscribers(nd_engine *e, const list *to, nd_reply *message)
 {
     for (uint32_t i = 0; i < to->n; i++) {
         conn *c = e->conns[to->v[i]];
@@ -459,16 +462,17 @@ static void send_to(nd_engine *e, const list *to, nd_reply *message)
             continue;
         if (message->buf[0] != '+')
             message->buf[0] = c->resp == 3 ? '>' : '*';
-        conn_push(e, c, message->buf, message->len);
+        conn_send_push_message(e, c, message->buf, message->len);
         c->cut = c->out.len - c->sent + c->late.len > PUBSUB_BYTES_MAX + (size_t)message->len;
     }
 }
 
-static void compose(nd_reply *r, const char *word, const topic *pattern, const nd_arg *name, const nd_arg *message)
+static void format_message(nd_reply *r, const char *word, const topic *pattern, const nd_arg *name,
+                           const nd_arg *message)
 {
     r->len = 0;
     r->resp = 2;
-    push_head(r, pattern ? 4 : 3);
+    write_push_header(r, pattern ? 4 : 3);
     nd_reply_bulk(r, word, strlen(word));
     if (pattern)
         nd_reply_bulk(r, pattern->name, pattern->len);
@@ -476,42 +480,43 @@ static void compose(nd_reply *r, const char *word, const topic *pattern, const n
     nd_reply_bulk(r, message->ptr, message->len);
 }
 
-/* To the subscribers here. */
-static void publish_here(nd_engine *e, uint8_t kind, const nd_arg *name, const nd_arg *message)
+/* Delivers a message to this worker's subscribers. */
+static void publish_locally(nd_engine *e, uint8_t kind, const nd_arg *name, const nd_arg *message)
 {
     nd_reply *r = &e->pubsub->message;
-    topic *t = known(e->pubsub, kind, name);
+    topic *t = find_topic(e->pubsub, kind, name);
     if (t && t->here.n && kind == PUBSUB_MONITOR) {
         r->len = 0;
         nd_reply_raw(r, message->ptr, message->len);
-        send_to(e, &t->here, r);
+        send_to_subscribers(e, &t->here, r);
     } else if (t && t->here.n) {
-        compose(r, kind == PUBSUB_SHARD ? "smessage" : "message", NULL, name, message);
-        send_to(e, &t->here, r);
+        format_message(r, kind == PUBSUB_SHARD ? "smessage" : "message", NULL, name, message);
+        send_to_subscribers(e, &t->here, r);
     }
     for (uint32_t i = 0; kind == PUBSUB_CHANNEL && i < e->pubsub->patterns_n; i++) {
         t = e->pubsub->patterns[i];
         if (t->here.n && cmd_glob(t->name, t->len, name->ptr, name->len)) {
-            compose(r, "pmessage", t, name, message);
-            send_to(e, &t->here, r);
+            format_message(r, "pmessage", t, name, message);
+            send_to_subscribers(e, &t->here, r);
         }
     }
 }
 
-static void publish_to(nd_engine *e, uint32_t worker, uint64_t now_ns, uint8_t kind, const nd_arg *name,
-                       const nd_arg *message)
+static void publish_to_worker(nd_engine *e, uint32_t worker, uint64_t now_ns, uint8_t kind, const nd_arg *name,
+                              const nd_arg *message)
 {
     bytes *b = &e->pubsub->peers[worker].messages;
-    size_t n = TIME_BYTES + size_of(name, message);
+    size_t n = TIME_BYTES + message_size(name, message);
     if (b->len && b->len + n > e->cfg.forward_bytes_max)
-        return; /* it does not keep up: to its subscribers this is as if they had been away */
-    uint8_t *p = bytes_room(b, n);
+        return; /* the worker is overloaded, so its subscribers miss the message */
+    uint8_t *p = bytes_reserve(b, n);
     put64(p, now_ns);
     put_message(p + TIME_BYTES, kind, name, message);
     b->len += n;
 }
 
-static bool is_wanted(const nd_engine *e, uint32_t worker, const topic *t, uint8_t kind, const nd_arg *name)
+static bool worker_has_subscribers(const nd_engine *e, uint32_t worker, const topic *t, uint8_t kind,
+                                   const nd_arg *name)
 {
     if (t && t->counts[worker])
         return true;
@@ -523,60 +528,74 @@ static bool is_wanted(const nd_engine *e, uint32_t worker, const topic *t, uint8
     return false;
 }
 
-/* To the subscribers of this node; returns how many there are on all. */
-static int64_t publish(nd_engine *e, uint8_t kind, const nd_arg *name, const nd_arg *message)
+static int64_t count_receivers(const nd_engine *e, const topic *t, uint8_t kind, const nd_arg *name)
 {
-    const topic *t = known(e->pubsub, kind, name);
-    int64_t receivers = t ? (int64_t)listeners(t) : 0;
+    int64_t receivers = t ? (int64_t)total_subscribers(t) : 0;
     for (uint32_t i = 0; kind == PUBSUB_CHANNEL && i < e->pubsub->patterns_n; i++) {
         const topic *p = e->pubsub->patterns[i];
         if (cmd_glob(p->name, p->len, name->ptr, name->len))
-            receivers += (int64_t)listeners(p);
+            receivers += (int64_t)total_subscribers(p);
     }
+    return receivers;
+}
+
+int64_t pubsub_count_receivers(const nd_engine *e, const nd_cmdrow *row, const nd_arg *channel)
+{
+    const uint8_t kind = row->name[0] == 's' ? PUBSUB_SHARD : PUBSUB_CHANNEL;
+    return count_receivers(e, find_topic(e->pubsub, kind, channel), kind, channel);
+}
+
+/* Delivers a message to this node's subscribers. Returns the number of subscribers on all nodes. */
+static int64_t publish(nd_engine *e, uint8_t kind, const nd_arg *name, const nd_arg *message)
+{
+    const topic *t = find_topic(e->pubsub, kind, name);
+    const int64_t receivers = count_receivers(e, t, kind, name);
     if (receivers == 0)
         return 0;
     const uint64_t now_ns = nd_clock_ns(CLOCK_MONOTONIC);
     for (uint32_t w = 0; w < e->cfg.workers; w++)
-        if (w != e->cfg.self && is_wanted(e, w, t, kind, name))
-            publish_to(e, w, now_ns, kind, name, message);
+        if (w != e->cfg.self && worker_has_subscribers(e, w, t, kind, name))
+            publish_to_worker(e, w, now_ns, kind, name, message);
     if (e->pubsub->collects)
-        put_message(inbox_add(&e->pubsub->inbox, now_ns, size_of(name, message)), kind, name, message);
+        put_message(inbox_add(&e->pubsub->inbox, now_ns, message_size(name, message)), kind, name, message);
     else
-        publish_here(e, kind, name, message);
+        publish_locally(e, kind, name, message);
     return receivers;
 }
 
-/* By way of one worker of each node. */
-static void publish_away(nd_engine *e, uint8_t kind, const nd_arg *name, const nd_arg *message)
+/* Sends a message to one worker of each other node. */
+static void publish_to_nodes(nd_engine *e, uint8_t kind, const nd_arg *name, const nd_arg *message)
 {
     for (uint32_t i = 0; i < e->remotes_n; i++) {
-        uint8_t *p = remote_takes_broadcasts(e, &e->remotes[i]) ? remote_message(e, i, size_of(name, message)) : NULL;
+        uint8_t *p = remote_takes_broadcasts(e, &e->remotes[i])
+                         ? remote_reserve_pubsub_message(e, i, message_size(name, message))
+                         : NULL;
         if (p)
             put_message(p, kind, name, message);
     }
 }
 
-bool pubsub_send(nd_engine *e, uint32_t member, uint8_t kind, const nd_arg *name, const nd_arg *message)
+bool pubsub_send_to_member(nd_engine *e, uint32_t member, uint8_t kind, const nd_arg *name, const nd_arg *message)
 {
-    uint32_t i = remote_number(e, member);
-    uint8_t *p = i < e->remotes_n ? remote_message(e, i, size_of(name, message)) : NULL;
+    uint32_t i = remote_index_of_member(e, member);
+    uint8_t *p = i < e->remotes_n ? remote_reserve_pubsub_message(e, i, message_size(name, message)) : NULL;
     if (p)
         put_message(p, kind, name, message);
     return p != NULL;
 }
 
-void pubsub_say(nd_engine *e, const nd_arg *channel, const nd_arg *message)
+void pubsub_publish_internal(nd_engine *e, const nd_arg *channel, const nd_arg *message)
 {
-    publish_away(e, PUBSUB_CHANNEL, channel, message);
+    publish_to_nodes(e, PUBSUB_CHANNEL, channel, message);
     publish(e, PUBSUB_CHANNEL, channel, message);
 }
 
 void nd_engine_publish(nd_engine *e, const uint8_t *channel, uint32_t channel_len, const uint8_t *message, uint32_t len)
 {
-    pubsub_say(e, &(nd_arg){channel, channel_len}, &(nd_arg){message, len});
+    pubsub_publish_internal(e, &(nd_arg){channel, channel_len}, &(nd_arg){message, len});
 }
 
-void pubsub_show(nd_engine *e, const nd_arg *lines)
+void pubsub_send_monitor_lines(nd_engine *e, const nd_arg *lines)
 {
     publish(e, PUBSUB_MONITOR, &(nd_arg){(const uint8_t *)"", 0}, lines);
 }
@@ -585,14 +604,14 @@ void pubsub_show(nd_engine *e, const nd_arg *lines)
 
 /* Returns all subscribers of the topic, or this worker's share of them. Its share is its own subscribers, except that
  * those of a shard channel all count at the leader of its slot, where cluster clients look for them. */
-static uint64_t reported(const nd_engine *e, const topic *t, bool share)
+static uint64_t subscriber_count_to_report(const nd_engine *e, const topic *t, bool share)
 {
     if (!share)
-        return listeners(t);
+        return total_subscribers(t);
     if (t->kind != PUBSUB_SHARD)
         return t->here.n;
-    const nd_route route = nd_page_route(e->page, nd_vshard_of_slot(nd_hash_slot(t->name, t->len)));
-    return route.here == e->cfg.self + 1 && !other_node(e, route.node) ? listeners(t) : 0;
+    const nd_route route = nd_routing_table_lookup(e->page, nd_vshard_of_slot(nd_hash_slot(t->name, t->len)));
+    return route.here == e->cfg.self + 1 && !find_node_address(e, route.node) ? total_subscribers(t) : 0;
 }
 
 static void list_channels(const nd_engine *e, uint8_t kind, const nd_arg *pattern, bool share, nd_reply *r)
@@ -603,7 +622,7 @@ static void list_channels(const nd_engine *e, uint8_t kind, const nd_arg *patter
             nd_reply_array(r, n);
         for (uint32_t i = 0; i < e->pubsub->cap; i++)
             for (const topic *t = e->pubsub->buckets[i]; t; t = t->next) {
-                if (t->kind != kind || !reported(e, t, share) ||
+                if (t->kind != kind || !subscriber_count_to_report(e, t, share) ||
                     (pattern && !cmd_glob(pattern->ptr, pattern->len, t->name, t->len)))
                     continue;
                 n++;
@@ -618,9 +637,9 @@ static void count_subscribers(const nd_engine *e, uint8_t kind, const nd_arg *na
 {
     nd_reply_array(r, 2 * (size_t)n);
     for (uint32_t i = 0; i < n; i++) {
-        const topic *t = known(e->pubsub, kind, &names[i]);
+        const topic *t = find_topic(e->pubsub, kind, &names[i]);
         nd_reply_bulk(r, names[i].ptr, names[i].len);
-        nd_reply_int(r, t ? (int64_t)reported(e, t, share) : 0);
+        nd_reply_int(r, t ? (int64_t)subscriber_count_to_report(e, t, share) : 0);
     }
 }
 
@@ -628,7 +647,7 @@ static int64_t count_patterns(const nd_engine *e, bool share)
 {
     int64_t n = 0;
     for (uint32_t i = 0; i < e->pubsub->patterns_n; i++)
-        n += reported(e, e->pubsub->patterns[i], share) > 0;
+        n += subscriber_count_to_report(e, e->pubsub->patterns[i], share) > 0;
     return n;
 }
 
@@ -636,14 +655,14 @@ static bool is_monitor(const nd_cmdrow *row) { return row->name[0] == 'm'; }
 
 bool pubsub_needs_connection(const nd_cmdrow *row) { return strstr(row->name, "subscribe") || is_monitor(row); }
 
-/* share: PUBSUB reports only this worker's share. */
+/* Runs PUBLISH, SPUBLISH or PUBSUB. With `share`, PUBSUB reports only this worker's share. */
 static void run_command(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, bool share,
                         nd_reply *reply)
 {
     const char *sub = strchr(row->name, '|');
     uint8_t kind = (sub ? sub[1] : row->name[0]) == 's' ? PUBSUB_SHARD : PUBSUB_CHANNEL;
     if (!sub) {
-        publish_away(e, kind, &argv[1], &argv[2]);
+        publish_to_nodes(e, kind, &argv[1], &argv[2]);
         nd_reply_int(reply, publish(e, kind, &argv[1], &argv[2]));
     } else if (strcmp(sub, "|numpat") == 0)
         nd_reply_int(reply, count_patterns(e, share));
@@ -653,37 +672,33 @@ static void run_command(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, 
         list_channels(e, kind, argc > 2 ? &argv[2] : NULL, share, reply);
 }
 
-void pubsub_run(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
+void pubsub_run_connectionless_command(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                                       nd_reply *reply)
 {
     run_command(e, row, argv, argc, false, reply);
 }
 
 /* ---- commands of a connection ---- */
 
-bool pubsub_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+void pubsub_run_client_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
-    if (row->key_first && argc > 1 && !conn_serves_slot(e, c, &argv[1]))
-        return true;
-    if (!conn_stands_alone(c, argv, argc)) /* a client that hears of a write can read it */
-        return true;
     if (is_monitor(row)) {
-        monitor(e, c, &c->out);
+        start_monitoring(e, c, &c->out);
     } else if (pubsub_needs_connection(row)) { /* confirmations are pushed messages */
-        clients_hush(c);
-        change(e, c, row, argv, argc, &c->out);
-        clients_pushed(c);
+        clients_drop_replies(c);
+        change_subscriptions(e, c, row, argv, argc, &c->out);
+        clients_mark_output_as_push(c);
     } else {
         run_command(e, row, argv, argc, c->port_kind == ND_PORT_WORKER, &c->out);
     }
-    conn_dirty(e, c);
-    return true;
+    conn_schedule_flush(e, c);
 }
 
-bool pubsub_permits(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+bool pubsub_mode_allows_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     char text[192];
     uint32_t n[PUBSUB_ALL_KINDS];
-    pubsub_count(c, n);
+    pubsub_count_subscriptions(c, n);
     if (n[PUBSUB_MONITOR] && nd_cmdrow_has_keys(row) && !(row->flags & ND_CMD_PUBSUB)) {
         conn_reply_text(e, c, "ERR Replica can't interact with the keyspace");
         return false;
@@ -695,7 +710,7 @@ bool pubsub_permits(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *a
         nd_reply_array(&c->out, 2);
         nd_reply_bulk(&c->out, "pong", 4);
         nd_reply_bulk(&c->out, argc > 1 ? argv[1].ptr : (const uint8_t *)"", argc > 1 ? argv[1].len : 0);
-        conn_dirty(e, c);
+        conn_schedule_flush(e, c);
         return false;
     }
     snprintf(text, sizeof text,
@@ -708,31 +723,31 @@ bool pubsub_permits(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *a
 
 /* ---- other workers ---- */
 
-static void look_who_heard(nd_engine *e)
+static void release_subscribe_replies(nd_engine *e)
 {
-    uint64_t heard = e->pubsub->told;
+    uint64_t acknowledged = e->pubsub->announced;
     for (uint32_t w = 0; w < e->cfg.workers; w++)
-        if (w != e->cfg.self && e->pubsub->peers[w].heard < heard)
-            heard = e->pubsub->peers[w].heard;
-    e->pubsub->heard = heard;
+        if (w != e->cfg.self && e->pubsub->peers[w].acknowledged < acknowledged)
+            acknowledged = e->pubsub->peers[w].acknowledged;
+    e->pubsub->acknowledged = acknowledged;
     for (uint32_t i = 0; i < e->pubsub->waiting.n; i++) {
         conn *c = e->conns[e->pubsub->waiting.v[i]];
         if (c)
-            conn_dirty(e, c); /* one that has to wait on comes back to the list */
+            conn_schedule_flush(e, c); /* pubsub_delays_output lists it again if it must still wait */
     }
     e->pubsub->waiting.n = 0;
 }
 
-bool pubsub_holds(nd_engine *e, conn *c)
+bool pubsub_delays_output(nd_engine *e, conn *c)
 {
-    if (c->subscriptions->told <= e->pubsub->heard)
+    if (c->subscriptions->announced <= e->pubsub->acknowledged)
         return false;
     list_push(&e->pubsub->waiting, c->idx);
     return true;
 }
 
-/* Bytes that find no room are offered again. False: nobody is there to read them. */
-static bool push(nd_engine *e, uint32_t worker, uint8_t type, bytes *b)
+/* Sends the bytes, or keeps them if the ring is full. Returns false if the worker is down. */
+static bool push_to_ring(nd_engine *e, uint32_t worker, uint8_t type, bytes *b)
 {
     nd_arg part = {b->p, (uint32_t)b->len};
     int rc = b->len ? nd_ringset_push(e->rings, worker + 1, type, 0, &part, 1) : 0;
@@ -741,20 +756,21 @@ static bool push(nd_engine *e, uint32_t worker, uint8_t type, bytes *b)
     return rc >= 0;
 }
 
-void pubsub_push(nd_engine *e, uint32_t worker)
+void pubsub_send_to_worker(nd_engine *e, uint32_t worker)
 {
     pubsub_peer *p = &e->pubsub->peers[worker];
-    if (!push(e, worker, MSG_TOPICS, &p->changes)) { /* its successor will be told */
-        p->heard = e->pubsub->told;
-        look_who_heard(e);
+    if (!push_to_ring(e, worker, MSG_TOPICS,
+                      &p->changes)) { /* the worker is down, and gets all counts when it restarts */
+        p->acknowledged = e->pubsub->announced;
+        release_subscribe_replies(e);
     }
-    push(e, worker, MSG_PUBLISH, &p->messages);
-    nd_arg number = {(const uint8_t *)&p->owes, 8};
-    if (p->owes && nd_ringset_push(e->rings, worker + 1, MSG_HEARD, 0, &number, 1) != 0)
-        p->owes = 0;
+    push_to_ring(e, worker, MSG_PUBLISH, &p->messages);
+    nd_arg number = {(const uint8_t *)&p->to_acknowledge, 8};
+    if (p->to_acknowledge && nd_ringset_push(e->rings, worker + 1, MSG_HEARD, 0, &number, 1) != 0)
+        p->to_acknowledge = 0;
 }
 
-static void count_worker(const nd_engine *e, topic *t, uint32_t worker, uint32_t own, uint32_t away)
+static void set_worker_counts(const nd_engine *e, topic *t, uint32_t worker, uint32_t own, uint32_t away)
 {
     uint32_t *counts = &t->counts[worker], *aways = &t->counts[e->cfg.workers + worker];
     t->others += own - *counts + away - *aways;
@@ -762,13 +778,13 @@ static void count_worker(const nd_engine *e, topic *t, uint32_t worker, uint32_t
     *aways = away;
 }
 
-static bool take_topics(nd_engine *e, uint32_t worker, const uint8_t *p, size_t n)
+static bool handle_topic_counts(nd_engine *e, uint32_t worker, const uint8_t *p, size_t n)
 {
     while (n >= TOPIC_BYTES && n - TOPIC_BYTES >= get32(p + 17) && p[8] < PUBSUB_ALL_KINDS) {
         nd_arg name = {p + TOPIC_BYTES, get32(p + 17)};
-        topic *t = get(e, p[8], &name);
-        count_worker(e, t, worker, get32(p + 9), get32(p + 13));
-        e->pubsub->peers[worker].owes = get64(p);
+        topic *t = find_or_add_topic(e, p[8], &name);
+        set_worker_counts(e, t, worker, get32(p + 9), get32(p + 13));
+        e->pubsub->peers[worker].to_acknowledge = get64(p);
         drop_if_unused(e, t);
         p += TOPIC_BYTES + name.len;
         n -= TOPIC_BYTES + name.len;
@@ -777,19 +793,19 @@ static bool take_topics(nd_engine *e, uint32_t worker, const uint8_t *p, size_t 
 }
 
 /* Reads the message at p[0..n), and returns its size; 0 if it is not whole. */
-static size_t get_message(const uint8_t *p, size_t n, nd_arg *name, nd_arg *message)
+static size_t decode_message(const uint8_t *p, size_t n, nd_arg *name, nd_arg *message)
 {
     if (n < MESSAGE_BYTES || n - MESSAGE_BYTES < (uint64_t)get32(p + 1) + get32(p + 5))
         return 0;
     *name = (nd_arg){p + MESSAGE_BYTES, get32(p + 1)};
     *message = (nd_arg){name->ptr + name->len, get32(p + 5)};
-    return size_of(name, message);
+    return message_size(name, message);
 }
 
-static bool take_messages(nd_engine *e, const uint8_t *p, size_t n)
+static bool collect_messages(nd_engine *e, const uint8_t *p, size_t n)
 {
     nd_arg name, message;
-    for (size_t size; n > TIME_BYTES && (size = get_message(p + TIME_BYTES, n - TIME_BYTES, &name, &message));) {
+    for (size_t size; n > TIME_BYTES && (size = decode_message(p + TIME_BYTES, n - TIME_BYTES, &name, &message));) {
         memcpy(inbox_add(&e->pubsub->inbox, get64(p), size), p + TIME_BYTES, size);
         p += TIME_BYTES + size;
         n -= TIME_BYTES + size;
@@ -800,71 +816,72 @@ static bool take_messages(nd_engine *e, const uint8_t *p, size_t n)
 static void deliver_message(void *ctx, const uint8_t *p)
 {
     nd_arg name, message;
-    if (get_message(p, SIZE_MAX, &name, &message))
-        publish_here(ctx, p[0], &name, &message);
+    if (decode_message(p, SIZE_MAX, &name, &message))
+        publish_locally(ctx, p[0], &name, &message);
 }
 
-void pubsub_deliver(nd_engine *e)
+void pubsub_deliver_inbox(nd_engine *e)
 {
     e->pubsub->collects = false;
-    inbox_empty(&e->pubsub->inbox, deliver_message, e);
+    inbox_drain(&e->pubsub->inbox, deliver_message, e);
 }
 
-static bool hear(nd_engine *e, uint32_t member, uint8_t kind, const nd_arg *name, const nd_arg *message)
+static bool handle_remote_message(nd_engine *e, uint32_t member, uint8_t kind, const nd_arg *name,
+                                  const nd_arg *message)
 {
     if (kind == PUBSUB_TOPIC)
-        return take_told(e, member, name, message);
+        return handle_remote_count(e, member, name, message);
     if (kind >= REMOTE_CHANGES_SUBSCRIBE && kind <= REMOTE_CHANGES_ALL)
-        return remote_changes_hear(e, member, kind, name, message);
+        return remote_changes_receive(e, member, kind, name, message);
     if (kind >= PUBSUB_KINDS)
         return e->pubsub->hear_lines(e, member, kind, name, message);
     publish(e, kind, name, message);
     return true;
 }
 
-bool pubsub_hear(nd_engine *e, uint32_t member, const uint8_t *p, size_t n)
+bool pubsub_receive_remote(nd_engine *e, uint32_t member, const uint8_t *p, size_t n)
 {
     nd_arg name, message;
-    for (size_t size; (size = get_message(p, n, &name, &message)); p += size, n -= size)
-        if (!hear(e, member, p[0], &name, &message))
+    for (size_t size; (size = decode_message(p, n, &name, &message)); p += size, n -= size)
+        if (!handle_remote_message(e, member, p[0], &name, &message))
             return false;
     return n == 0;
 }
 
-bool pubsub_take(nd_engine *e, uint32_t worker, uint8_t type, const uint8_t *p, size_t n)
+bool pubsub_receive_from_worker(nd_engine *e, uint32_t worker, uint8_t type, const uint8_t *p, size_t n)
 {
     if (type == MSG_TOPICS)
-        return take_topics(e, worker, p, n);
+        return handle_topic_counts(e, worker, p, n);
     if (type == MSG_PUBLISH)
-        return take_messages(e, p, n);
+        return collect_messages(e, p, n);
     if (n != 8)
         return false;
-    e->pubsub->peers[worker].heard = get64(p);
-    look_who_heard(e);
+    e->pubsub->peers[worker].acknowledged = get64(p);
+    release_subscribe_replies(e);
     return true;
 }
 
-void pubsub_greet(nd_engine *e, uint32_t worker)
+void pubsub_peer_started(nd_engine *e, uint32_t worker)
 {
     for (uint32_t i = 0; i < e->pubsub->cap; i++)
         for (const topic *t = e->pubsub->buckets[i]; t; t = t->next)
             if (t->here.n || t->away)
-                tell(e, t, worker);
+                send_subscriber_counts(e, t, worker);
 }
 
-/* Its subscribers are gone. */
+/* Forgets the dead worker's subscribers. */
 void pubsub_peer_died(nd_engine *e, uint32_t worker)
 {
     pubsub_peer *p = &e->pubsub->peers[worker];
-    p->changes.len = p->messages.len = p->owes = 0;
-    p->heard = e->pubsub->told;
+    p->changes.len = p->messages.len = p->to_acknowledge = 0;
+    p->acknowledged = e->pubsub->announced;
     for (uint32_t i = 0; i < e->pubsub->cap; i++)
         for (topic *t = e->pubsub->buckets[i], *next; t; t = next) {
             next = t->next;
-            count_worker(e, t, worker, 0, 0);
+            set_worker_counts(e, t, worker, 0, 0);
             drop_if_unused(e, t);
         }
-    look_who_heard(e);
+    release_subscribe_replies(e);
 }
 
 void pubsub_free(nd_engine *e)

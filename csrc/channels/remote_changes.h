@@ -15,7 +15,8 @@
 #define ND_LEVEL_REMOTE_TRACKING 9
 /* Whether any worker of this node has tracking clients. */
 int nd_engine_has_trackers(const nd_engine *e);
-/* Call this every tick while it has. `replicated`: the groups whose replica here is a member and hears a leader. */
+/* Renews the subscriptions; call every tick while the node has tracking clients. `replicated` lists the groups whose
+ * local replica is a member and in contact with a leader. */
 void nd_engine_subscribe_changes(nd_engine *e, const uint32_t *replicated, uint32_t n, uint64_t now_us);
 /* cffi:end */
 
@@ -26,33 +27,37 @@ typedef struct vshard_set {
     uint64_t words[ND_VSHARDS / 64];
 } vshard_set;
 
-typedef struct change_subscriber { /* a worker of another node that listens here */
+typedef struct change_subscriber { /* a remote worker that subscribes to this worker's changes */
     vshard_set vshards;
-    uint64_t until_us;  /* unless it renews */
+    uint64_t until_us;  /* when the subscription expires unless it is renewed */
     uint64_t sent;      /* messages, including those that were dropped */
-    bool flushed, lost; /* keys have changed unnamed in this turn */
+    bool flushed, lost; /* unspecified keys have changed in this turn */
 } change_subscriber;
 
-typedef struct change_source { /* a worker of another node at which this one listens */
+typedef struct change_source { /* a remote worker whose changes this worker subscribes to */
     vshard_set asked, confirmed;
     uint64_t asked_us, confirmed_us;
     uint64_t received;
 } change_source;
 
-typedef struct remote_changes { /* of the engine; both arrays are parallel to e->remotes */
+typedef struct remote_changes { /* one per worker; both arrays are parallel to e->remotes */
     change_subscriber subscribers[REMOTES_MAX];
     change_source sources[REMOTES_MAX];
     remote_set subscribed;
-    bool owes_all; /* a subscriber has `flushed` or `lost` */
+    bool has_pending_flush; /* a subscriber has `flushed` or `lost` */
 } remote_changes;
 
-static inline bool remote_changes_wanted(const nd_engine *e) { return remote_set_any(&e->remote_changes->subscribed); }
-/* Tell subscribers of a key, or that keys of a vShard have changed unnamed. */
-void remote_changes_key(nd_engine *e, uint32_t vshard, const nd_arg *key);
-void remote_changes_vshard(nd_engine *e, uint32_t vshard, bool flushed);
-/* Takes a message of one of the kinds above. Returns false if it is malformed. */
-bool remote_changes_hear(nd_engine *e, uint32_t member, uint8_t kind, const nd_arg *name, const nd_arg *message);
-void remote_changes_lane(nd_engine *e, uint32_t number); /* the lane to e->remotes[number] has begun or ended */
-void remote_changes_look(nd_engine *e);                  /* before each flush */
-void remote_changes_tick(nd_engine *e);                  /* ends subscriptions that were not renewed */
+static inline bool remote_changes_has_subscribers(const nd_engine *e)
+{
+    return remote_set_any(&e->remote_changes->subscribed);
+}
+/* These notify subscribers that one key has changed, or unspecified keys of a vShard. */
+void remote_changes_send_key(nd_engine *e, uint32_t vshard, const nd_arg *key);
+void remote_changes_mark_vshard(nd_engine *e, uint32_t vshard, bool flushed);
+/* Handles a message of one of the kinds above. Returns false if it is malformed. */
+bool remote_changes_receive(nd_engine *e, uint32_t member, uint8_t kind, const nd_arg *name, const nd_arg *message);
+void remote_changes_on_link_change(nd_engine *e,
+                                   uint32_t number); /* the lane to e->remotes[number] has begun or ended */
+void remote_changes_flush(nd_engine *e);             /* before each flush */
+void remote_changes_tick(nd_engine *e);              /* ends subscriptions that were not renewed */
 #endif

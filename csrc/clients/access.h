@@ -1,10 +1,11 @@
-/* access.h: who a connection of the engine acts as, what it is refused, and the mail between the worker and control.
+/* access.h: a connection's user and permissions, and the messages between the worker and control.
  *
- * A new connection acts as the default user; AUTH moves it to another. Per command there is one branch for a user who may
- * do everything, and acl.h's check for all others. A refusal is answered here in Redis's words and noted for Python (ACL LOG);
- * the queue of notes is bounded, and what finds it full is only counted. Without a default user (tests) nothing is checked.
- * When a connection's rights change, its subscriptions, tracked keys and blocked command are checked again (conn_hooks.review).
- * Messages of control are kept until Python takes them in the same turn. Loop thread only.
+ * A new connection acts as the default user until AUTH. An unrestricted user costs one branch per command; others
+ * get acl.h's check. A denial is answered as in Redis and queued for ACL LOG, or only counted if that queue is full.
+ * Without a default user, as in tests, nothing is checked. When a connection's rights change, its subscriptions,
+ * tracked keys and blocked command are checked again (conn_hooks.review).
+ *
+ * Control's messages are kept until Python takes them in the same turn. Loop thread only.
  */
 #ifndef ND_ACCESS_H
 #define ND_ACCESS_H
@@ -16,34 +17,36 @@
 typedef struct nd_denial {
     uint32_t conn, gen;
     uint32_t reason;     /* ND_ACL_DENIED_… */
-    uint32_t object_len; /* of the command's name or the key; cut after 255 bytes */
+    uint32_t object_len; /* length of the command's name or the key, truncated to 255 */
     uint8_t object[256];
 } nd_denial;
 
 typedef struct nd_conn_access {
     uint32_t authenticated, tls;
     uint32_t name_len;
-    const uint8_t *name; /* of the user; valid until users change */
+    const uint8_t *name; /* the user's name; valid until users change */
 } nd_conn_access;
 
-/* The user of new connections, borrowed until it is replaced; NULL = none, nothing is checked. */
-void nd_engine_default_user(nd_engine *e, nd_acl_user *u);
-/* Connections that act as `old` act as `fresh` from now on; fresh NULL: they are closed once what they are owed is
- * written. Returns how many. */
+/* Sets the user of new connections, borrowed until it is replaced; NULL = none, nothing is checked. */
+void nd_engine_set_default_user(nd_engine *e, nd_acl_user *u);
+/* Moves the connections of user `old` to `fresh`, or closes them after their pending replies if that is NULL.
+ * Returns their number. */
 uint32_t nd_engine_users_swap(nd_engine *e, nd_acl_user *old, nd_acl_user *fresh);
-int nd_engine_conn_user(nd_engine *e, uint32_t conn, uint32_t gen,
-                        nd_acl_user *u); /* it has authenticated; 1 / 0 gone */
-int nd_engine_conn_access(nd_engine *e, uint32_t conn, uint32_t gen, nd_conn_access *out); /* 1 / 0 gone */
+int nd_engine_set_conn_user(nd_engine *e, uint32_t conn, uint32_t gen,
+                            nd_acl_user *u); /* authenticates the connection; returns 0 if it is closed */
+/* Returns 0 if the connection is closed. */
+int nd_engine_conn_auth_info(nd_engine *e, uint32_t conn, uint32_t gen, nd_conn_access *out);
 int nd_engine_denial_next(nd_engine *e, nd_denial *out); /* 1 = *out filled, 0 = none */
-/* While the default user needs no password: what a connection from elsewhere than loopback is told before it is closed
- * (copied); "" = such connections are welcome. */
-void nd_engine_protect(nd_engine *e, const char *text);
-void nd_engine_auth_limit(nd_engine *e, uint32_t auth_ms); /* unauthenticated for longer: closed; 0 = never */
+/* Sets protected mode's error, which non-loopback clients get while the default user has no password. "" turns the
+ * mode off. */
+void nd_engine_set_protected_mode(nd_engine *e, const char *text);
+void nd_engine_set_auth_timeout(nd_engine *e, uint32_t auth_ms); /* the time to authenticate; 0 = no limit */
 
-/* A message for control: 1 = on its way, 0 = no room, -EHOSTDOWN. type > 0. */
-int nd_engine_control_send(nd_engine *e, uint32_t type, uint64_t request_id, const uint8_t *p, uint64_t n);
-/* 1 = a message of control, valid until the next call; type 0: control died, what was asked has no answer. 0 = none. */
-int nd_engine_control_next(nd_engine *e, nd_ring_msg *out);
+/* Sends a message to control; type > 0. Returns 1, 0 if the ring is full, or -EHOSTDOWN. */
+int nd_engine_send_control_message(nd_engine *e, uint32_t type, uint64_t request_id, const uint8_t *p, uint64_t n);
+/* Gets control's next message, which is valid until the next call. Type 0 means that control died with all requests.
+ * Returns 0 if there is none. */
+int nd_engine_next_control_message(nd_engine *e, nd_ring_msg *out);
 /* cffi:end */
 
 #define ND_DENIALS_MAX 64
@@ -55,7 +58,7 @@ typedef struct access_mail {
     uint8_t bytes[];
 } access_mail;
 
-typedef struct access_state { /* of the engine */
+typedef struct access_state { /* one per worker */
     nd_acl_user *default_user;
     nd_denial denials[ND_DENIALS_MAX];
     uint32_t denials_head, denials_n;
@@ -66,16 +69,16 @@ typedef struct access_state { /* of the engine */
 } access_state;
 
 struct conn;
-void access_begin(nd_engine *e, struct conn *c);
-void access_end(struct conn *c);
+void access_init_conn(nd_engine *e, struct conn *c);
+void access_release_conn(struct conn *c);
 void access_free(nd_engine *e);
-/* False: refused and answered. Only for connections that are not unrestricted. */
-bool access_permits(nd_engine *e, struct conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
-/* Like access_permits, but leaves the reply to the caller: returns true if the command is refused, and fills `error`. */
-bool access_refuses(nd_engine *e, const struct conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                    char error[ACCESS_ERROR_BYTES]);
-/* False: protected mode; the client was told and its descriptor closed. */
-bool access_welcomes(nd_engine *e, int fd, const void *address, bool tls);
-bool access_overdue(nd_engine *e, const struct conn *c); /* counted */
-void access_mail_in(nd_engine *e, const nd_ring_msg *msg);
+/* Checks a command of a restricted connection. Returns false after replying with an error. */
+bool access_permits_command(nd_engine *e, struct conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
+/* Like access_permits_command, but leaves the reply to the caller: returns true if the command is refused, and fills `error`. */
+bool access_refuses_command(nd_engine *e, const struct conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                            char error[ACCESS_ERROR_BYTES]);
+/* Returns false if protected mode refuses the client, whose descriptor is then closed. */
+bool access_accepts_client(nd_engine *e, int fd, const void *address, bool tls);
+bool access_auth_timed_out(nd_engine *e, const struct conn *c); /* whether its time to authenticate is up */
+void access_queue_control_message(nd_engine *e, const nd_ring_msg *msg);
 #endif

@@ -39,7 +39,7 @@ typedef struct reader {
     bool good;
 } reader;
 
-static const uint8_t *take(reader *r, uint64_t n)
+static const uint8_t *read_bytes(reader *r, uint64_t n)
 {
     if (!r->good || r->left < n) {
         r->good = false;
@@ -51,18 +51,18 @@ static const uint8_t *take(reader *r, uint64_t n)
     return p;
 }
 
-static uint32_t take_number(reader *r, uint32_t bytes)
+static uint32_t read_number(reader *r, uint32_t bytes)
 {
     uint32_t v = 0;
-    const uint8_t *p = take(r, bytes);
+    const uint8_t *p = read_bytes(r, bytes);
     for (uint32_t i = 0; p && i < bytes; i++)
         v |= (uint32_t)p[i] << 8 * i;
     return v;
 }
 
-static uint8_t *take_copy(reader *r, uint32_t n)
+static uint8_t *read_string_copy(reader *r, uint32_t n)
 {
-    const uint8_t *p = take(r, n);
+    const uint8_t *p = read_bytes(r, n);
     uint8_t *copy = p ? malloc(n + 1) : NULL;
     ND_ASSERT(copy || !p);
     if (p) {
@@ -72,10 +72,10 @@ static uint8_t *take_copy(reader *r, uint32_t n)
     return copy;
 }
 
-/* How many items of at least `bytes` each may follow; a count that the bytes cannot hold is refused before allocation. */
-static uint32_t take_count(reader *r, uint32_t width, uint32_t bytes)
+/* Reads a count of items of at least `bytes` each. One that the input cannot hold is refused before allocation. */
+static uint32_t read_count(reader *r, uint32_t width, uint32_t bytes)
 {
-    uint32_t n = take_number(r, width);
+    uint32_t n = read_number(r, width);
     if ((uint64_t)n * bytes > r->left)
         r->good = false;
     return r->good ? n : 0;
@@ -83,25 +83,25 @@ static uint32_t take_count(reader *r, uint32_t width, uint32_t bytes)
 
 static void read_selector(reader *r, acl_selector *s)
 {
-    s->flags = (uint8_t)take_number(r, 1);
-    const uint8_t *map = take(r, MAP_BYTES);
+    s->flags = (uint8_t)read_number(r, 1);
+    const uint8_t *map = read_bytes(r, MAP_BYTES);
     if (map)
         memcpy(s->allowed, map, MAP_BYTES);
-    s->patterns_n = take_count(r, 4, 5);
+    s->patterns_n = read_count(r, 4, 5);
     s->patterns = calloc(s->patterns_n + 1, sizeof *s->patterns);
     ND_ASSERT(s->patterns);
     for (uint32_t i = 0; i < s->patterns_n && r->good; i++) {
-        s->patterns[i].access = (uint8_t)take_number(r, 1);
-        s->patterns[i].len = take_number(r, 4);
-        s->patterns[i].bytes = take_copy(r, s->patterns[i].len);
+        s->patterns[i].access = (uint8_t)read_number(r, 1);
+        s->patterns[i].len = read_number(r, 4);
+        s->patterns[i].bytes = read_string_copy(r, s->patterns[i].len);
     }
-    s->firsts_n = take_count(r, 4, 6);
+    s->firsts_n = read_count(r, 4, 6);
     s->firsts = calloc(s->firsts_n + 1, sizeof *s->firsts);
     ND_ASSERT(s->firsts);
     for (uint32_t i = 0; i < s->firsts_n && r->good; i++) {
-        s->firsts[i].id = (uint16_t)take_number(r, 2);
-        s->firsts[i].len = take_number(r, 4);
-        s->firsts[i].bytes = take_copy(r, s->firsts[i].len);
+        s->firsts[i].id = (uint16_t)read_number(r, 2);
+        s->firsts[i].len = read_number(r, 4);
+        s->firsts[i].bytes = read_string_copy(r, s->firsts[i].len);
     }
 }
 
@@ -115,10 +115,10 @@ nd_acl_user *nd_acl_user_new(const uint8_t *p, uint64_t n)
     ND_ASSERT(form);
     memcpy(form, p, n);
     u->form = (nd_arg){form, (uint32_t)n};
-    u->flags = (uint8_t)take_number(&r, 1);
-    u->name_len = take_number(&r, 2);
-    u->name = take_copy(&r, u->name_len);
-    u->selectors_n = take_count(&r, 2, 1 + MAP_BYTES + 8);
+    u->flags = (uint8_t)read_number(&r, 1);
+    u->name_len = read_number(&r, 2);
+    u->name = read_string_copy(&r, u->name_len);
+    u->selectors_n = read_count(&r, 2, 1 + MAP_BYTES + 8);
     u->selectors = calloc(u->selectors_n + 1, sizeof *u->selectors);
     ND_ASSERT(u->selectors);
     for (uint32_t i = 0; i < u->selectors_n && r.good; i++)
@@ -161,22 +161,22 @@ void nd_acl_user_free(nd_acl_user *u)
 
 /* ---- what a command does to its keys, where that depends on its arguments ---- */
 
-static uint8_t access_of_set(const nd_arg *argv, uint32_t argc)
+static uint8_t key_access_of_set_command(const nd_arg *argv, uint32_t argc)
 {
     for (uint32_t i = 3; i < argc; i++)
-        if (cmd_word(&argv[i], "get"))
+        if (cmd_is_word(&argv[i], "get"))
             return ND_ACL_READ | ND_ACL_WRITE;
     return ND_ACL_WRITE;
 }
 
-/* GET alone only reads; what is not understood may write. */
-static uint8_t access_of_bitfield(const nd_arg *argv, uint32_t argc)
+/* BITFIELD with only GET is a read. Anything unrecognized counts as a write. */
+static uint8_t key_access_of_bitfield(const nd_arg *argv, uint32_t argc)
 {
     for (uint32_t i = 2; i < argc; i++) {
         uint32_t behind = argc - i - 1;
-        if (cmd_word(&argv[i], "get") && behind >= 2)
+        if (cmd_is_word(&argv[i], "get") && behind >= 2)
             i += 2;
-        else if (cmd_word(&argv[i], "overflow") && behind >= 1)
+        else if (cmd_is_word(&argv[i], "overflow") && behind >= 1)
             i += 1;
         else
             return ND_ACL_READ | ND_ACL_WRITE;
@@ -184,16 +184,16 @@ static uint8_t access_of_bitfield(const nd_arg *argv, uint32_t argc)
     return ND_ACL_READ;
 }
 
-uint8_t acl_access(const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t n)
+uint8_t acl_key_access(const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t n)
 {
     if (row->flags & ND_CMD_VARIABLE_ACCESS)
-        return row->name[0] == 's' ? access_of_set(argv, argc) : access_of_bitfield(argv, argc);
+        return row->name[0] == 's' ? key_access_of_set_command(argv, argc) : key_access_of_bitfield(argv, argc);
     return row->key_access[n > 0];
 }
 
 /* ---- the check ---- */
 
-static bool first_argument(const acl_selector *s, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+static bool first_argument_allowed(const acl_selector *s, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     for (uint32_t i = 0; i < s->firsts_n && argc >= 2; i++) {
         const acl_first *f = &s->firsts[i];
@@ -207,7 +207,7 @@ static bool first_argument(const acl_selector *s, const nd_cmdrow *row, const nd
 
 static bool key_allowed(const acl_selector *s, uint8_t access, const nd_arg *key)
 {
-    nd_arg name = nd_db_name(key);
+    nd_arg name = nd_db_strip_prefix(key);
     for (uint32_t i = 0; i < s->patterns_n; i++) {
         const acl_pattern *p = &s->patterns[i];
         if (p->access != ND_ACL_CHANNEL && (p->access & access) == access &&
@@ -225,7 +225,7 @@ bool acl_may_read(const nd_acl_user *u, const nd_arg *key)
     return false;
 }
 
-/* A pattern of channels has to be one of the user's, as it stands: what it covers besides is not looked at. */
+/* A subscription pattern must literally equal one of the user's. The channels that it matches are not examined. */
 static bool channel_allowed(const acl_selector *s, bool is_pattern, const nd_arg *name)
 {
     for (uint32_t i = 0; i < s->patterns_n; i++) {
@@ -237,7 +237,7 @@ static bool channel_allowed(const acl_selector *s, bool is_pattern, const nd_arg
     return false;
 }
 
-bool acl_may_listen(const nd_acl_user *u, bool is_pattern, const nd_arg *channel)
+bool acl_may_subscribe(const nd_acl_user *u, bool is_pattern, const nd_arg *channel)
 {
     for (uint32_t i = 0; i < u->selectors_n; i++)
         if ((u->selectors[i].flags & ND_ACL_ALL_CHANNELS) || channel_allowed(&u->selectors[i], is_pattern, channel))
@@ -245,8 +245,8 @@ bool acl_may_listen(const nd_acl_user *u, bool is_pattern, const nd_arg *channel
     return false;
 }
 
-/* PUBLISH names one channel, SUBSCRIBE and its kin any number; the others none that needs permission. */
-static int judge_channels(const acl_selector *s, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t *at)
+/* Checks PUBLISH's channel, or all those of a SUBSCRIBE variant. No other command needs channel permissions. */
+static int check_channels(const acl_selector *s, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t *at)
 {
     bool publishes = strstr(row->name, "publish") != NULL, joins = strstr(row->name, "subscribe") != NULL;
     if ((s->flags & ND_ACL_ALL_CHANNELS) || strstr(row->name, "unsubscribe") || !(publishes || joins))
@@ -259,47 +259,47 @@ static int judge_channels(const acl_selector *s, const nd_cmdrow *row, const nd_
     return ND_ACL_OK;
 }
 
-/* SORT reads keys that its patterns and the sorted values name: only who may read all keys may have it do so. 0 = it does not. */
-static uint32_t pattern_of_sort(const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+/* Returns the index of SORT's key pattern, or 0. A pattern can name any key, so it needs read access to all keys. */
+static uint32_t find_sort_pattern(const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     for (uint32_t i = 2; strncmp(row->name, "sort", 4) == 0 && i + 1 < argc; i++) {
-        bool by = cmd_word(&argv[i], "by");
-        bool get = cmd_word(&argv[i], "get");
+        bool by = cmd_is_word(&argv[i], "by");
+        bool get = cmd_is_word(&argv[i], "get");
         if ((by || get) && memchr(argv[i + 1].ptr, '*', argv[i + 1].len))
             return i + 1;
     }
     return 0;
 }
 
-static int judge(const acl_selector *s, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t *at)
+static int check_selector(const acl_selector *s, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t *at)
 {
     bool allowed = (s->flags & ND_ACL_ALL_COMMANDS) || (s->allowed[row->id >> 3] >> (row->id & 7) & 1);
-    if (!allowed && !(row->flags & ND_CMD_NO_AUTH) && !first_argument(s, row, argv, argc))
+    if (!allowed && !(row->flags & ND_CMD_NO_AUTH) && !first_argument_allowed(s, row, argv, argc))
         return ND_ACL_DENIED_COMMAND;
     if (row->flags & ND_CMD_PUBSUB)
-        return judge_channels(s, row, argv, argc, at);
+        return check_channels(s, row, argv, argc, at);
     if (s->flags & ND_ACL_ALL_KEYS)
         return ND_ACL_OK;
-    uint32_t k = nd_cmdrow_key(row, argv, argc, 0);
-    for (uint32_t n = 0; k; k = nd_cmdrow_key(row, argv, argc, ++n)) {
-        if (!key_allowed(s, acl_access(row, argv, argc, n), &argv[k])) {
+    uint32_t k = nd_cmdrow_nth_key_index(row, argv, argc, 0);
+    for (uint32_t n = 0; k; k = nd_cmdrow_nth_key_index(row, argv, argc, ++n)) {
+        if (!key_allowed(s, acl_key_access(row, argv, argc, n), &argv[k])) {
             *at = k;
             return ND_ACL_DENIED_KEY;
         }
     }
-    k = pattern_of_sort(row, argv, argc);
+    k = find_sort_pattern(row, argv, argc);
     *at = k ? k : *at;
     return k ? ND_ACL_DENIED_KEY : ND_ACL_OK;
 }
 
-/* The refusal of the selector that came furthest is told, as Redis does. */
-int acl_judge(const nd_acl_user *u, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t *at)
+/* Reports the denial of the selector that got furthest, as Redis does. */
+int acl_check_command(const nd_acl_user *u, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t *at)
 {
     int worst = ND_ACL_DENIED_COMMAND;
     *at = 0;
     for (uint32_t i = 0; i < u->selectors_n; i++) {
         uint32_t key = 0;
-        int verdict = judge(&u->selectors[i], row, argv, argc, &key);
+        int verdict = check_selector(&u->selectors[i], row, argv, argc, &key);
         if (verdict == ND_ACL_OK) {
             *at = 0;
             return ND_ACL_OK;
@@ -316,5 +316,5 @@ int nd_acl_check(const nd_acl_user *u, const nd_cmdtab *tab, const nd_arg *argv,
 {
     const nd_cmdrow *row = nd_cmdtab_find(tab, argv, argc);
     ND_ASSERT(row);
-    return acl_judge(u, row, argv, argc, at);
+    return acl_check_command(u, row, argv, argc, at);
 }

@@ -3,7 +3,7 @@
 
 #include "clients/window.h"
 
-#define BEHIND_MAX 67108864 /* more replies that wait for a worker, and a read that cannot wait is refused */
+#define BEHIND_MAX 67108864 /* above so many unsent reply bytes for a worker, reads that cannot wait are refused */
 
 bool peer_has_room(nd_engine *e, uint32_t worker, size_t more)
 {
@@ -11,7 +11,7 @@ bool peer_has_room(nd_engine *e, uint32_t worker, size_t more)
     return outstanding == 0 || outstanding + more <= e->cfg.forward_bytes_max;
 }
 
-void peer_hold(nd_engine *e, uint32_t worker, conn *c)
+void peer_pause_client(nd_engine *e, uint32_t worker, conn *c)
 {
     c->held = (uint16_t)(worker + 1);
     c->held_us = e->now_us;
@@ -25,8 +25,8 @@ bool peer_is_behind(const nd_engine *e, const dest *to)
     return to->src != SRC_LOCAL && !(to->src & SRC_REMOTE) && e->backpressure[to->src - 1].behind > BEHIND_MAX;
 }
 
-/* Those held look again, in the order they came. */
-void peer_release(nd_engine *e, uint32_t worker)
+/* Resumes the held connections, in order of arrival. */
+void peer_resume_clients(nd_engine *e, uint32_t worker)
 {
     backpressure *r = &e->backpressure[worker];
     for (uint32_t i = 0; i < r->held.n; i++) {
@@ -39,7 +39,7 @@ void peer_release(nd_engine *e, uint32_t worker)
     r->held.n = 0;
 }
 
-void peer_answered(nd_engine *e, slot *s)
+void peer_account_reply(nd_engine *e, slot *s)
 {
     if (s->forwarded == 0)
         return;
@@ -48,10 +48,10 @@ void peer_answered(nd_engine *e, slot *s)
     r->outstanding -= s->forwarded;
     s->forwarded = 0;
     if (r->held.n && r->outstanding <= e->cfg.forward_bytes_max / 2)
-        peer_release(e, s->peer - 1u);
+        peer_resume_clients(e, s->peer - 1u);
 }
 
-void log_look(nd_engine *e)
+void log_resume_writers(nd_engine *e)
 {
     const uint64_t max = e->cfg.gather_bytes_max;
     e->store_full = e->feed_full || nd_store_is_full(e->store) != 0;
@@ -60,7 +60,7 @@ void log_look(nd_engine *e)
     e->gather_max = max;
     e->late = false;
     e->rounds++;
-    peer_release(e, e->cfg.self);
+    peer_resume_clients(e, e->cfg.self);
 }
 
 void backpressure_free(nd_engine *e)
@@ -72,7 +72,7 @@ void backpressure_free(nd_engine *e)
         free(r->reopened.v);
         free(r->spent.v);
         for (uint32_t i = 0; i < r->origins_cap; i++)
-            window_forget(&r->origins[i]);
+            window_drop_parked(&r->origins[i]);
         free(r->origins);
     }
 }

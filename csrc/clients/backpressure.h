@@ -10,7 +10,7 @@
 enum {
     MSG_COMMANDS = 1,
     MSG_REPLIES = 2,
-    MSG_TAKEN = 3,  /* window.c */
+    MSG_TAKEN = 3,  /* acknowledges reply bytes (window.c) */
     MSG_TOPICS = 4, /* the next three are pubsub.c's */
     MSG_HEARD = 5,
     MSG_PUBLISH = 6,
@@ -20,27 +20,35 @@ enum {
     MSG_WAKE = 10 /* empty: it only makes the receiver take a turn */
 };
 
-struct backpressure {     /* of each worker */
-    uint64_t outstanding; /* bytes of commands that it has not answered yet */
-    list held;            /* connections whose next command waits until these are fewer */
-    bytes taken;          /* news for it about its clients here, not yet in the ring */
-    list reopened;        /* its connections whose parked commands may go on (window.c) */
-    list spent;           /* its connections that have spent their time in this turn (window.c) */
-    origin *origins;      /* its connections, by number */
+struct backpressure {     /* one for each worker */
+    uint64_t outstanding; /* bytes of commands that the worker has not answered yet */
+    list held;            /* connections that wait until `outstanding` falls */
+    bytes taken;          /* acknowledgements for the worker (window.c), not yet in the ring */
+    list reopened;        /* the worker's connections whose parked commands may resume (window.c) */
+    list spent;           /* the worker's connections that have spent their time in this turn (window.c) */
+    origin *origins;      /* the worker's connections, by number */
     uint32_t origins_cap;
     size_t behind; /* bytes of replies that are not yet in the ring */
 };
 
-bool peer_has_room(nd_engine *e, uint32_t worker, size_t bytes); /* for a command of so many bytes more */
-void peer_hold(nd_engine *e, uint32_t worker, conn *c);  /* until it may have room; this worker: until the log has */
-void peer_answered(nd_engine *e, slot *s);               /* the slot's command no longer counts there */
-bool peer_is_behind(const nd_engine *e, const dest *to); /* far too much waits for it already */
-void peer_release(nd_engine *e, uint32_t worker);        /* those held look again */
-void log_look(nd_engine *e); /* before each flush: clients that wait for log space resume when half is free */
+bool peer_has_room(nd_engine *e, uint32_t worker, size_t bytes); /* whether a command of this size fits */
+void peer_pause_client(nd_engine *e, uint32_t worker, conn *c);  /* until that worker, or this worker's log, has room */
+void peer_account_reply(nd_engine *e, slot *s);                  /* the slot's command is no longer outstanding */
+bool peer_is_behind(const nd_engine *e, const dest *to);         /* whether too many replies wait for that worker */
+void peer_resume_clients(nd_engine *e, uint32_t worker);         /* resumes the held connections */
+void log_resume_writers(nd_engine *e); /* before each flush: clients that wait for log space resume when half is free */
 void backpressure_free(nd_engine *e);
 
-/* Whether a write has to wait: more is gathered than the log should have before it, or changed than fits (peer.c). */
-static inline bool has_no_room(const nd_engine *e, const nd_cmdrow *row)
+/* Counts the slot's command as outstanding at the worker, until peer_account_reply. */
+static inline void peer_account_command(nd_engine *e, slot *s, uint32_t worker, size_t size)
+{
+    s->peer = (uint16_t)(worker + 1);
+    s->forwarded = (uint32_t)size;
+    e->backpressure[worker].outstanding += size;
+}
+
+/* Whether a write must wait, because too many bytes wait for the log or for a checkpoint (peer.c). */
+static inline bool write_must_wait(const nd_engine *e, const nd_cmdrow *row)
 {
     return e->gathered_bytes > e->gather_max || (e->store_full && (row->flags & ND_CMD_DENYOOM));
 }

@@ -3,32 +3,32 @@
 
 #include <string.h>
 
-void budget_weigh(nd_engine *e, conn *c)
+void budget_update_conn_memory(nd_engine *e, conn *c)
 {
-    size_t weight = c->in.cap + c->out.cap + c->ready;
+    size_t weight = c->in.cap + c->out.cap + c->ready + c->pipeline_bytes;
     e->budget.eased |= weight < c->weight;
     e->budget.bytes += weight - c->weight;
     c->weight = weight;
 }
 
-static bool fits(const nd_engine *e, const conn *c, uint64_t more)
+static bool fits_budget(const nd_engine *e, const conn *c, uint64_t more)
 {
     const uint64_t max = e->cfg.clients_bytes_max, others = e->budget.bytes - c->weight;
     return max == 0 || e->budget.bytes + more <= max || others <= max / 4;
 }
 
-static bool waited_long(const nd_engine *e, const conn *c)
+static bool wait_timed_out(const nd_engine *e, const conn *c)
 {
     return c->starved_us && e->now_us - c->starved_us >= e->cfg.deadline_ms * 1000ull;
 }
 
-int budget_ask(nd_engine *e, conn *c, size_t more, bool can_wait)
+int budget_request_memory(nd_engine *e, conn *c, size_t more, bool can_wait)
 {
-    if (__builtin_expect(more < BUDGET_LARGE || fits(e, c, more), 1)) {
+    if (__builtin_expect(more < BUDGET_LARGE || fits_budget(e, c, more), 1)) {
         c->starved_us = 0;
         return BUDGET_YES;
     }
-    if (!can_wait || waited_long(e, c)) {
+    if (!can_wait || wait_timed_out(e, c)) {
         c->starved_us = 0;
         e->m->overload_refusals++;
         return BUDGET_NO;
@@ -41,26 +41,26 @@ int budget_ask(nd_engine *e, conn *c, size_t more, bool can_wait)
     return BUDGET_WAIT;
 }
 
-void budget_pass_over(nd_engine *e, conn *c)
+void budget_discard_command(nd_engine *e, conn *c)
 {
-    size_t at = nd_resp_pass_over(&c->scan, e->texts[ND_TEXT_OVERLOAD]);
+    size_t at = nd_resp_discard(&c->scan, e->texts[ND_TEXT_OVERLOAD]);
     int64_t more = nd_resp_scan(&c->scan, c->in.p + at, c->in.len - at);
     nd_resp_next(&c->scan);
-    at += more > 0 ? (size_t)more : 0; /* an error in the rest is met again */
+    at += more > 0 ? (size_t)more : 0; /* the next scan reports a protocol error again */
     bytes rest = {0};
     if (c->in.len > at) {
-        memcpy(bytes_room(&rest, c->in.len - at), c->in.p + at, c->in.len - at);
+        memcpy(bytes_reserve(&rest, c->in.len - at), c->in.p + at, c->in.len - at);
         rest.len = c->in.len - at;
     }
     free(c->in.p);
     c->in = rest;
-    budget_weigh(e, c);
+    budget_update_conn_memory(e, c);
     conn_resume(e, c);
 }
 
-bool budget_is_short(const nd_engine *e) { return e->budget.starved.n > 0; }
+bool budget_has_waiting_clients(const nd_engine *e) { return e->budget.starved.n > 0; }
 
-void budget_look(nd_engine *e)
+void budget_resume_waiting(nd_engine *e)
 {
     list *l = &e->budget.starved;
     if (__builtin_expect(l->n == 0, 1) || !e->budget.eased)
@@ -71,7 +71,7 @@ void budget_look(nd_engine *e)
         conn *c = e->conns[l->v[i]];
         if (!c || !c->starved)
             continue;
-        if (!fits(e, c, granted + c->wants)) {
+        if (!fits_budget(e, c, granted + c->wants)) {
             l->v[kept++] = l->v[i];
             continue;
         }
@@ -83,16 +83,16 @@ void budget_look(nd_engine *e)
     e->budget.eased = false;
 }
 
-void budget_expire(nd_engine *e, conn *c)
+void budget_check_deadline(nd_engine *e, conn *c)
 {
     const uint64_t deadline_us = e->cfg.deadline_ms * 1000ull;
-    if (c->starved && waited_long(e, c)) { /* to be refused */
+    if (c->starved && wait_timed_out(e, c)) { /* resume the connection, so that its command is refused */
         c->starved = false;
         e->budget.eased = true;
         conn_resume(e, c);
-    } else if (budget_is_short(e) && !c->starved && c->in.cap >= BUDGET_LARGE && nd_resp_is_array(&c->scan) &&
-               e->now_us - c->last_us >= deadline_us) {
+    } else if (budget_has_waiting_clients(e) && !c->starved && c->in.cap >= BUDGET_LARGE &&
+               nd_resp_is_array(&c->scan) && e->now_us - c->last_us >= deadline_us) {
         e->m->overload_refusals++;
-        budget_pass_over(e, c);
+        budget_discard_command(e, c);
     }
 }

@@ -1,4 +1,4 @@
-/* conn.c: one client connection: what it is owed (slots), what it is sent (out), when it ends. */
+/* conn.c: see conn.h. */
 #include "clients/conn.h"
 
 #include <errno.h>
@@ -14,11 +14,12 @@
 #include "clients/budget.h"
 #include "clients/clients.h"
 #include "clients/tls.h"
+#include "clients/progress.h"
 #include "clients/window.h"
 
 #define BUFFER_KEEP 16384 /* an idle connection keeps no larger buffers than this */
 
-static void watch(nd_engine *e, conn *c, int action)
+static void update_epoll_events(nd_engine *e, conn *c, int action)
 {
     struct epoll_event ev = {.data.u32 = c->idx};
     ev.events = (c->muted ? 0 : EPOLLIN) | (c->watch_out ? EPOLLOUT : 0) | (c->watch_gone ? EPOLLRDHUP : 0);
@@ -26,24 +27,24 @@ static void watch(nd_engine *e, conn *c, int action)
     ND_ASSERT(rc == 0);
 }
 
-void conn_watch(nd_engine *e, conn *c)
+void conn_update_epoll(nd_engine *e, conn *c)
 {
     if (!c->gone)
-        watch(e, c, EPOLL_CTL_MOD);
+        update_epoll_events(e, c, EPOLL_CTL_MOD);
 }
 
-/* The socket still holds what has arrived. It is read without epoll, which would report the hang-up in every turn. */
-void conn_lost(nd_engine *e, conn *c)
+/* Input that has already arrived is still read, but without epoll, which would report the hang-up in every turn. */
+void conn_mark_lost(nd_engine *e, conn *c)
 {
     if (c->gone)
         return;
-    watch(e, c, EPOLL_CTL_DEL);
+    update_epoll_events(e, c, EPOLL_CTL_DEL);
     c->gone = true;
     c->watch_out = false;
     c->more = !c->ended;
-    c->closing |= c->waiting && c->watch_gone; /* an element that comes now is somebody else's */
+    c->closing |= c->waiting && c->watch_gone; /* a blocked client that has left must not take an element */
     conn_resume(e, c);
-    conn_dirty(e, c);
+    conn_schedule_flush(e, c);
 }
 
 conn *conn_new(nd_engine *e, int fd, uint32_t port_kind, bool tls)
@@ -58,21 +59,21 @@ conn *conn_new(nd_engine *e, int fd, uint32_t port_kind, bool tls)
     c->origin.gen = ++e->next_gen;
     c->port_kind = (uint8_t)port_kind;
     c->resp = 2;
-    c->opened_us = c->last_us = c->took_us = c->stranger_us = e->now_us;
+    c->opened_us = c->last_us = c->took_us = c->unauthenticated_us = e->now_us;
     nd_resp_init(&c->scan);
     nd_reply_init(&c->out);
-    access_begin(e, c);
+    access_init_conn(e, c);
     if (tls)
         tls_begin(e, c);
     e->conns[idx] = c;
     e->conns_open++;
     e->m->connections_accepted++;
     e->m->connections = e->conns_open;
-    watch(e, c, EPOLL_CTL_ADD);
+    update_epoll_events(e, c, EPOLL_CTL_ADD);
     return c;
 }
 
-static void slot_clear(conn *c, slot *s)
+static void reply_slot_clear(conn *c, slot *s)
 {
     if (s->state == SLOT_READY && s->len > sizeof s->u.small) {
         c->ready -= s->len;
@@ -83,16 +84,16 @@ static void slot_clear(conn *c, slot *s)
 
 /* ---- output ---- */
 
-bool conn_has_room(const nd_engine *e, const conn *c)
+bool conn_has_output_room(const nd_engine *e, const conn *c)
 {
-    return conn_unsent(c) + c->origin.promised + REPLY_ROOM <= e->cfg.output_bytes_max;
+    return conn_unsent_bytes(c) + c->origin.promised + REPLY_ROOM <= e->cfg.output_bytes_max;
 }
 
-/* More than a client can be owed that is served no faster than it reads: a reply of any size behind what its pipeline waited
- * with, and from each other worker one behind its window. It takes values that grow while commands wait for the log. */
-static bool is_beyond_all(const nd_engine *e, const conn *c)
+/* Whether more output waits than backpressure allows for: the pipeline's replies, one of any size, and one beyond
+ * each other worker's window. That happens only if values grow while commands wait for the log. */
+static bool exceeds_hard_limit(const nd_engine *e, const conn *c)
 {
-    return conn_unsent(c) > 3 * e->cfg.output_bytes_max + (uint64_t)e->cfg.workers * REPLY_ROOM;
+    return conn_unsent_bytes(c) > 3 * e->cfg.output_bytes_max + (uint64_t)e->cfg.workers * REPLY_ROOM;
 }
 
 bool dest_is_gone(const nd_engine *e, const dest *to)
@@ -104,13 +105,13 @@ bool dest_is_gone(const nd_engine *e, const dest *to)
 }
 
 /* Returns how many bytes the socket took. Those for a client that has left are dropped, and count as taken. */
-static size_t transmit(nd_engine *e, conn *c, const uint8_t *p, size_t len)
+static size_t write_to_socket(nd_engine *e, conn *c, const uint8_t *p, size_t len)
 {
     if (c->gone)
         return len;
     ssize_t n = __builtin_expect(!c->ssl, 1) ? send(c->fd, p, len, MSG_NOSIGNAL) : tls_send(c, p, len);
     if (n < 0 && errno != EAGAIN && errno != EINTR) {
-        conn_lost(e, c);
+        conn_mark_lost(e, c);
         return len;
     }
     if (n <= 0)
@@ -121,12 +122,12 @@ static size_t transmit(nd_engine *e, conn *c, const uint8_t *p, size_t len)
 
 /* Sends as much as the socket takes. Sent bytes do not stay in memory beside unsent ones: a client that never catches up
  * would make the buffer grow for ever. */
-static void send_some(nd_engine *e, conn *c)
+static void send_output(nd_engine *e, conn *c)
 {
     if (__builtin_expect(c->quiet, 0))
-        clients_hush(c);
+        clients_drop_replies(c);
     size_t left = c->out.len - c->sent;
-    const size_t n = left ? transmit(e, c, c->out.buf + c->sent, left) : 0;
+    const size_t n = left ? write_to_socket(e, c, c->out.buf + c->sent, left) : 0;
     if (n == 0)
         return;
     c->sent += n;
@@ -135,21 +136,21 @@ static void send_some(nd_engine *e, conn *c)
     if (c->sent >= left && left > 0) {
         memmove(c->out.buf, c->out.buf + c->sent, left);
         c->out.len = left;
-        c->spoken -= c->spoken > c->sent ? c->sent : c->spoken;
+        c->unsuppressed -= c->unsuppressed > c->sent ? c->sent : c->unsuppressed;
         c->sent = 0;
     }
 }
 
-/* After a reply was added: what waits is held low by sending early, and whoever is owed too much gets no more. */
-static void hold_to_limit(nd_engine *e, conn *c)
+/* Call after adding a reply. Sends early above the output limit, and cuts the client off above the hard limit. */
+static void enforce_output_limit(nd_engine *e, conn *c)
 {
-    if (conn_unsent(c) <= e->cfg.output_bytes_max)
+    if (conn_unsent_bytes(c) <= e->cfg.output_bytes_max)
         return;
-    send_some(e, c);
-    if (!is_beyond_all(e, c))
+    send_output(e, c);
+    if (!exceeds_hard_limit(e, c))
         return;
     c->cut = true;
-    conn_dirty(e, c);
+    conn_schedule_flush(e, c);
 }
 
 void conn_close(nd_engine *e, conn *c)
@@ -158,19 +159,19 @@ void conn_close(nd_engine *e, conn *c)
     e->budget.eased = true;
     for (uint32_t q = c->head; q != c->tail; q++) {
         slot *s = &c->slots[q & (c->slots_cap - 1)];
-        peer_answered(e, s);
-        slot_clear(c, s);
+        peer_account_reply(e, s);
+        reply_slot_clear(c, s);
     }
-    window_end(e, c);
+    window_on_client_gone(e, c);
     if (c->ssl)
         tls_end(e, c);
-    close(c->fd); /* leaves the epoll set with its last descriptor */
-    access_end(c);
+    close(c->fd); /* closing also removes the socket from the epoll set */
+    access_release_conn(c);
     e->hooks->ended(e, c);
     nd_resp_free(&c->scan);
     nd_reply_free(&c->out);
     free(c->in.p);
-    free(c->told.p);
+    free(c->monitor_lines.p);
     free(c->late.p);
     free(c->lists.p);
     free(c->slots);
@@ -184,7 +185,7 @@ void conn_close(nd_engine *e, conn *c)
     free(c);
 }
 
-void conn_dirty(nd_engine *e, conn *c)
+void conn_schedule_flush(nd_engine *e, conn *c)
 {
     if (!c->dirty) {
         c->dirty = true;
@@ -192,26 +193,26 @@ void conn_dirty(nd_engine *e, conn *c)
     }
 }
 
-void conn_push(nd_engine *e, conn *c, const uint8_t *p, size_t n)
+void conn_send_push_message(nd_engine *e, conn *c, const uint8_t *p, size_t n)
 {
     if (c->cut)
         return;
-    if (c->parted) {
-        memcpy(bytes_room(&c->late, n), p, n);
+    if (c->reply_is_partial) {
+        memcpy(bytes_reserve(&c->late, n), p, n);
         c->late.len += n;
     } else {
-        clients_hush(c);
+        clients_drop_replies(c);
         nd_reply_raw(&c->out, p, n);
-        clients_pushed(c);
+        clients_mark_output_as_push(c);
     }
-    conn_dirty(e, c);
+    conn_schedule_flush(e, c);
 }
 
-void conn_push_late(conn *c)
+void conn_send_delayed_pushes(conn *c)
 {
-    clients_hush(c);
+    clients_drop_replies(c);
     nd_reply_raw(&c->out, c->late.p, c->late.len);
-    clients_pushed(c);
+    clients_mark_output_as_push(c);
     c->late.len = 0;
 }
 
@@ -225,7 +226,7 @@ void conn_resume(nd_engine *e, conn *c)
 
 /* ---- slots ---- */
 
-static void slots_grow(conn *c)
+static void reply_slots_grow(conn *c)
 {
     uint32_t cap = c->slots_cap ? c->slots_cap * 2 : 16;
     slot *bigger = malloc(cap * sizeof *bigger);
@@ -237,11 +238,11 @@ static void slots_grow(conn *c)
     c->slots_cap = cap;
 }
 
-/* Take the next place in the order of replies; its number is c->tail before the call. */
-slot *conn_slot(nd_engine *e, conn *c, bool write, uint32_t peer_number)
+/* Reserves the next reply slot. Its sequence number is c->tail before the call. */
+slot *conn_reserve_reply_slot(nd_engine *e, conn *c, bool write, uint32_t peer_number)
 {
     if (c->tail - c->head == c->slots_cap)
-        slots_grow(c);
+        reply_slots_grow(c);
     slot *s = &c->slots[c->tail++ & (c->slots_cap - 1)];
     *s = (slot){
         .state = SLOT_PENDING, .write = write, .peer = (uint16_t)peer_number, .start_ms = (uint32_t)(e->now_us / 1000)};
@@ -249,7 +250,7 @@ slot *conn_slot(nd_engine *e, conn *c, bool write, uint32_t peer_number)
     return s;
 }
 
-uint16_t conn_stale(const nd_engine *e, const conn *c)
+uint16_t conn_allowed_staleness(const nd_engine *e, const conn *c)
 {
     if (__builtin_expect(!c->stale_ms, 1) || c->writing || e->now_us <= c->wrote_us)
         return 0;
@@ -257,12 +258,12 @@ uint16_t conn_stale(const nd_engine *e, const conn *c)
     return (uint16_t)((c->stale_ms < since_ms ? c->stale_ms : since_ms) / STALE_UNIT_MS);
 }
 
-bool conn_awaits(const conn *c, uint32_t seq)
+bool conn_slot_is_pending(const conn *c, uint32_t seq)
 {
     return seq - c->head < c->tail - c->head && c->slots[seq & (c->slots_cap - 1)].state == SLOT_PENDING;
 }
 
-void conn_drained(nd_engine *e, conn *c)
+void conn_on_drained(nd_engine *e, conn *c)
 {
     if (c->python == PY_WAITS && !c->queued) {
         c->queued = true;
@@ -274,7 +275,7 @@ void conn_drained(nd_engine *e, conn *c)
         c->solo = SOLO_NONE;
 }
 
-static void drain_ready(nd_engine *e, conn *c)
+static void drain_ready_replies(nd_engine *e, conn *c)
 {
     while (c->head != c->tail) {
         slot *s = &c->slots[c->head & (c->slots_cap - 1)];
@@ -282,46 +283,81 @@ static void drain_ready(nd_engine *e, conn *c)
             return;
         nd_reply_raw(&c->out, s->len > sizeof s->u.small ? s->u.big : s->u.small, s->len);
         if (s->peer)
-            window_owe(e, c, s->peer - 1u, s->len);
-        slot_clear(c, s);
+            window_add_unacknowledged(e, c, s->peer - 1u, s->len);
+        reply_slot_clear(c, s);
         c->head++;
     }
-    conn_drained(e, c);
+    conn_on_drained(e, c);
 }
 
-void conn_complete(nd_engine *e, conn *c, uint32_t seq, const uint8_t *p, size_t n)
+static bool is_outage_error(const uint8_t *p, size_t n)
 {
-    if (!conn_awaits(c, seq) || c->cut)
-        return; /* answered already, by the deadline; or about to be closed */
+    static const char *const codes[] = {"-UNKNOWN ", "-TRYAGAIN ", "-DEADLINE ", "-CLUSTERDOWN "};
+    for (uint32_t i = 0; i < sizeof codes / sizeof *codes; i++)
+        if (n > strlen(codes[i]) && memcmp(p, codes[i], strlen(codes[i])) == 0)
+            return true;
+    return false;
+}
+
+/* Notes that a write was lost, or may have been. Under strict order no later write may take effect. More of them may be
+ * on their way, so the connection is closed, as it would be if the whole server had crashed. */
+static void enforce_order_after_lost_write(const nd_engine *e, conn *c)
+{
+    c->interrupted = true;
+    if (!e->cfg.strict_order || c->sidecar)
+        return;
+    c->closing = c->lingers = true;
+    c->solo = c->solo == SOLO_WAITS ? SOLO_NONE : c->solo;
+    c->python = c->python == PY_WAITS ? PY_NONE : c->python;
+}
+
+static void complete_merged_slot(nd_engine *e, conn *c, slot *s, const uint8_t *p, size_t n)
+{
+    if (s->peer)
+        window_add_unacknowledged(e, c, s->peer - 1u, n);
+    s->state = SLOT_QUEUED;
+    e->hooks->merged(e, c, p, n);
+}
+
+void conn_complete_slot(nd_engine *e, conn *c, uint32_t seq, const uint8_t *p, size_t n)
+{
+    if (!conn_slot_is_pending(c, seq) || c->cut)
+        return; /* the command has already timed out, or the connection is about to be closed */
     slot *s = &c->slots[seq & (c->slots_cap - 1)];
-    peer_answered(e, s);
+    peer_account_reply(e, s);
+    if (__builtin_expect(s->merged, 0)) {
+        complete_merged_slot(e, c, s, p, n);
+        return;
+    }
     if (s->write) {
         c->writing--;
         c->wrote_us = e->now_us;
     }
     if (__builtin_expect(n >= BUDGET_LARGE, 0) && s->peer && !s->write && !c->solo &&
-        budget_ask(e, c, n, false) == BUDGET_NO) { /* a read that another worker has done already */
+        budget_request_memory(e, c, n, false) == BUDGET_NO) { /* a read that another worker has done already */
         e->reply.len = 0;
         nd_reply_error(&e->reply, e->texts[ND_TEXT_OVERLOAD]);
-        window_owe(e, c, s->peer - 1u, n - e->reply.len);
+        window_add_unacknowledged(e, c, s->peer - 1u, n - e->reply.len);
         p = e->reply.buf;
         n = e->reply.len;
     }
     if (__builtin_expect(c->solo >= SOLO_WATCHES, 0) && e->hooks->answered(e, c, &p, &n)) {
         if (s->peer)
-            window_owe(e, c, s->peer - 1u, n);
+            window_add_unacknowledged(e, c, s->peer - 1u, n);
         s->state = 0;
         c->head++;
         return;
     }
+    if (__builtin_expect(s->write && n && p[0] == '-', 0) && is_outage_error(p, n))
+        enforce_order_after_lost_write(e, c);
     if (seq == c->head) {
         nd_reply_raw(&c->out, p, n);
         if (s->peer)
-            window_owe(e, c, s->peer - 1u, n);
+            window_add_unacknowledged(e, c, s->peer - 1u, n);
         s->state = 0;
         c->head++;
-        drain_ready(e, c);
-        conn_dirty(e, c);
+        drain_ready_replies(e, c);
+        conn_schedule_flush(e, c);
     } else {
         uint8_t *to = s->u.small;
         if (n > sizeof s->u.small) {
@@ -333,17 +369,17 @@ void conn_complete(nd_engine *e, conn *c, uint32_t seq, const uint8_t *p, size_t
         s->len = (uint32_t)n;
         s->state = SLOT_READY;
     }
-    hold_to_limit(e, c);
-    budget_weigh(e, c);
-    /* Unscanned bytes wait as well as unread ones: the socket may be empty, and then nothing else brings this back. */
-    if ((c->muted || c->in.len || c->more) && c->python == PY_NONE && !c->solo && !c->closing &&
-        c->tail - c->head < SLOTS_MAX / 2)
+    enforce_output_limit(e, c);
+    budget_update_conn_memory(e, c);
+    /* epoll does not report input that was read but not parsed, so the connection must be resumed. */
+    const bool has_input = (c->muted || c->in.len || c->more) && c->python == PY_NONE && !c->solo && !c->closing;
+    if (c->pipeline || (has_input && c->tail - c->head < SLOTS_MAX / 2))
         conn_resume(e, c);
 }
 
 /* ---- delivery ---- */
 
-void deliver(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
+void deliver_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
 {
     if (to->src == SRC_LOCAL && to->conn & CONN_CALL && to->seq) {
         e->hooks->told(e, to, p, n);
@@ -355,43 +391,47 @@ void deliver(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
         e->hooks->replied(e, to, p, n);
         return;
     }
+    if (__builtin_expect(is_progress_notice(p, n), 0)) {
+        progress_restart_deadline(e, to, p[0]);
+        return;
+    }
     if (to->conn & CONN_CALL) {
-        call_finish(e, to->conn & ~CONN_CALL, p, n);
+        finish_python_call(e, to->conn & ~CONN_CALL, p, n);
         return;
     }
     conn *c = e->conns[to->conn];
     if (c && c->origin.gen == to->gen)
-        conn_complete(e, c, to->seq, p, n);
+        conn_complete_slot(e, c, to->seq, p, n);
 }
 
-void deliver_text(nd_engine *e, const dest *to, const char *error)
+void deliver_error(nd_engine *e, const dest *to, const char *error)
 {
     nd_reply *r = &e->reply;
     r->len = 0;
     nd_reply_error(r, error);
-    deliver(e, to, r->buf, r->len);
+    deliver_reply(e, to, r->buf, r->len);
 }
 
-/* An error for the command being read, in its place. */
+/* Answers the current command with an error. */
 void conn_reply_text(nd_engine *e, conn *c, const char *error)
 {
     e->m->errors++;
     if (c->head == c->tail) {
         nd_reply_error(&c->out, error);
-        conn_dirty(e, c);
+        conn_schedule_flush(e, c);
         return;
     }
     uint32_t seq = c->tail;
-    conn_slot(e, c, false, 0);
+    conn_reserve_reply_slot(e, c, false, 0);
     nd_reply *r = &e->reply;
     r->len = 0;
     nd_reply_error(r, error);
-    conn_complete(e, c, seq, r->buf, r->len);
+    conn_complete_slot(e, c, seq, r->buf, r->len);
 }
 
 /* ---- commands that wait ---- */
 
-void conn_keep_command(conn *c, const nd_arg *argv, uint32_t argc)
+void conn_save_command(conn *c, const nd_arg *argv, uint32_t argc)
 {
     size_t total = 0;
     for (uint32_t i = 0; i < argc; i++)
@@ -408,16 +448,16 @@ void conn_keep_command(conn *c, const nd_arg *argv, uint32_t argc)
     c->py_argc = argc;
 }
 
-bool conn_stands_alone(conn *c, const nd_arg *argv, uint32_t argc)
+bool conn_is_idle_else_defer_command(conn *c, const nd_arg *argv, uint32_t argc)
 {
     if (c->head == c->tail)
         return true;
-    conn_keep_command(c, argv, argc);
+    conn_save_command(c, argv, argc);
     c->solo = SOLO_WAITS;
     return false;
 }
 
-int nd_engine_conn(nd_engine *e, uint32_t idx, uint32_t gen, nd_conn_info *out)
+int nd_engine_conn_info(nd_engine *e, uint32_t idx, uint32_t gen, nd_conn_info *out)
 {
     conn *c = idx < e->cfg.connections_max ? e->conns[idx] : NULL;
     if (!c || c->origin.gen != gen)
@@ -433,7 +473,7 @@ int nd_engine_conn(nd_engine *e, uint32_t idx, uint32_t gen, nd_conn_info *out)
     return 1;
 }
 
-int nd_engine_conn_set(nd_engine *e, uint32_t idx, uint32_t gen, uint32_t resp, uint32_t readonly)
+int nd_engine_conn_set_modes(nd_engine *e, uint32_t idx, uint32_t gen, uint32_t resp, uint32_t readonly)
 {
     conn *c = idx < e->cfg.connections_max ? e->conns[idx] : NULL;
     if (!c || c->origin.gen != gen)
@@ -445,35 +485,36 @@ int nd_engine_conn_set(nd_engine *e, uint32_t idx, uint32_t gen, uint32_t resp, 
 
 /* ---- flush ---- */
 
-static void shrink(nd_engine *e, conn *c)
+static void reset_output_buffer(nd_engine *e, conn *c)
 {
     if (c->out.cap > BUFFER_KEEP) {
         nd_reply_free(&c->out);
         nd_reply_init(&c->out);
         c->out.resp = c->resp;
     }
-    c->out.len = c->sent = c->spoken = 0;
+    c->out.len = c->sent = c->unsuppressed = 0;
     c->took_us = e->now_us;
 }
 
-void conn_note(nd_engine *e, const conn *c, uint32_t kind, uint64_t value, const char *text)
+void conn_log_event(nd_engine *e, const conn *c, uint32_t kind, uint64_t value, const char *text)
 {
     struct sockaddr_storage from;
     socklen_t len = sizeof from;
-    nd_event *event = nd_engine_note(e, kind, c->idx, value, text);
+    nd_event *event = nd_engine_log_event(e, kind, c->idx, value, text);
     if (event && getpeername(c->fd, (struct sockaddr *)&from, &len) == 0)
         address_text(&from, event->address, sizeof event->address);
 }
 
-static void close_unread(nd_engine *e, conn *c)
+static void close_slow_reader(nd_engine *e, conn *c)
 {
     e->m->output_limit_closed++;
-    conn_note(e, c, ND_EVENT_OUTPUT_LIMIT, conn_unsent(c), "");
+    conn_log_event(e, c, ND_EVENT_OUTPUT_LIMIT, conn_unsent_bytes(c), "");
     conn_close(e, c);
 }
 
-/* A socket closed with unread input resets the connection, and the client's next write fails before it has read the answer. */
-static void say_goodbye(nd_engine *e, conn *c)
+/* Shuts down the sending side, and lingers. A socket closed with unread input resets the connection, and the client's
+ * next write fails before it has read the answer. */
+static void close_gracefully(nd_engine *e, conn *c)
 {
     if (!c->lingers || c->ended || c->broken || c->gone) {
         conn_close(e, c);
@@ -483,8 +524,8 @@ static void say_goodbye(nd_engine *e, conn *c)
         tls_end(e, c);
     c->left_us = e->now_us;
     c->muted = c->watch_out = false;
-    conn_watch(e, c);
-    if (shutdown(c->fd, SHUT_WR) != 0) /* it has left already */
+    conn_update_epoll(e, c);
+    if (shutdown(c->fd, SHUT_WR) != 0) /* the client has closed already */
         conn_close(e, c);
 }
 
@@ -492,44 +533,44 @@ void conn_flush(nd_engine *e, conn *c)
 {
     bool told = c->out.len > c->sent;
     if (!c->cut)
-        send_some(e, c);
+        send_output(e, c);
     size_t left = c->out.len - c->sent;
-    if (c->cut || is_beyond_all(e, c)) {
-        close_unread(e, c);
+    if (c->cut || exceeds_hard_limit(e, c)) {
+        close_slow_reader(e, c);
         return;
     }
-    window_repay(e, c);
+    window_acknowledge(e, c);
     if (left == 0)
-        shrink(e, c);
-    budget_weigh(e, c);
+        reset_output_buffer(e, c);
+    budget_update_conn_memory(e, c);
     if (left == 0) {
         if (e->leaving && told && !c->in.len && !c->gone)
-            c->closing = c->lingers = true; /* clients that wait for replies have sent nothing yet: nothing is lost */
+            c->closing = c->lingers = true; /* a client that awaits a reply has sent nothing more */
         if (c->closing && c->head == c->tail && c->python == PY_NONE) {
-            say_goodbye(e, c);
+            close_gracefully(e, c);
             return;
         }
     }
-    if (c->full && conn_has_room(e, c)) {
+    if (c->full && (conn_has_output_room(e, c) || (c->pipeline && left == 0))) {
         c->full = false;
         conn_resume(e, c);
     }
     if (c->watch_out != (left > 0)) {
         c->watch_out = left > 0;
-        conn_watch(e, c);
+        conn_update_epoll(e, c);
     }
 }
 
 /* ---- deadlines ---- */
 
-static void expire_slots(nd_engine *e, conn *c, uint32_t now_ms)
+static void time_out_pending_replies(nd_engine *e, conn *c, uint32_t now_ms)
 {
     const bool behind = c->out.len > c->sent;
     for (uint32_t q = c->head; q != c->tail; q++) {
         slot *s = &c->slots[q & (c->slots_cap - 1)];
-        if (s->state != SLOT_PENDING || now_ms - s->start_ms < e->cfg.deadline_ms)
+        if (s->state != SLOT_PENDING || !timeout_has_elapsed(s->start_ms, now_ms, e->cfg.deadline_ms))
             continue;
-        if (s->peer && behind) { /* it may wait there until the client reads: its time begins then */
+        if (s->peer && behind) { /* the command may be parked until the client reads */
             s->start_ms = now_ms;
             continue;
         }
@@ -537,12 +578,13 @@ static void expire_slots(nd_engine *e, conn *c, uint32_t now_ms)
         nd_reply *r = &e->reply;
         r->len = 0;
         nd_reply_error(r, e->texts[s->write ? ND_TEXT_UNKNOWN : ND_TEXT_DEADLINE]);
-        conn_complete(e, c, q, r->buf, r->len);
+        conn_complete_slot(e, c, q, r->buf, r->len);
     }
 }
 
-/* A slow client empties much of a full socket before that takes more: what is left in it tells sooner that it reads. */
-static bool takes_nothing(const nd_engine *e, conn *c)
+/* Whether the client has read nothing for deadline_ms. A full socket becomes writable only when much of it is free,
+ * so its queue length shows a slow reader's progress sooner. */
+static bool has_stopped_reading(const nd_engine *e, conn *c)
 {
     int left = 0;
     if (c->out.len == c->sent)
@@ -553,23 +595,25 @@ static bool takes_nothing(const nd_engine *e, conn *c)
     return e->now_us - c->took_us > e->cfg.deadline_ms * 1000ull;
 }
 
-static bool is_idle(const nd_engine *e, const conn *c)
+static bool idle_timeout_elapsed(const nd_engine *e, const conn *c)
 {
     return e->clients->idle_us && !c->waiting && !c->listens && e->now_us - c->last_us > e->clients->idle_us;
 }
 
-static bool has_not_left(const nd_engine *e, const conn *c)
+static bool linger_is_over(const nd_engine *e, const conn *c)
 {
     return c->left_us && e->now_us - c->left_us > e->cfg.deadline_ms * 1000ull;
 }
 
-void conn_expire(nd_engine *e, conn *c)
+void conn_check_deadlines(nd_engine *e, conn *c)
 {
     if (c->head != c->tail)
-        expire_slots(e, c, (uint32_t)(e->now_us / 1000));
-    budget_expire(e, c);
-    if (takes_nothing(e, c) && (window_is_stuck(e, c) || (budget_is_short(e) && c->weight >= BUDGET_LARGE)))
-        close_unread(e, c);
-    else if (has_not_left(e, c) || is_idle(e, c) || tls_overdue(e, c) || access_overdue(e, c))
+        time_out_pending_replies(e, c, (uint32_t)(e->now_us / 1000));
+    budget_check_deadline(e, c);
+    if (has_stopped_reading(e, c) &&
+        (window_is_stuck(e, c) || (budget_has_waiting_clients(e) && c->weight >= BUDGET_LARGE)))
+        close_slow_reader(e, c);
+    else if (linger_is_over(e, c) || idle_timeout_elapsed(e, c) || tls_handshake_timed_out(e, c) ||
+             access_auth_timed_out(e, c))
         conn_close(e, c);
 }

@@ -1,6 +1,8 @@
-/* conn.h: one client connection, the slots of its replies, in the order
- * of its commands, its input not yet scanned and its output not yet sent. A connection that ends frees all of it at once; whoever
- * kept its number finds another generation there, or nothing.
+/* conn.h: one client connection, with its unparsed input, its reply slots in the order of its commands, and its
+ * unsent output.
+ *
+ * Closing a connection frees all of it at once. Other code refers to it by index and generation, and so notices when
+ * it is gone.
  */
 #ifndef ND_CONN_H
 #define ND_CONN_H
@@ -19,17 +21,19 @@ typedef struct nd_conn_info {
     uint32_t of_graphs;
 } nd_conn_info;
 
-int nd_engine_conn(nd_engine *e, uint32_t conn, uint32_t gen, nd_conn_info *out); /* 1 / 0 gone */
-int nd_engine_conn_set(nd_engine *e, uint32_t conn, uint32_t gen, uint32_t resp, uint32_t readonly);
+/* Returns 0 if the connection is closed. */
+int nd_engine_conn_info(nd_engine *e, uint32_t conn, uint32_t gen, nd_conn_info *out);
+int nd_engine_conn_set_modes(nd_engine *e, uint32_t conn, uint32_t gen, uint32_t resp, uint32_t readonly);
 /* cffi:end */
 
 #define SLOTS_MAX 8192      /* commands of one connection in flight; above it the connection is not read */
-#define REPLY_ROOM 16842752 /* the room for one reply: a value and its frame; a connection with less is not served */
+#define REPLY_ROOM 16842752 /* a largest value with its framing; a connection with less room is not served */
 
 typedef struct slot {
     uint8_t state; /* SLOT_* */
-    bool write;
-    uint16_t peer; /* forwarded to worker peer - 1; 0 = here */
+    bool write : 1;
+    bool merged : 1; /* the reply is that of several operations (conn_hooks.merged) */
+    uint16_t peer;   /* forwarded to worker peer - 1; 0 = here */
     uint32_t start_ms;
     uint32_t len;
     uint32_t forwarded; /* bytes of the command at its peer, counted in backpressure.outstanding while it is pending */
@@ -38,142 +42,165 @@ typedef struct slot {
         uint8_t *big;
     } u;
 } slot;
-enum { SLOT_PENDING = 1, SLOT_READY = 2 };
+/* SLOT_QUEUED: the operation waits in the connection's queue (turn/pipeline.h), and has no deadline yet. */
+enum { SLOT_PENDING = 1, SLOT_READY = 2, SLOT_QUEUED = 3 };
+
+typedef struct write_run { /* the command and the vShard that consecutive plain writes share */
+    const nd_cmdrow *row;  /* NULL if the commands differ */
+    uint32_t vshard;       /* ND_VSHARD_NONE if the vShards differ */
+} write_run;
+
 struct conn {
     int fd;
     uint32_t idx;
     origin origin;
     uint8_t port_kind, resp;
     bool readonly, dirty, closing, watch_out, muted, resuming;
-    bool lingers; /* is told goodbye while it may still write: closed when it has left, or it would never read that */
-    bool ended;   /* the client sends no more: closed when everything it sent is answered */
+    bool lingers; /* when closing, wait for the client to close too, so that it gets the last reply */
+    bool ended;   /* the input has ended; close when all commands are answered */
     bool gone;    /* the client has left: the commands that have arrived still run, and their replies are dropped */
-    bool authenticated, unrestricted; /* unrestricted: no command needs a look at the user's rules */
-    bool shaking, more, broken; /* TLS: in its handshake; may have bytes to read at once; no goodbye can be said */
-    uint32_t stale_ms;          /* how old the values may be that it reads; 0 = they are the newest */
-    uint32_t writing;           /* writes that are not answered */
-    uint64_t planned_ns;        /* estimated time of the commands that it waits for (turn_time.h) */
-    uint64_t wrote_us;          /* when the last one was */
-    bool writes;          /* its last command with a key was a write: rows are wanted when it is applied, not now */
-    uint16_t held;        /* its next command waits for room at worker held - 1; 0 = it does not */
-    uint64_t held_us;     /* since then */
-    bool full;            /* has no room for a reply: not served until it reads */
-    bool starved;         /* waits until all clients together hold less (budget.h) */
-    uint64_t starved_us;  /* since when; 0 = it does not */
-    size_t weight, wants; /* bytes of its buffers as they were counted; that it waits for */
-    bool cut;             /* above its output limit: gets nothing more, closed at the next flush */
-    uint8_t python;       /* PY_*: a command for Python stops the scan until it is answered */
-    bool queued;          /* in the queue for Python */
-    bool queueing;        /* between MULTI and EXEC */
-    bool in_family;       /* its command or transaction names a key of a family (moved.h) */
-    uint8_t solo;         /* SOLO_*: a command that stands alone in its connection waits or runs; nothing is scanned */
-    struct waiting *waiting;             /* of a blocking command; it is in py_argv */
-    struct multi *multi;                 /* its transaction and the keys it watches; NULL = none */
-    bytes told;                          /* what monitors are shown of it with EXEC (monitor.h) */
-    bool watch_gone;                     /* it is told when the client leaves, read or not */
-    bool listens;                        /* to some channel */
-    bool parted;                         /* its reply comes in parts, and the last one is not there */
-    struct subscriptions *subscriptions; /* NULL = it has never listened */
-    struct tracker *tracker;             /* of tracking.c; NULL = it does not track keys */
-    bytes late;                          /* messages that came in the middle of a reply */
-    bytes lists;                         /* of keys, for the script at work (scripts/keyspace.h) */
-    bool lists_final;                    /* that script will not be started again for another list */
+    bool authenticated, unrestricted; /* unrestricted: commands need no ACL check */
+    bool in_handshake, more, broken;  /* TLS: in the handshake; input is buffered; a clean shutdown is impossible */
+    uint32_t stale_ms;                /* how stale its reads may be; 0 = they go to the leader */
+    uint32_t writing;                 /* number of unanswered writes */
+    uint64_t planned_ns;              /* estimated time of the commands that it waits for (turn_time.h) */
+    uint64_t wrote_us;                /* when its last write was answered */
+    bool writes;             /* the client's last keyed command was a write, so prefetching rows would be too early */
+    uint16_t held;           /* the worker + 1 at which its next command waits for room, or 0 */
+    uint64_t held_us;        /* when the connection began to wait for room at that worker */
+    bool full;               /* the output is at its limit, so commands wait until the client reads */
+    bool starved;            /* the connection waits for room in the memory budget of all clients (budget.h) */
+    uint64_t starved_us;     /* when the connection began to wait for memory, or 0 */
+    size_t weight, wants;    /* bytes charged to the clients' memory budget, and bytes requested from it */
+    bool cut;                /* above its output limit: gets nothing more, closed at the next flush */
+    uint8_t python;          /* PY_*: a command for Python stops the scan until it is answered */
+    bool queued;             /* in the queue for Python */
+    bool queueing;           /* between MULTI and EXEC */
+    bool in_family;          /* the current command or transaction names a key of a family (moved.h) */
+    uint8_t solo;            /* SOLO_*: a command that needs an idle connection waits or runs, and stops the input */
+    struct waiting *waiting; /* the state of its blocking command, which is in py_argv */
+    struct multi *multi;     /* the MULTI queue and the watched keys, or NULL */
+    bytes monitor_lines;     /* MONITOR lines of its transaction, which are sent at EXEC */
+    bool watch_gone;         /* epoll reports a hang-up even while the input is not read */
+    bool listens;            /* the client has subscriptions */
+    bool reply_is_partial;   /* Python has sent only a part of the current reply */
+    struct subscriptions *subscriptions; /* NULL if it has never subscribed */
+    struct tracker *tracker;             /* state for tracking.c; NULL = it does not track keys */
+    bytes late;                          /* pushed messages that arrived in the middle of a reply */
+    bytes lists;                         /* key lists for the current script (scripts/keyspace.h) */
+    bool lists_final;                    /* the script will not be restarted to fetch another key list */
     nd_resp scan;
     bytes in; /* bytes not yet scanned into commands */
     nd_reply out;
-    size_t sent;      /* of out */
-    size_t ready;     /* bytes of replies that wait in slots for one before them */
-    uint64_t took_us; /* when the client last took something, or had nothing to take */
-    int in_socket;    /* bytes that it had not taken from the socket when that was last looked at */
-    slot *slots;      /* ring of replies that are owed, seq % cap */
-    uint64_t *owing;  /* by worker: bytes of its replies on their way that it has not been told of; NULL = none yet */
-    bool repays;      /* enough of them to tell */
+    size_t sent;              /* bytes of `out` that were sent */
+    size_t ready;             /* bytes of replies that wait in slots for one before them */
+    uint64_t took_us;         /* when the client last read output, or had none to read */
+    int in_socket;            /* bytes in the socket's send queue at the last check */
+    slot *slots;              /* ring of reply slots, indexed by seq % slots_cap */
+    uint64_t *unacknowledged; /* by worker: reply bytes not yet acknowledged to it (window.c); may be NULL */
+    bool acknowledges;        /* some worker's count is large enough to acknowledge */
     uint32_t slots_cap, head, tail;
+    write_run run;             /* the writes since `writing` was last 0 */
+    struct pipeline *pipeline; /* the operations that wait for earlier ones (turn/pipeline.h), or NULL */
+    size_t pipeline_bytes;
+    uint32_t merge_allowance; /* see turn/pipeline_merge.c; 0 before the first merge */
+    bool expects_merge; /* its last pipeline had a write that waited, so the next one queues its first write too */
+    bool interrupted;   /* a write has failed for lack of a worker or leader since `pipeline` was created */
     nd_arg *py_argv;
     uint8_t *py_bytes;
     uint32_t py_argc;
     char py_name[32];
-    const nd_cmdrow *last; /* command */
+    const nd_cmdrow *last; /* the client's most recent command */
     uint8_t db;            /* the database of its commands */
     uint8_t scripts; /* SCRIPTS_*: all commands that it waits for are scripts, which keep their order by themselves */
-    bool asked;      /* Python was asked about the command at work, and has done what it could */
-    bool piped;      /* more input has come behind the command at work */
-    bool named;      /* the keys of the command at work have that number already, and those of the one it keeps */
-    bool sidecar;    /* it belongs to a sidecar process */
-    bool of_graphs;  /* to the graph process, which may name the keys of the hidden database */
-    bool of_tables;  /* to an SQL process, which may write the keys of owned tables */
-    uint8_t quiet;   /* ND_QUIET_* or QUIET_THIS: only the first `spoken` bytes of out are sent */
-    size_t spoken;
+    bool asked;      /* Python has already fetched what it could for the current command */
+    bool piped;      /* more input follows the current command */
+    bool named;      /* the keys of the current or kept command have their database prefix already */
+    bool sidecar;    /* the client is a sidecar process */
+    bool of_graphs;  /* the client is the graph process, which may name the keys of the hidden database */
+    bool of_tables;  /* the client is an SQL process, which may write the keys of owned tables */
+    uint8_t quiet;   /* ND_QUIET_* or QUIET_THIS: only the first `unsuppressed` bytes of out are sent */
+    size_t unsuppressed;
     nd_acl_user *user;  /* NULL = nothing is checked */
     uint32_t reviews;   /* how often its user may have lost rights (conn_hooks.review) */
-    struct ssl_st *ssl; /* NULL = plain */
+    struct ssl_st *ssl; /* NULL without TLS */
     uint64_t opened_us, last_us;
-    uint64_t left_us;     /* since when it is only waited for to leave; 0 = it is served */
-    uint64_t stranger_us; /* since when it is not authenticated */
+    uint64_t left_us;            /* when the lingering close began, or 0 */
+    uint64_t unauthenticated_us; /* since when it has been unauthenticated */
 };
 enum { QUIET_THIS = 3 }; /* the command under way gets no reply, the next one does (clients.h) */
 enum {                   /* where the scripts are that a connection waits for (eval.h) */
        SCRIPTS_NONE = 0,
        SCRIPTS_HERE = 1,  /* in this worker's queue */
        SCRIPTS_APART = 2, /* at the coordinator */
-       SCRIPTS_LOCKED = 3 /* they wait for a lock; further ones must wait until these are answered */
+       SCRIPTS_LOCKED = 3 /* the scripts wait for a lock; further ones must wait until these are answered */
 };
 enum { PY_NONE = 0, PY_WAITS = 1, PY_RUNS = 2 };
-/* The last three: multi.h, blocking.h and scripts/keyspace.h look at the reply. */
+/* In the last three states, conn_hooks.answered gets the reply first. */
 enum { SOLO_NONE = 0, SOLO_WAITS = 1, SOLO_RUNS = 2, SOLO_WATCHES = 3, SOLO_BLOCKS = 4, SOLO_UNLISTED = 5 };
 
-/* The part of the higher layers in the life of a connection. */
+/* Calls from connections to the higher layers. */
 typedef struct conn_hooks {
-    void (*ended)(nd_engine *e, conn *c); /* nothing waits for it or listens for it any more */
-    /* Its user may have lost rights: ends what earlier commands have left running and the user may no longer have. */
+    void (*ended)(nd_engine *e, conn *c); /* the connection is being closed */
+    /* Called when the user may have lost rights. Ends the subscriptions, tracking and blocking that are no longer
+     * allowed. */
     void (*review)(nd_engine *e, conn *c);
-    /* A reply to a command that stands alone, which may become another one. True: there is none yet, and the client waits on. */
+    /* Inspects or replaces the reply to a solo command. Returns true if the client must wait for another reply
+     * instead. */
     bool (*answered)(nd_engine *e, conn *c, const uint8_t **p, size_t *n);
-    void (*replied)(nd_engine *e, const dest *to, const uint8_t *p, size_t n); /* to another worker */
-    void (*told)(nd_engine *e, const dest *to, const uint8_t *p, size_t n);    /* to this worker itself */
+    /* Receives the reply for a slot whose `merged` flag is set. */
+    void (*merged)(nd_engine *e, conn *c, const uint8_t *p, size_t n);
+    void (*replied)(nd_engine *e, const dest *to, const uint8_t *p, size_t n); /* a reply for another worker */
+    void (*told)(nd_engine *e, const dest *to, const uint8_t *p, size_t n);    /* a reply to an internal request */
 } conn_hooks;
 
-static inline size_t conn_unsent(const conn *c) { return c->out.len - c->sent + c->ready; }
+static inline size_t conn_unsent_bytes(const conn *c) { return c->out.len - c->sent + c->ready; }
 
-/* NULL: it has gone. */
+static inline slot *conn_slot_at(const conn *c, uint32_t seq) { return &c->slots[seq & (c->slots_cap - 1)]; }
+
+/* Returns NULL if the connection has been closed. */
 static inline conn *conn_find(const nd_engine *e, uint32_t idx, uint32_t gen)
 {
     conn *c = idx < e->cfg.connections_max ? e->conns[idx] : NULL;
     return c && c->origin.gen == gen ? c : NULL;
 }
 
-static inline bool conn_port_forwards(const nd_engine *e, const conn *c)
+static inline bool conn_port_allows_forwarding(const nd_engine *e, const conn *c)
 {
     return c->port_kind == ND_PORT_HTTP || (c->port_kind == ND_PORT_SHARED && !e->cfg.moved);
 }
 
-/* Whether its command is served wherever its keys are; others are told to ask there. */
-static inline bool conn_finds(const nd_engine *e, const conn *c) { return conn_port_forwards(e, c) || c->in_family; }
+/* Whether the current command is forwarded to its keys' worker. Otherwise the client gets MOVED. */
+static inline bool conn_forwards_commands(const nd_engine *e, const conn *c)
+{
+    return conn_port_allows_forwarding(e, c) || c->in_family;
+}
 
 conn *conn_new(nd_engine *e, int fd, uint32_t port_kind, bool tls);
 void conn_close(nd_engine *e, conn *c);
-void conn_lost(nd_engine *e, conn *c);                  /* its socket is broken: sets `gone` */
-uint16_t conn_stale(const nd_engine *e, const conn *c); /* for dest: it sees its own writes */
-bool conn_awaits(const conn *c, uint32_t seq);          /* a reply for that place */
-slot *conn_slot(nd_engine *e, conn *c, bool write, uint32_t peer_number);
-void conn_complete(nd_engine *e, conn *c, uint32_t seq, const uint8_t *p, size_t n);
+void conn_mark_lost(nd_engine *e, conn *c); /* its socket is broken: sets `gone` */
+uint16_t conn_allowed_staleness(const nd_engine *e,
+                                const conn *c);         /* returns dest.stale, so that reads see its own writes */
+bool conn_slot_is_pending(const conn *c, uint32_t seq); /* whether that slot is pending */
+slot *conn_reserve_reply_slot(nd_engine *e, conn *c, bool write, uint32_t peer_number);
+void conn_complete_slot(nd_engine *e, conn *c, uint32_t seq, const uint8_t *p, size_t n);
 void conn_reply_text(nd_engine *e, conn *c, const char *error);
-void conn_dirty(nd_engine *e, conn *c);
-/* A message that answers no command; behind the reply that is under way. */
-void conn_push(nd_engine *e, conn *c, const uint8_t *p, size_t n);
-void conn_push_late(conn *c); /* that reply is whole */
+void conn_schedule_flush(nd_engine *e, conn *c);
+/* Sends a pushed message, after the reply that is under way. */
+void conn_send_push_message(nd_engine *e, conn *c, const uint8_t *p, size_t n);
+void conn_send_delayed_pushes(conn *c); /* sends the pushed messages that a partial reply had delayed */
 void conn_resume(nd_engine *e, conn *c);
-void conn_watch(nd_engine *e, conn *c);
-bool conn_has_room(const nd_engine *e, const conn *c);              /* for one more reply, below its output limit */
-bool dest_is_gone(const nd_engine *e, const dest *to);              /* nobody would get a reply made for it */
-void conn_keep_command(conn *c, const nd_arg *argv, uint32_t argc); /* a copy in py_argv */
-/* Everything before the command is answered; false: it waits for that, as a copy. */
-bool conn_stands_alone(conn *c, const nd_arg *argv, uint32_t argc);
-void conn_drained(nd_engine *e, conn *c); /* everything before the command that waits is answered */
-void conn_note(nd_engine *e, const conn *c, uint32_t kind, uint64_t value,
-               const char *text);        /* something to log of it */
-void conn_flush(nd_engine *e, conn *c);  /* sends what it is owed, as far as its socket takes it */
-void conn_expire(nd_engine *e, conn *c); /* every 100 ms or so */
-void deliver(nd_engine *e, const dest *to, const uint8_t *p, size_t n);
-void deliver_text(nd_engine *e, const dest *to, const char *error);
+void conn_update_epoll(nd_engine *e, conn *c);
+bool conn_has_output_room(const nd_engine *e, const conn *c);       /* whether another reply fits the output limit */
+bool dest_is_gone(const nd_engine *e, const dest *to);              /* whether nobody would get the reply */
+void conn_save_command(conn *c, const nd_arg *argv, uint32_t argc); /* copies the command to py_argv */
+/* Returns true if the connection is idle. Otherwise keeps the command, to be dispatched again when it is. */
+bool conn_is_idle_else_defer_command(conn *c, const nd_arg *argv, uint32_t argc);
+void conn_on_drained(nd_engine *e, conn *c); /* call when all its slots are answered */
+void conn_log_event(nd_engine *e, const conn *c, uint32_t kind, uint64_t value,
+                    const char *text);            /* logs an event about the connection */
+void conn_flush(nd_engine *e, conn *c);           /* sends as much output as the socket takes */
+void conn_check_deadlines(nd_engine *e, conn *c); /* checks deadlines; call about every 100 ms */
+void deliver_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t n);
+void deliver_error(nd_engine *e, const dest *to, const char *error);
 #endif

@@ -11,15 +11,15 @@
 #define PREFIX_BYTES 10
 #define NOT_KNOWN "TRYAGAIN this worker is still receiving the cluster's tables: try again in a moment"
 
-void nd_engine_owned_tables(nd_engine *e, const char *names)
+void nd_engine_set_owned_tables(nd_engine *e, const char *names)
 {
     free(e->access->owned_tables);
     e->access->owned_tables = *names ? strdup(names) : NULL;
     ND_ASSERT(e->access->owned_tables || !*names);
 }
 
-/* The length of the table's name in a protected key, or 0. */
-static size_t owner_len(const char *names, const nd_arg *key)
+/* Returns the length of the table's name in a protected key, or 0. */
+static size_t table_name_length(const char *names, const nd_arg *key)
 {
     if (!names || key->len <= PREFIX_BYTES ||
         (memcmp(key->ptr, "sql:table:", PREFIX_BYTES) != 0 && memcmp(key->ptr, "sql:index:", PREFIX_BYTES) != 0))
@@ -29,11 +29,14 @@ static size_t owner_len(const char *names, const nd_arg *key)
     return len && (*names == '?' || memmem(names, strlen(names), name - 1, len + 2)) ? len : 0;
 }
 
-bool owned_key(const nd_engine *e, const nd_arg *key) { return owner_len(e->access->owned_tables, key) > 0; }
-
-static const char *refusal(access_state *a, const nd_arg *key)
+bool is_sql_owned_key(const nd_engine *e, const nd_arg *key)
 {
-    const size_t len = owner_len(a->owned_tables, key);
+    return table_name_length(e->access->owned_tables, key) > 0;
+}
+
+static const char *protected_key_error(access_state *a, const nd_arg *key)
+{
+    const size_t len = table_name_length(a->owned_tables, key);
     if (len == 0)
         return NULL;
     if (*a->owned_tables == '?')
@@ -46,17 +49,18 @@ static const char *refusal(access_state *a, const nd_arg *key)
     return a->owned_error;
 }
 
-const char *owned_keys_refusal(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+const char *sql_owned_key_error(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     uint32_t at;
     if (!e->access->owned_tables || !(row->flags & ND_CMD_WRITE))
         return NULL;
-    const nd_cmdrow *inner = nd_cmdtab_inner(e->tab, row, argv, argc, &at);
+    const nd_cmdrow *inner = nd_cmdtab_unwrap_once(e->tab, row, argv, argc, &at);
     if (!inner || !nd_cmdrow_arity_fits(inner, argc - at))
         return NULL;
     const char *error = NULL;
-    for (uint32_t n = 0, k; !error && (k = nd_cmdrow_key(inner, argv + at, argc - at, n)) != 0; n++)
-        error = nd_cmdrow_writes_key(inner, n) ? refusal(e->access, &argv[at + k]) : NULL;
+    for (uint32_t n = 0, k; !error && (k = nd_cmdrow_nth_key_index(inner, argv + at, argc - at, n)) != 0; n++)
+        error = nd_cmdrow_writes_key(inner, n) ? protected_key_error(e->access, &argv[at + k]) : NULL;
     nd_arg to;
-    return !error && databases_moves_to(inner, argv + at, argc - at, &to) ? refusal(e->access, &to) : error;
+    return !error && databases_find_destination(inner, argv + at, argc - at, &to) ? protected_key_error(e->access, &to)
+                                                                                  : error;
 }

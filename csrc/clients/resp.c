@@ -33,13 +33,13 @@ void nd_resp_next(nd_resp *r)
     }
 }
 
-static int64_t fail(nd_resp *r, const char *text)
+static int64_t protocol_error(nd_resp *r, const char *text)
 {
     r->error = text;
     return -EPROTO;
 }
 
-static void grow(nd_resp *r, uint32_t want)
+static void grow_argv(nd_resp *r, uint32_t want)
 {
     uint32_t cap = r->cap ? r->cap : 8;
     while (cap < want)
@@ -53,13 +53,14 @@ static void grow(nd_resp *r, uint32_t want)
 static void add_arg(nd_resp *r, uint32_t offset, uint32_t len)
 {
     if (r->argc == r->cap)
-        grow(r, r->argc + 1);
+        grow_argv(r, r->argc + 1);
     r->offset[r->argc] = offset;
     r->argv[r->argc++].len = len;
 }
 
-/* A decimal line "<digits>\r\n" at buf[at..len). 1 = *value and *next filled, 0 = incomplete, -1 = not a number. */
-static int number_line(const uint8_t *buf, size_t len, size_t at, int64_t *value, size_t *next)
+/* Parses "<digits>\r\n" at buf[at..len). Returns 1 with *value and *next, 0 if it is incomplete, or -1 if it is not a
+ * number. */
+static int parse_number_line(const uint8_t *buf, size_t len, size_t at, int64_t *value, size_t *next)
 {
     size_t i = at;
     bool negative = i < len && buf[i] == '-';
@@ -83,8 +84,8 @@ static int number_line(const uint8_t *buf, size_t len, size_t at, int64_t *value
     return 1;
 }
 
-/* The line of a number below 1000, as nearly every one is. False: number_line has to say what it is. */
-static inline bool short_line(const uint8_t *buf, size_t len, size_t at, int64_t *value, size_t *next)
+/* Fast path for a number below 1000, as nearly all are. Returns false if parse_number_line must parse it. */
+static inline bool parse_short_number_line(const uint8_t *buf, size_t len, size_t at, int64_t *value, size_t *next)
 {
     const uint8_t *p = buf + at;
     if (at + 5 > len || (uint8_t)(p[0] - '0') > 9)
@@ -98,17 +99,17 @@ static inline bool short_line(const uint8_t *buf, size_t len, size_t at, int64_t
     return p[1] == '\n';
 }
 
-static int64_t array_header(nd_resp *r, const uint8_t *buf, size_t len)
+static int64_t parse_array_header(nd_resp *r, const uint8_t *buf, size_t len)
 {
     int64_t n;
     size_t next;
-    int rc = short_line(buf, len, 1, &n, &next) ? 1 : number_line(buf, len, 1, &n, &next);
+    int rc = parse_short_number_line(buf, len, 1, &n, &next) ? 1 : parse_number_line(buf, len, 1, &n, &next);
     if (rc == 0)
-        return len > ND_RESP_INLINE_BYTES_MAX ? fail(r, "Protocol error: too big mbulk count string") : 0;
+        return len > ND_RESP_INLINE_BYTES_MAX ? protocol_error(r, "Protocol error: too big mbulk count string") : 0;
     if (rc < 0 || n > INT32_MAX)
-        return fail(r, "Protocol error: invalid multibulk length");
+        return protocol_error(r, "Protocol error: invalid multibulk length");
     if (r->strict && n > ND_RESP_STRICT_ARGS_MAX)
-        return fail(r, "Protocol error: unauthenticated multibulk length");
+        return protocol_error(r, "Protocol error: unauthenticated multibulk length");
     if (n <= 0) {
         r->pos = (uint32_t)next;
         return (int64_t)next;
@@ -118,25 +119,26 @@ static int64_t array_header(nd_resp *r, const uint8_t *buf, size_t len)
     return 0;
 }
 
-/* The length of the bulk string whose header is at buf[at]; *next is behind the header. 0 = incomplete, < 0 = error. */
-static int64_t bulk_header(nd_resp *r, const uint8_t *buf, size_t len, size_t at, int64_t *n, size_t *next)
+/* Parses the bulk header at buf[at] into *n, and sets *next to its end. Returns 0 if incomplete, < 0 on error. */
+static int64_t parse_bulk_header(nd_resp *r, const uint8_t *buf, size_t len, size_t at, int64_t *n, size_t *next)
 {
     if (buf[at] != '$') {
         snprintf(r->errbuf, sizeof r->errbuf, "Protocol error: expected '$', got '%c'", buf[at]);
-        return fail(r, r->errbuf);
+        return protocol_error(r, r->errbuf);
     }
-    int rc = number_line(buf, len, at + 1, n, next);
+    int rc = parse_number_line(buf, len, at + 1, n, next);
     if (rc == 0)
-        return len - at > 64 ? fail(r, "Protocol error: too big bulk count string") : 0;
+        return len - at > 64 ? protocol_error(r, "Protocol error: too big bulk count string") : 0;
     if (rc < 0 || *n < 0 || *n > ND_RESP_BULK_BYTES_MAX)
-        return fail(r, "Protocol error: invalid bulk length");
+        return protocol_error(r, "Protocol error: invalid bulk length");
     if (r->strict && *n > ND_RESP_STRICT_BULK_BYTES_MAX)
-        return fail(r, "Protocol error: unauthenticated bulk length");
+        return protocol_error(r, "Protocol error: unauthenticated bulk length");
     return 1;
 }
 
-/* The argument that begins here makes the command too long: nothing of it is kept. Returns the bytes before it. */
-static int64_t begin_passing(nd_resp *r, size_t at, int64_t bulk)
+/* Starts discarding a command that is too long. `at` is the offset of the argument that exceeds the limit. Returns the
+ * bytes consumed. */
+static int64_t begin_discarding(nd_resp *r, size_t at, int64_t bulk)
 {
     r->passing = true;
     r->why = bulk > ND_VALUE_BYTES_MAX ? ND_RESP_LONG_VALUE : ND_RESP_LONG_COMMAND;
@@ -146,7 +148,7 @@ static int64_t begin_passing(nd_resp *r, size_t at, int64_t bulk)
     return (int64_t)at;
 }
 
-size_t nd_resp_pass_over(nd_resp *r, const char *why)
+size_t nd_resp_discard(nd_resp *r, const char *why)
 {
     ND_ASSERT(nd_resp_is_array(r));
     size_t at = r->pos;
@@ -158,12 +160,12 @@ size_t nd_resp_pass_over(nd_resp *r, const char *why)
     return at;
 }
 
-static int64_t pass(nd_resp *r, const uint8_t *buf, size_t len)
+static int64_t discard_input(nd_resp *r, const uint8_t *buf, size_t len)
 {
     size_t at = 0;
     while (r->want && at < len) {
         size_t next = at;
-        int64_t rc = r->bulk < 0 ? bulk_header(r, buf, len, at, &r->bulk, &next) : 1;
+        int64_t rc = r->bulk < 0 ? parse_bulk_header(r, buf, len, at, &r->bulk, &next) : 1;
         if (rc < 0)
             return rc;
         if (rc == 0) {
@@ -188,7 +190,7 @@ static int64_t pass(nd_resp *r, const uint8_t *buf, size_t len)
     return (int64_t)at;
 }
 
-static int64_t finish(nd_resp *r, uint8_t *buf)
+static int64_t finish_command(nd_resp *r, uint8_t *buf)
 {
     for (uint32_t i = 0; i < r->argc; i++)
         r->argv[i].ptr = buf + r->offset[i];
@@ -198,7 +200,7 @@ static int64_t finish(nd_resp *r, uint8_t *buf)
 static int64_t scan_array(nd_resp *r, uint8_t *buf, size_t len)
 {
     if (r->want == 0) {
-        int64_t done = array_header(r, buf, len);
+        int64_t done = parse_array_header(r, buf, len);
         if (done != 0 || r->want == 0)
             return done;
     }
@@ -208,25 +210,25 @@ static int64_t scan_array(nd_resp *r, uint8_t *buf, size_t len)
                 return 0;
             int64_t n;
             size_t next;
-            if (buf[r->pos] != '$' || !short_line(buf, len, r->pos + 1, &n, &next)) {
-                int64_t rc = bulk_header(r, buf, len, r->pos, &n, &next);
+            if (buf[r->pos] != '$' || !parse_short_number_line(buf, len, r->pos + 1, &n, &next)) {
+                int64_t rc = parse_bulk_header(r, buf, len, r->pos, &n, &next);
                 if (rc <= 0)
                     return rc;
             }
             if (n > ND_VALUE_BYTES_MAX || next + (size_t)n > ND_ENTRY_BYTES_MAX)
-                return begin_passing(r, next, n);
+                return begin_discarding(r, next, n);
             r->bulk = n;
             r->pos = (uint32_t)next;
         }
         if (r->pos + (size_t)r->bulk + 2 > len)
             return 0;
         if (buf[r->pos + r->bulk] != '\r' || buf[r->pos + r->bulk + 1] != '\n')
-            return fail(r, "Protocol error: bulk string not ended by CRLF");
+            return protocol_error(r, "Protocol error: bulk string not ended by CRLF");
         add_arg(r, r->pos, (uint32_t)r->bulk);
         r->pos += (uint32_t)r->bulk + 2;
         r->bulk = -1;
     }
-    return finish(r, buf);
+    return finish_command(r, buf);
 }
 
 static int hex_digit(uint8_t c)
@@ -237,7 +239,7 @@ static int hex_digit(uint8_t c)
     return c >= 'a' && c <= 'f' ? c - 'a' + 10 : -1;
 }
 
-static uint8_t escaped(uint8_t c)
+static uint8_t unescape_char(uint8_t c)
 {
     switch (c) {
     case 'n':
@@ -255,7 +257,7 @@ static uint8_t escaped(uint8_t c)
     }
 }
 
-/* One quoted piece beginning after its quote at *i; unescapes to *out. 0 = closed properly, -1 = unbalanced. */
+/* Unescapes a quoted word, from *i (after the opening quote) to *out. Returns 0, or -1 if the quotes are unbalanced. */
 static int unquote(const uint8_t *buf, size_t end, size_t *i, uint8_t *dst, size_t *out, uint8_t quote)
 {
     for (; *i < end; (*i)++) {
@@ -269,7 +271,7 @@ static int unquote(const uint8_t *buf, size_t end, size_t *i, uint8_t *dst, size
             dst[(*out)++] = (uint8_t)(hex_digit(buf[*i + 2]) * 16 + hex_digit(buf[*i + 3]));
             *i += 3;
         } else if (quote == '"' && c == '\\' && *i + 1 < end) {
-            dst[(*out)++] = escaped(buf[++*i]);
+            dst[(*out)++] = unescape_char(buf[++*i]);
         } else if (quote == '\'' && c == '\\' && *i + 1 < end && buf[*i + 1] == '\'') {
             dst[(*out)++] = buf[++*i];
         } else {
@@ -279,30 +281,30 @@ static int unquote(const uint8_t *buf, size_t end, size_t *i, uint8_t *dst, size
     return -1;
 }
 
-static bool blank(uint8_t c) { return c == ' ' || c == '\t' || c == '\r' || c == '\0' || c == '\v' || c == '\f'; }
+static bool is_blank(uint8_t c) { return c == ' ' || c == '\t' || c == '\r' || c == '\0' || c == '\v' || c == '\f'; }
 
 static int64_t scan_inline(nd_resp *r, uint8_t *buf, size_t len)
 {
     const uint8_t *newline = memchr(buf, '\n', len < ND_RESP_INLINE_BYTES_MAX ? len : ND_RESP_INLINE_BYTES_MAX);
     if (!newline)
-        return len >= ND_RESP_INLINE_BYTES_MAX ? fail(r, "Protocol error: too big inline request") : 0;
+        return len >= ND_RESP_INLINE_BYTES_MAX ? protocol_error(r, "Protocol error: too big inline request") : 0;
     size_t end = (size_t)(newline - buf), i = 0, out = 0;
     r->pos = (uint32_t)end + 1;
     if (end > 0 && buf[end - 1] == '\r')
         end--;
     for (;;) {
-        while (i < end && blank(buf[i]))
+        while (i < end && is_blank(buf[i]))
             i++;
         if (i >= end)
-            return finish(r, buf);
+            return finish_command(r, buf);
         /* Unescaping never lengthens, so a word is rewritten in place, behind the reader. */
         size_t start = out = i;
-        while (i < end && !blank(buf[i])) {
+        while (i < end && !is_blank(buf[i])) {
             uint8_t c = buf[i++];
             if (c != '"' && c != '\'')
                 buf[out++] = c;
             else if (unquote(buf, end, &i, buf, &out, c) < 0)
-                return fail(r, "Protocol error: unbalanced quotes in request");
+                return protocol_error(r, "Protocol error: unbalanced quotes in request");
         }
         add_arg(r, (uint32_t)start, (uint32_t)(out - start));
     }
@@ -313,7 +315,7 @@ int64_t nd_resp_scan(nd_resp *r, uint8_t *buf, size_t len)
     if (len == 0)
         return 0;
     if (r->passing)
-        return pass(r, buf, len);
+        return discard_input(r, buf, len);
     if (buf[0] == '*')
         return scan_array(r, buf, len);
     return scan_inline(r, buf, len);

@@ -20,36 +20,36 @@ struct nd_tls {
     int64_t not_after, lists_end;
 };
 
-/* ---- what a server shows ---- */
+/* ---- server credentials ---- */
 
-static const char *reason(void)
+static const char *openssl_error_text(void)
 {
     unsigned long first = ERR_peek_error(), code = ERR_peek_last_error();
-    if (ERR_SYSTEM_ERROR(first)) /* what follows it says "system lib" */
+    if (ERR_SYSTEM_ERROR(first)) /* the later errors only say "system lib" */
         return strerror(ERR_GET_REASON(first));
     const char *text = code ? ERR_reason_error_string(code) : NULL;
     return text ? text : "unknown";
 }
 
-static int no_passphrase(char *to, int size, int writing, void *user)
+static int refuse_passphrase_prompt(char *to, int size, int writing, void *user)
 {
     (void)to, (void)size, (void)writing, (void)user;
     return -1; /* never ask a terminal */
 }
 
-static int64_t seconds(const ASN1_TIME *at)
+static int64_t asn1_to_unix_time(const ASN1_TIME *at)
 {
     struct tm tm = {0};
     return at && ASN1_TIME_to_tm(at, &tm) ? (int64_t)timegm(&tm) : 0;
 }
 
-static int64_t end_of(SSL_CTX *ctx)
+static int64_t certificate_expiry(SSL_CTX *ctx)
 {
     X509 *cert = SSL_CTX_get0_certificate(ctx);
-    return cert ? seconds(X509_get0_notAfter(cert)) : 0;
+    return cert ? asn1_to_unix_time(X509_get0_notAfter(cert)) : 0;
 }
 
-static void set_rules(SSL_CTX *ctx)
+static void set_protocol_options(SSL_CTX *ctx)
 {
     SSL_CTX_set_min_proto_version(ctx, TLS1_2_VERSION);
     SSL_CTX_set_options(ctx, SSL_OP_NO_COMPRESSION | SSL_OP_NO_RENEGOTIATION | SSL_OP_NO_TICKET |
@@ -59,10 +59,10 @@ static void set_rules(SSL_CTX *ctx)
     SSL_CTX_set_mode(ctx,
                      SSL_MODE_ENABLE_PARTIAL_WRITE | SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER | SSL_MODE_RELEASE_BUFFERS);
     SSL_CTX_set_read_ahead(ctx, 1);
-    SSL_CTX_set_default_passwd_cb(ctx, no_passphrase);
+    SSL_CTX_set_default_passwd_cb(ctx, refuse_passphrase_prompt);
 }
 
-static bool take_ca(SSL_CTX *ctx, const char *ca, uint32_t clients)
+static bool load_ca(SSL_CTX *ctx, const char *ca, uint32_t clients)
 {
     if (clients == ND_TLS_CLIENTS_NO)
         return true;
@@ -79,7 +79,7 @@ static bool take_ca(SSL_CTX *ctx, const char *ca, uint32_t clients)
 
 /* ---- revocation lists ---- */
 
-static X509_CRL *list_of(STACK_OF(X509_CRL) * lists, const X509_NAME *issuer)
+static X509_CRL *find_crl(STACK_OF(X509_CRL) * lists, const X509_NAME *issuer)
 {
     for (int i = 0; i < sk_X509_CRL_num(lists); i++)
         if (X509_NAME_cmp(X509_CRL_get_issuer(sk_X509_CRL_value(lists, i)), issuer) == 0)
@@ -87,33 +87,32 @@ static X509_CRL *list_of(STACK_OF(X509_CRL) * lists, const X509_NAME *issuer)
     return NULL;
 }
 
-/* All lists of the file into the store and onto the stack; what is wrong, or NULL. */
-static const char *take_lists(SSL_CTX *ctx, const char *crl, STACK_OF(X509_CRL) * lists)
+/* Adds the file's revocation lists to the certificate store and to `lists`. Returns an error text, or NULL. */
+static const char *load_crls(SSL_CTX *ctx, const char *crl, STACK_OF(X509_CRL) * lists)
 {
     X509_STORE *store = SSL_CTX_get_cert_store(ctx);
     BIO *file = BIO_new_file(crl, "r");
     X509_CRL *list = NULL;
     while (file && (list = PEM_read_bio_X509_CRL(file, NULL, NULL, NULL)))
         ND_ASSERT(X509_STORE_add_crl(store, list) == 1 && sk_X509_CRL_push(lists, list) > 0);
-    bool whole =
-        file && ERR_GET_REASON(ERR_peek_last_error()) == PEM_R_NO_START_LINE; /* nothing more, and nothing broken */
+    bool whole = file && ERR_GET_REASON(ERR_peek_last_error()) == PEM_R_NO_START_LINE; /* a clean end of file */
     BIO_free(file);
     if (!whole)
-        return reason();
+        return openssl_error_text();
     STACK_OF(X509_NAME) *names = SSL_CTX_get_client_CA_list(ctx);
     for (int i = 0; i < sk_X509_NAME_num(names); i++)
-        if (!list_of(lists, sk_X509_NAME_value(names, i)))
+        if (!find_crl(lists, sk_X509_NAME_value(names, i)))
             return "an authority of tls_ca has no revocation list here";
     ERR_clear_error();
     X509_STORE_set_flags(store, X509_V_FLAG_CRL_CHECK | X509_V_FLAG_CRL_CHECK_ALL);
     return NULL;
 }
 
-static int64_t first_end(STACK_OF(X509_CRL) * lists)
+static int64_t earliest_expiry(STACK_OF(X509_CRL) * lists)
 {
     int64_t first = 0;
     for (int i = 0; i < sk_X509_CRL_num(lists); i++) {
-        int64_t end = seconds(X509_CRL_get0_nextUpdate(sk_X509_CRL_value(lists, i)));
+        int64_t end = asn1_to_unix_time(X509_CRL_get0_nextUpdate(sk_X509_CRL_value(lists, i)));
         first = end && (!first || end < first) ? end : first;
     }
     return first;
@@ -123,50 +122,51 @@ static bool is_revoked(const nd_tls *t, SSL *ssl)
 {
     X509_REVOKED *entry;
     X509 *cert = SSL_get0_peer_certificate(ssl);
-    X509_CRL *list = cert ? list_of(t->lists, X509_get_issuer_name(cert)) : NULL;
+    X509_CRL *list = cert ? find_crl(t->lists, X509_get_issuer_name(cert)) : NULL;
     return list && X509_CRL_get0_by_cert(list, &entry, cert) == 1;
 }
 
-/* Open connections by the lists that are new; handshakes that go on end by them. */
-static uint32_t end_revoked(nd_engine *e, const nd_tls *t)
+/* Closes the connections that the new lists revoke. Handshakes in progress are checked against them when they
+ * finish. */
+static uint32_t close_revoked(nd_engine *e, const nd_tls *t)
 {
     uint32_t ended = 0;
     for (uint32_t i = 0; sk_X509_CRL_num(t->lists) > 0 && i < e->cfg.connections_max; i++) {
         conn *c = e->conns[i];
         if (!c || !c->ssl || c->closing)
             continue;
-        if (c->shaking) {
+        if (c->in_handshake) {
             ND_ASSERT(SSL_set1_verify_cert_store(c->ssl, SSL_CTX_get_cert_store(t->ctx)) == 1);
         } else if (is_revoked(t, c->ssl)) {
             ended++;
             c->closing = true;
             c->in.len = 0;
-            conn_dirty(e, c);
+            conn_schedule_flush(e, c);
         }
     }
     return ended;
 }
 
-/* ---- what an engine shows ---- */
+/* ---- the engine's TLS context ---- */
 
 nd_tls *nd_tls_new(const char *cert, const char *key, const char *ca, const char *crl, uint32_t clients, char *error)
 {
     ERR_clear_error();
     SSL_CTX *ctx = SSL_CTX_new(TLS_server_method());
     ND_ASSERT(ctx);
-    set_rules(ctx);
+    set_protocol_options(ctx);
     STACK_OF(X509_CRL) *lists = sk_X509_CRL_new_null();
     const char *file = NULL, *why = NULL;
     if (SSL_CTX_use_certificate_chain_file(ctx, cert) != 1)
         file = cert;
     else if (SSL_CTX_use_PrivateKey_file(ctx, key, SSL_FILETYPE_PEM) != 1 || SSL_CTX_check_private_key(ctx) != 1)
         file = key;
-    else if (!take_ca(ctx, ca, clients))
+    else if (!load_ca(ctx, ca, clients))
         file = ca;
-    else if (clients != ND_TLS_CLIENTS_NO && *crl && (why = take_lists(ctx, crl, lists)))
+    else if (clients != ND_TLS_CLIENTS_NO && *crl && (why = load_crls(ctx, crl, lists)))
         file = crl;
     if (file) {
-        snprintf(error, ND_TLS_ERROR_BYTES, "%s: %s", file, why ? why : reason());
+        snprintf(error, ND_TLS_ERROR_BYTES, "%s: %s", file, why ? why : openssl_error_text());
         sk_X509_CRL_pop_free(lists, X509_CRL_free);
         SSL_CTX_free(ctx);
         ERR_clear_error();
@@ -174,7 +174,7 @@ nd_tls *nd_tls_new(const char *cert, const char *key, const char *ca, const char
     }
     nd_tls *t = malloc(sizeof *t);
     ND_ASSERT(t);
-    *t = (nd_tls){ctx, lists, end_of(ctx), first_end(lists)};
+    *t = (nd_tls){ctx, lists, certificate_expiry(ctx), earliest_expiry(lists)};
     return t;
 }
 
@@ -187,16 +187,16 @@ void nd_tls_free(nd_tls *t)
 
 int64_t nd_tls_not_after(const nd_tls *t) { return t->not_after; }
 
-int64_t nd_tls_lists_end(const nd_tls *t) { return t->lists_end; }
+int64_t nd_tls_crl_expiry(const nd_tls *t) { return t->lists_end; }
 
-uint32_t nd_engine_tls(nd_engine *e, nd_tls *t, uint32_t handshake_ms, uint32_t handshakes_max)
+uint32_t nd_engine_set_tls(nd_engine *e, nd_tls *t, uint32_t handshake_ms, uint32_t handshakes_max)
 {
     SSL_CTX_up_ref(t->ctx);
     SSL_CTX_free(e->tls->ctx);
     e->tls->ctx = t->ctx;
     e->tls->handshake_ms = handshake_ms;
     e->tls->handshakes_max = handshakes_max;
-    return end_revoked(e, t);
+    return close_revoked(e, t);
 }
 
 void nd_engine_advertise_tls(nd_engine *e, uint32_t worker, uint32_t port)
@@ -213,7 +213,7 @@ void tls_free(nd_engine *e)
 
 /* ---- handshakes ---- */
 
-bool tls_has_room(nd_engine *e)
+bool tls_may_start_handshake(nd_engine *e)
 {
     bool room = e->tls->ctx && e->tls->open < e->tls->handshakes_max;
     e->m->tls_refusals += !room;
@@ -225,36 +225,36 @@ void tls_begin(nd_engine *e, conn *c)
     c->ssl = SSL_new(e->tls->ctx);
     ND_ASSERT(c->ssl && SSL_set_fd(c->ssl, c->fd) == 1);
     SSL_set_accept_state(c->ssl);
-    c->shaking = true;
+    c->in_handshake = true;
     e->tls->open++;
 }
 
 void tls_end(nd_engine *e, conn *c)
 {
-    if (c->shaking)
+    if (c->in_handshake)
         e->tls->open--;
     else if (!c->broken)
-        SSL_shutdown(c->ssl); /* best effort: what does not fit into the socket now is not said */
+        SSL_shutdown(c->ssl); /* best effort: close_notify is dropped if the socket is full */
     ERR_clear_error();
     SSL_free(c->ssl);
     c->ssl = NULL;
 }
 
-/* Says why a handshake failed: by the client's certificate, otherwise by TLS itself. */
-static const char *shake_reason(const conn *c)
+/* Returns why a handshake failed: the client certificate's error if there is one, otherwise the TLS error. */
+static const char *handshake_error(const conn *c)
 {
     long verdict = SSL_get_verify_result(c->ssl);
-    return verdict == X509_V_OK ? reason() : X509_verify_cert_error_string(verdict);
+    return verdict == X509_V_OK ? openssl_error_text() : X509_verify_cert_error_string(verdict);
 }
 
-static int shake_failed(nd_engine *e, conn *c)
+static int on_handshake_failure(nd_engine *e, conn *c)
 {
     uint8_t sink[DISCARD_BYTES];
     int code = ERR_GET_REASON(ERR_peek_error());
     bool plain = code == SSL_R_WRONG_VERSION_NUMBER || code == SSL_R_HTTP_REQUEST || code == SSL_R_HTTPS_PROXY_REQUEST;
     e->m->tls_handshake_failures++;
-    if (ERR_peek_error()) /* a client that just left is no news */
-        conn_note(e, c, ND_EVENT_TLS, 0, plain ? "plain text on a TLS port" : shake_reason(c));
+    if (ERR_peek_error()) /* a client that merely disconnected is not logged */
+        conn_log_event(e, c, ND_EVENT_TLS, 0, plain ? "plain text on a TLS port" : handshake_error(c));
     ERR_clear_error();
     while (recv(c->fd, sink, sizeof sink, MSG_DONTWAIT) > 0) /* a close with unread bytes would be a reset */
         if (++code > 64)
@@ -262,43 +262,43 @@ static int shake_failed(nd_engine *e, conn *c)
     return -1;
 }
 
-int tls_shake(nd_engine *e, conn *c)
+int tls_handshake(nd_engine *e, conn *c)
 {
     if (e->tls->left == 0)
-        return 0; /* level-triggered: told again in the next turn */
+        return 0; /* epoll is level-triggered, and reports it again next turn */
     e->tls->left--;
     ERR_clear_error();
     int rc = SSL_do_handshake(c->ssl);
     if (rc == 1) {
-        c->shaking = false;
+        c->in_handshake = false;
         e->tls->open--;
         e->m->tls_handshakes++;
         if (c->watch_out)
-            c->watch_out = false, conn_watch(e, c);
+            c->watch_out = false, conn_update_epoll(e, c);
         return 1;
     }
     int why = SSL_get_error(c->ssl, rc);
     if (why != SSL_ERROR_WANT_READ && why != SSL_ERROR_WANT_WRITE)
-        return shake_failed(e, c);
+        return on_handshake_failure(e, c);
     if (c->watch_out != (why == SSL_ERROR_WANT_WRITE)) {
         c->watch_out = !c->watch_out;
-        conn_watch(e, c);
+        conn_update_epoll(e, c);
     }
     return 0;
 }
 
-bool tls_overdue(nd_engine *e, const conn *c)
+bool tls_handshake_timed_out(nd_engine *e, const conn *c)
 {
-    if (!c->shaking || e->now_us - c->opened_us < e->tls->handshake_ms * 1000ull)
+    if (!c->in_handshake || e->now_us - c->opened_us < e->tls->handshake_ms * 1000ull)
         return false;
     e->m->tls_handshake_failures++;
-    conn_note(e, c, ND_EVENT_TLS, 0, "the handshake took too long");
+    conn_log_event(e, c, ND_EVENT_TLS, 0, "the handshake took too long");
     return true;
 }
 
 /* ---- bytes ---- */
 
-static ssize_t failed(conn *c, int rc)
+static ssize_t map_ssl_error(conn *c, int rc)
 {
     switch (SSL_get_error(c->ssl, rc)) {
     case SSL_ERROR_WANT_READ:
@@ -323,8 +323,8 @@ ssize_t tls_recv(conn *c, uint8_t *p, size_t n)
         ERR_clear_error();
         int rc = SSL_read(c->ssl, p + total, want > INT_MAX ? INT_MAX : (int)want);
         if (rc <= 0) {
-            ssize_t why = failed(c, rc);
-            c->more = total > 0 && (why == 0 || errno != EAGAIN); /* its end is told by the next read */
+            ssize_t why = map_ssl_error(c, rc);
+            c->more = total > 0 && (why == 0 || errno != EAGAIN); /* the next read reports the end of the input */
             return total > 0 ? (ssize_t)total : why;
         }
         total += (size_t)rc;
@@ -341,7 +341,7 @@ ssize_t tls_send(conn *c, const uint8_t *p, size_t n)
         ERR_clear_error();
         int rc = SSL_write(c->ssl, p + total, left > INT_MAX ? INT_MAX : (int)left);
         if (rc <= 0) {
-            ssize_t why = failed(c, rc);
+            ssize_t why = map_ssl_error(c, rc);
             return total > 0 ? (ssize_t)total : why == 0 ? (errno = EPIPE, -1) : why;
         }
         total += (size_t)rc;

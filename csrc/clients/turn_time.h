@@ -11,16 +11,16 @@
 #define ND_TURN_TIME_H
 #include "engine/engine.h"
 
-#define TURN_BUDGETS 4         /* a turn ends after so many, whoever has spent them */
-#define UNKNOWN_COST_NS 20000u /* of a command that has not run at this worker */
+#define TURN_BUDGETS 4         /* a turn ends after this many budgets, summed over all connections */
+#define UNKNOWN_COST_NS 20000u /* estimate for a command that has not run at this worker */
 #define COST_NS_MAX 1000000000u
 
-static inline bool turn_time_exceeds(const nd_engine *e, uint64_t ns)
+static inline bool turn_time_exceeds_budget(const nd_engine *e, uint64_t ns)
 {
     return __builtin_expect(ns > e->cfg.turn_us * 1000ull, 0) && e->cfg.turn_us;
 }
 
-static inline void turn_time_ran(nd_engine *e, const nd_cmdrow *row, uint64_t took_ns)
+static inline void turn_time_record(nd_engine *e, const nd_cmdrow *row, uint64_t took_ns)
 {
     uint32_t *cost = &e->cost_ns[row->number];
     const uint32_t ns = took_ns < COST_NS_MAX ? (uint32_t)took_ns + 8 : COST_NS_MAX;
@@ -28,7 +28,7 @@ static inline void turn_time_ran(nd_engine *e, const nd_cmdrow *row, uint64_t to
     *cost = *cost ? *cost - *cost / 8 + ns / 8 : ns;
 }
 
-/* For a command with the flag TIMED. */
+/* Returns the estimated run time of a command with the flag TIMED. */
 static inline uint32_t turn_time_estimate(const nd_engine *e, const nd_cmdrow *row)
 {
     return e->cost_ns[row->number] ? e->cost_ns[row->number] : UNKNOWN_COST_NS;

@@ -1,13 +1,14 @@
-/* window.c: a client that reads slowly holds up its own commands in other workers, and nobody's memory.
+/* window.c: see window.h. A client that reads slowly delays its own commands at other workers, and fills nobody's
+ * memory.
  *
- * The worker that serves another's client sends it `window` bytes of replies and parks the client's later commands, in their
- * order, until the client's worker says how many of these are on their way in the client's order while it owes the client
- * little (MSG_TAKEN, peer.c). Replies that wait for one before them do not count, so that they cannot use up the memory that
- * the one before them needs: the next reply in order can always come.
+ * A worker that serves another worker's client sends it `window` bytes of replies, and then parks its later commands
+ * in order. The client's worker acknowledges bytes (MSG_TAKEN) once they are in the output buffer and that buffer is
+ * small. Replies that wait in their slots for an earlier one are not acknowledged, so they cannot use up the memory
+ * that the earlier one needs.
  *
- * A reply that is made when the log has the command (a value that a write returns, a read behind a write) cannot wait. It is
- * counted beforehand by the size that the value has, or may get from the client's own writes before it, and the client's next
- * command waits, here in its input or there parked.
+ * A reply that is built when an entry is applied cannot wait: a value that a write returns, or a read after a write.
+ * Its size is reserved in advance, from the stored value or the client's own pending writes, and the client's next
+ * command waits instead.
  */
 #include "clients/window.h"
 
@@ -16,16 +17,16 @@
 #include "engine/entry.h"
 
 #define PARKED_HEADER 8  /* u32 bytes of the command, u32 time in ms since which it waits */
-#define PARKED_UNREAD 0  /* as the first command's time: they all wait until the client reads */
+#define PARKED_UNREAD 0  /* a special time on the first parked command: all wait until the client reads */
 #define PARKED_KEEP 4096 /* a larger buffer is freed when it is empty */
-#define PROMISE_FRAME 32 /* of a reply, around the value */
+#define PROMISE_FRAME 32 /* bytes of a reply besides the value */
 
 /* ---- at the client's worker ---- */
 
-static void tell(nd_engine *e, uint32_t worker, const conn *c, uint32_t n)
+static void queue_acknowledgement(nd_engine *e, uint32_t worker, const conn *c, uint32_t n)
 {
     bytes *b = &e->backpressure[worker].taken;
-    uint8_t *p = bytes_room(b, TAKEN_BYTES);
+    uint8_t *p = bytes_reserve(b, TAKEN_BYTES);
     put32(p, c->idx);
     put32(p + 4, c->origin.gen);
     put32(p + 8, n);
@@ -33,30 +34,31 @@ static void tell(nd_engine *e, uint32_t worker, const conn *c, uint32_t n)
     e->tells = true;
 }
 
-void window_owe(nd_engine *e, conn *c, uint32_t worker, size_t n)
+void window_add_unacknowledged(nd_engine *e, conn *c, uint32_t worker, size_t n)
 {
-    if (!c->owing) {
-        c->owing = calloc(e->cfg.workers, sizeof *c->owing);
-        ND_ASSERT(c->owing);
+    if (!c->unacknowledged) {
+        c->unacknowledged = calloc(e->cfg.workers, sizeof *c->unacknowledged);
+        ND_ASSERT(c->unacknowledged);
     }
-    c->owing[worker] += n;
-    c->repays |= c->owing[worker] >= e->window / 4;
+    c->unacknowledged[worker] += n;
+    c->acknowledges |= c->unacknowledged[worker] >= e->window / 4;
 }
 
-void window_repay(nd_engine *e, conn *c)
+void window_acknowledge(nd_engine *e, conn *c)
 {
-    if (!c->repays || c->out.len - c->sent > e->cfg.output_bytes_max / 4)
+    if (!c->acknowledges || c->out.len - c->sent > e->cfg.output_bytes_max / 4)
         return;
-    c->repays = false;
+    c->acknowledges = false;
     for (uint32_t w = 0; w < e->cfg.workers; w++) {
-        if (c->owing[w] < e->window / 4)
+        if (c->unacknowledged[w] < e->window / 4)
             continue;
-        tell(e, w, c, c->owing[w] < TAKEN_GONE ? (uint32_t)c->owing[w] : TAKEN_GONE - 1);
-        c->owing[w] = 0;
+        queue_acknowledgement(e, w, c,
+                              c->unacknowledged[w] < TAKEN_GONE ? (uint32_t)c->unacknowledged[w] : TAKEN_GONE - 1);
+        c->unacknowledged[w] = 0;
     }
 }
 
-void window_end(nd_engine *e, conn *c)
+void window_on_client_gone(nd_engine *e, conn *c)
 {
     uint64_t told = 0;
     for (uint32_t q = c->head; q != c->tail; q++) {
@@ -64,9 +66,9 @@ void window_end(nd_engine *e, conn *c)
         if (s->state != SLOT_PENDING || s->peer == 0 || (told >> (s->peer - 1) & 1))
             continue;
         told |= 1ull << (s->peer - 1);
-        tell(e, s->peer - 1u, c, TAKEN_GONE);
+        queue_acknowledgement(e, s->peer - 1u, c, TAKEN_GONE);
     }
-    free(c->owing);
+    free(c->unacknowledged);
 }
 
 bool window_is_stuck(const nd_engine *e, const conn *c)
@@ -85,15 +87,15 @@ bool window_is_stuck(const nd_engine *e, const conn *c)
 
 /* ---- at the worker that serves it ---- */
 
-static bool is_open(const nd_engine *e, const origin *from)
+static bool is_window_open(const nd_engine *e, const origin *from)
 {
-    return from->owed + from->promised <= e->window && !turn_time_exceeds(e, from->spent_ns) &&
-           !turn_time_exceeds(e, from->planned_ns) && !from->fetch.waits;
+    return from->owed + from->promised <= e->window && !turn_time_exceeds_budget(e, from->spent_ns) &&
+           !turn_time_exceeds_budget(e, from->planned_ns) && !from->fetch.waits;
 }
 
-static uint32_t parked_time(const nd_engine *e) { return (uint32_t)(e->now_us / 1000) | 1; }
+static uint32_t parking_timestamp_ms(const nd_engine *e) { return (uint32_t)(e->now_us / 1000) | 1; }
 
-static void note_unread(const nd_engine *e, origin *from)
+static void mark_waiting_for_reader(const nd_engine *e, origin *from)
 {
     if (from->parked_at < from->parked.len && from->owed + from->promised > e->window)
         put32(from->parked.p + from->parked_at + 4, PARKED_UNREAD);
@@ -101,10 +103,10 @@ static void note_unread(const nd_engine *e, origin *from)
 
 /* Drops the commands that have waited for the disk beyond their deadline: their own worker has answered them, and the
  * client has gone on. As in expire_slots, the time of those that waited for the client to read begins now. */
-static void drop_late(const nd_engine *e, origin *from)
+static void drop_timed_out_commands(const nd_engine *e, origin *from)
 {
     uint8_t *p = from->parked.p;
-    const uint32_t now_ms = parked_time(e);
+    const uint32_t now_ms = parking_timestamp_ms(e);
     if (from->parked_at < from->parked.len && get32(p + from->parked_at + 4) == PARKED_UNREAD)
         for (size_t at = from->parked_at; at < from->parked.len; at += PARKED_HEADER + get32(p + at))
             put32(p + at + 4, now_ms);
@@ -116,55 +118,55 @@ static void drop_late(const nd_engine *e, origin *from)
     }
 }
 
-void window_promise(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                    origin *from)
+void window_reserve_for_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                                origin *from)
 {
     if (row->flags & ND_CMD_TIMED)
         from->planned_ns += turn_time_estimate(e, row);
-    if (!(row->flags & ND_CMD_VALUE) || !(acl_access(row, argv, argc, 0) & ND_ACL_READ))
+    if (!(row->flags & ND_CMD_VALUE) || !(acl_key_access(row, argv, argc, 0) & ND_ACL_READ))
         return;
-    uint32_t k = nd_cmdrow_key(row, argv, argc, 0);
-    for (uint32_t n = 0; k; k = nd_cmdrow_key(row, argv, argc, ++n)) {
+    uint32_t k = nd_cmdrow_nth_key_index(row, argv, argc, 0);
+    for (uint32_t n = 0; k; k = nd_cmdrow_nth_key_index(row, argv, argc, ++n)) {
         nd_row value = {0};
         int found = nd_store_get(e->store, vshard, &argv[k], (int64_t)(e->stamp >> 16), false, &value);
-        size_t size = found == 1 ? value.len : 0; /* a store that fails says so when the command runs */
+        size_t size = found == 1 ? value.len : 0; /* a store error is reported when the command runs */
         from->promised += (size > from->largest ? size : from->largest) + PROMISE_FRAME;
     }
 }
 
-bool window_parks(const nd_engine *e, origin *from, const uint8_t *p, size_t n)
+bool window_park_if_full(const nd_engine *e, origin *from, const uint8_t *p, size_t n)
 {
-    if (from->parked.len == 0 && is_open(e, from))
+    if (from->parked.len == 0 && is_window_open(e, from))
         return false;
-    uint8_t *to = bytes_room(&from->parked, PARKED_HEADER + n);
+    uint8_t *to = bytes_reserve(&from->parked, PARKED_HEADER + n);
     put32(to, (uint32_t)n);
-    put32(to + 4, parked_time(e));
+    put32(to + 4, parking_timestamp_ms(e));
     memcpy(to + PARKED_HEADER, p, n);
     from->parked.len += PARKED_HEADER + n;
-    note_unread(e, from);
+    mark_waiting_for_reader(e, from);
     return true;
 }
 
 /* Commands that wait for the store or the log came before those that are parked, and go first. */
 void window_reopen(nd_engine *e, uint32_t worker, uint32_t conn_idx, origin *from)
 {
-    note_unread(e, from);
-    if (from->parked.len && from->waiting == 0 && is_open(e, from))
+    mark_waiting_for_reader(e, from);
+    if (from->parked.len && from->waiting == 0 && is_window_open(e, from))
         list_push(&e->backpressure[worker].reopened, conn_idx);
 }
 
 const uint8_t *window_unpark(const nd_engine *e, origin *from, size_t *n)
 {
-    note_unread(e, from);
-    if (is_open(e, from))
-        drop_late(e, from);
+    mark_waiting_for_reader(e, from);
+    if (is_window_open(e, from))
+        drop_timed_out_commands(e, from);
     if (from->parked_at == from->parked.len) {
         if (from->parked.cap > PARKED_KEEP)
-            window_forget(from);
+            window_drop_parked(from);
         from->parked.len = from->parked_at = 0;
         return NULL;
     }
-    if (from->waiting == 0 && !is_open(e, from))
+    if (from->waiting == 0 && !is_window_open(e, from))
         return NULL;
     const uint8_t *p = from->parked.p + from->parked_at;
     *n = get32(p);
@@ -172,9 +174,21 @@ const uint8_t *window_unpark(const nd_engine *e, origin *from, size_t *n)
     return p + PARKED_HEADER;
 }
 
-void window_put_back(origin *from, size_t n) { from->parked_at -= PARKED_HEADER + n; }
+bool window_renew_deadline(const nd_engine *e, origin *from, size_t n)
+{
+    uint8_t *p = from->parked.p;
+    const uint32_t now_ms = parking_timestamp_ms(e), since_ms = get32(p + from->parked_at - n - PARKED_HEADER + 4);
+    const uint32_t quarter_ms = e->cfg.deadline_ms / 4;
+    if (since_ms == PARKED_UNREAD || now_ms - since_ms < quarter_ms || now_ms - since_ms > 3 * quarter_ms)
+        return false; /* a later notice might arrive after the deadline */
+    for (size_t at = from->parked_at; at < from->parked.len; at += PARKED_HEADER + get32(p + at))
+        put32(p + at + 4, now_ms);
+    return true;
+}
 
-const uint8_t *window_peek(const origin *from, size_t *at, size_t *n)
+void window_requeue_parked(origin *from, size_t n) { from->parked_at -= PARKED_HEADER + n; }
+
+const uint8_t *window_peek_parked(const origin *from, size_t *at, size_t *n)
 {
     if (from->parked_at + *at == from->parked.len)
         return NULL;
@@ -184,15 +198,15 @@ const uint8_t *window_peek(const origin *from, size_t *at, size_t *n)
     return p + PARKED_HEADER;
 }
 
-void window_spend(nd_engine *e, uint32_t worker, uint32_t conn_idx, origin *from, uint64_t ns)
+void window_charge_run_time(nd_engine *e, uint32_t worker, uint32_t conn_idx, origin *from, uint64_t ns)
 {
-    const bool was_spent = turn_time_exceeds(e, from->spent_ns);
+    const bool was_spent = turn_time_exceeds_budget(e, from->spent_ns);
     from->spent_ns += ns;
-    if (!was_spent && turn_time_exceeds(e, from->spent_ns))
+    if (!was_spent && turn_time_exceeds_budget(e, from->spent_ns))
         list_push(&e->backpressure[worker].spent, conn_idx);
 }
 
-void window_next_turn(nd_engine *e, uint32_t worker)
+void window_reset_time_budgets(nd_engine *e, uint32_t worker)
 {
     backpressure *r = &e->backpressure[worker];
     for (uint32_t i = 0; i < r->spent.n; i++) {
@@ -202,18 +216,18 @@ void window_next_turn(nd_engine *e, uint32_t worker)
     r->spent.n = 0;
 }
 
-void window_forget(origin *from)
+void window_drop_parked(origin *from)
 {
     free(from->parked.p);
     from->parked = (bytes){0};
     from->parked_at = 0;
 }
 
-/* Bytes that find no room are offered again: the ring tells when it has some. */
-void window_push(nd_engine *e, uint32_t worker)
+/* If the ring is full, the bytes are kept until it signals room. */
+void window_send_acknowledgements(nd_engine *e, uint32_t worker)
 {
     bytes *b = &e->backpressure[worker].taken;
     nd_arg part = {b->p, (uint32_t)b->len};
     if (b->len && nd_ringset_push(e->rings, worker + 1, MSG_TAKEN, 0, &part, 1) != 0)
-        b->len = 0; /* sent, or nobody is there to read it */
+        b->len = 0; /* the acknowledgements were sent, or the worker is down */
 }

@@ -2,10 +2,11 @@
 #define _GNU_SOURCE /* qsort_r */
 #include "commands/bag.h"
 
+#include "base/long_work.h"
 #include "commands/score.h"
 #include "store/rowhash.h"
 
-static void *grown(void *p, size_t bytes)
+static void *realloc_or_abort(void *p, size_t bytes)
 {
     p = realloc(p, bytes);
     ND_ASSERT(p);
@@ -15,6 +16,7 @@ static void *grown(void *p, size_t bytes)
 static uint32_t *index_find(const bag *b, const nd_arg *member)
 {
     uint64_t at = nd_rowhash_key(member->ptr, member->len);
+    nd_long_work_report_progress();
     for (;; at++) {
         uint32_t *slot = &b->index[at % b->index_size];
         if (*slot == 0)
@@ -47,11 +49,11 @@ bag_item *bag_add(bag *b, const nd_arg *member, bool *added)
         return &b->v[*slot - 1];
     if (b->n == b->cap) {
         b->cap = b->cap ? 2 * b->cap : 32;
-        b->v = grown(b->v, b->cap * sizeof *b->v);
+        b->v = realloc_or_abort(b->v, b->cap * sizeof *b->v);
     }
     if (b->bytes_cap - b->len < member->len) {
         b->bytes_cap = 2 * b->bytes_cap + member->len + 512;
-        b->bytes = grown(b->bytes, b->bytes_cap);
+        b->bytes = realloc_or_abort(b->bytes, b->bytes_cap);
     }
     if (member->len)
         memcpy(b->bytes + b->len, member->ptr, member->len);
@@ -73,6 +75,7 @@ static int item_cmp(const void *a, const void *b, void *ctx)
 {
     const bag_item *x = a, *y = b;
     const bag *all = ctx;
+    nd_long_work_report_progress();
     if (x->score != y->score)
         return x->score < y->score ? -1 : 1;
     uint32_t len = x->len < y->len ? x->len : y->len;
@@ -84,12 +87,12 @@ void bag_sort(bag *b)
 {
     if (b->n > 1)
         qsort_r(b->v, b->n, sizeof *b->v, item_cmp, b);
-    free(b->index); /* its numbers are old now */
+    free(b->index); /* sorting has invalidated the index */
     b->index = NULL;
     b->index_size = 0;
 }
 
-void bag_store(const bag *b, nd_coll *to)
+void bag_store_at_key(const bag *b, nd_coll *to)
 {
     size_t scores = to->type == ND_TYPE_ZSET ? SCORE_BYTES * (size_t)b->n : 0;
     nd_elem *elems = malloc((b->n + 1) * sizeof *elems);
@@ -99,10 +102,11 @@ void bag_store(const bag *b, nd_coll *to)
         nd_arg member = bag_member(b, &b->v[i]);
         elems[i] = (nd_elem){.key = {p, member.len + (scores ? SCORE_BYTES : 0)}};
         if (scores)
-            score_put(p, b->v[i].score);
+            score_encode(p, b->v[i].score);
         if (member.len)
             memcpy(p + elems[i].key.len - member.len, member.ptr, member.len);
         p += elems[i].key.len;
+        nd_long_work_report_progress();
     }
     nd_coll_build(to, elems, b->n);
     free(elems);

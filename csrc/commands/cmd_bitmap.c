@@ -8,7 +8,7 @@
 #define ERR_BITFIELD_TYPE \
     "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
 
-/* A bit offset; with unit > 0 also "#n", which counts in fields of that many bits. false after the reply. */
+/* Parses a bit offset; with unit > 0 also "#n", which counts in fields of that many bits. Returns false on error. */
 static bool parse_bit_offset(nd_cmd *c, const nd_arg *arg, uint32_t unit, int64_t *out)
 {
     bool counted = unit > 0 && arg->len > 0 && arg->ptr[0] == '#';
@@ -41,7 +41,7 @@ static void cmd_setbit(nd_cmd *c)
     uint8_t byte_old = at < len_old ? row.val[at] : 0;
     int64_t bit_old = byte_old >> shift & 1;
     if (at >= len_old || bit_old != on) {
-        uint8_t *p = cmd_edit(c, &c->argv[1], found, at, at + 1, at < len_old ? len_old : at + 1);
+        uint8_t *p = cmd_begin_value_edit(c, &c->argv[1], found, at, at + 1, at < len_old ? len_old : at + 1);
         if (p == NULL)
             return;
         p[at] = (uint8_t)((byte_old & ~(1u << shift)) | (uint32_t)on << shift);
@@ -65,7 +65,7 @@ static void cmd_getbit(nd_cmd *c)
 
 /* ---- ranges ---- */
 
-/* The set bits among [lo, hi], in bits; lo <= hi, both inside p. */
+/* Counts the set bits at the bit offsets [lo, hi]. Both offsets must lie inside p, with lo <= hi. */
 static int64_t count_bits(const uint8_t *p, int64_t lo, int64_t hi)
 {
     int64_t first = lo >> 3, last = hi >> 3, count = 0;
@@ -81,7 +81,7 @@ static int64_t count_bits(const uint8_t *p, int64_t lo, int64_t hi)
     return count;
 }
 
-/* The first bit among [lo, hi] that equals `bit`, or -1. */
+/* Returns the first bit among [lo, hi] that equals `bit`, or -1. */
 static int64_t find_bit(const uint8_t *p, int64_t lo, int64_t hi, int bit)
 {
     const uint64_t flip = bit == 1 ? 0 : ~(uint64_t)0;
@@ -112,11 +112,11 @@ static void clip_range(int64_t len, int64_t *start, int64_t *end)
     *end = *end >= len ? len - 1 : *end;
 }
 
-/* BYTE or BIT; false after a syntax error. */
+/* Parses BYTE or BIT. Returns false after a syntax error. */
 static bool parse_unit(nd_cmd *c, const nd_arg *arg, bool *bits)
 {
-    *bits = cmd_word(arg, "bit");
-    if (*bits || cmd_word(arg, "byte"))
+    *bits = cmd_is_word(arg, "bit");
+    if (*bits || cmd_is_word(arg, "byte"))
         return true;
     nd_reply_error(c->reply, ERR_SYNTAX);
     return false;
@@ -137,7 +137,7 @@ static void cmd_bitcount(nd_cmd *c)
         nd_reply_error(c->reply, ERR_SYNTAX);
         return;
     }
-    if (c->argc >= 4 && (!cmd_int(c, &c->argv[2], &start) || !cmd_int(c, &c->argv[3], &end)))
+    if (c->argc >= 4 && (!cmd_parse_int(c, &c->argv[2], &start) || !cmd_parse_int(c, &c->argv[3], &end)))
         return;
     bool backwards = start < 0 && end < 0 && start > end;
     if (!backwards && c->argc == 5 && !parse_unit(c, &c->argv[4], &bits))
@@ -149,7 +149,7 @@ static void cmd_bitcount(nd_cmd *c)
         nd_reply_int(c->reply, bits ? count_bits(row.val, start, end) : count_bits(row.val, start * 8, end * 8 + 7));
 }
 
-/* BITPOS's start, end and unit of a value of len bytes; false after the reply. */
+/* Parses BITPOS's start, end and unit for a value of len bytes. Returns false after replying with an error. */
 static bool parse_bitpos_range(nd_cmd *c, int64_t len, int64_t *start, int64_t *end)
 {
     bool bits = false;
@@ -159,11 +159,11 @@ static bool parse_bitpos_range(nd_cmd *c, int64_t len, int64_t *start, int64_t *
         nd_reply_error(c->reply, ERR_SYNTAX);
         return false;
     }
-    if (c->argc >= 4 && !cmd_int(c, &c->argv[3], start))
+    if (c->argc >= 4 && !cmd_parse_int(c, &c->argv[3], start))
         return false;
     if (c->argc == 6 && !parse_unit(c, &c->argv[5], &bits))
         return false;
-    if (c->argc >= 5 && !cmd_int(c, &c->argv[4], end))
+    if (c->argc >= 5 && !cmd_parse_int(c, &c->argv[4], end))
         return false;
     clip_range(bits ? len * 8 : len, start, end);
     if (!bits && *start <= *end) {
@@ -177,7 +177,7 @@ static void cmd_bitpos(nd_cmd *c)
 {
     nd_row row;
     int64_t bit, start, end;
-    if (!cmd_int(c, &c->argv[2], &bit))
+    if (!cmd_parse_int(c, &c->argv[2], &bit))
         return;
     if (bit != 0 && bit != 1) {
         nd_reply_error(c->reply, "ERR The bit argument must be 1 or 0.");
@@ -201,7 +201,7 @@ static void cmd_bitpos(nd_cmd *c)
 
 /* ---- BITOP ---- */
 
-/* LESS and REST are steps of the others: what only one of two has. */
+/* LESS and REST are internal steps: the bits that only one of two operands has. */
 typedef enum bitop {
     BITOP_AND,
     BITOP_OR,
@@ -215,7 +215,7 @@ typedef enum bitop {
     BITOP_REST
 } bitop;
 
-static inline uint64_t bits_of(uint64_t a, uint64_t b, bitop op)
+static inline uint64_t apply_bitop(uint64_t a, uint64_t b, bitop op)
 {
     switch (op) {
     case BITOP_AND:
@@ -233,23 +233,23 @@ static inline uint64_t bits_of(uint64_t a, uint64_t b, bitop op)
     }
 }
 
-static void combine(uint8_t *into, const uint8_t *p, uint32_t len, bitop op)
+static void combine_bytes(uint8_t *into, const uint8_t *p, uint32_t len, bitop op)
 {
     uint32_t i = 0;
     for (; len - i >= 8; i += 8) {
         uint64_t a, b;
         memcpy(&a, into + i, 8);
         memcpy(&b, p + i, 8);
-        a = bits_of(a, b, op);
+        a = apply_bitop(a, b, op);
         memcpy(into + i, &a, 8);
     }
     for (; i < len; i++)
-        into[i] = (uint8_t)bits_of(into[i], p[i], op);
+        into[i] = (uint8_t)apply_bitop(into[i], p[i], op);
 }
 
-#define BITOP_BYTES_MAX (1ll << 30) /* of all sources: a second's work, which a replay does again */
+#define BITOP_BYTES_MAX (1ll << 30) /* total size of the sources: a second's work, repeated at replay */
 
-/* The longest source's length, 0 if none exists; < 0 after a reply or a fatal error. */
+/* Returns the longest source's length, 0 if none exists; < 0 after a reply or a fatal error. */
 static int64_t longest_source(nd_cmd *c)
 {
     int64_t longest = 0, all = 0;
@@ -263,14 +263,14 @@ static int64_t longest_source(nd_cmd *c)
         all += found == 1 ? row.len : 0;
     }
     if (all > BITOP_BYTES_MAX) {
-        nd_reply_error(c->reply, "ERR the sources have more than 1073741824 bytes together");
+        nd_reply_non_redis_error(c->reply, "ERR the sources have more than 1073741824 bytes together");
         return -1;
     }
     return longest;
 }
 
-/* DIFF, DIFF1 and ANDOR: what the first source and all others together make of each other. */
-static bool combine_with_first(nd_cmd *c, bitop op, uint8_t *out, uint32_t len)
+/* DIFF, DIFF1 and ANDOR: combines the first source with the union of the others. */
+static bool bitop_first_with_union_of_rest(nd_cmd *c, bitop op, uint8_t *out, uint32_t len)
 {
     const bitop last = op == BITOP_DIFF ? BITOP_REST : op == BITOP_DIFF1 ? BITOP_LESS : BITOP_AND;
     for (uint32_t i = c->argc; i-- > 3;) {
@@ -279,15 +279,15 @@ static bool combine_with_first(nd_cmd *c, bitop op, uint8_t *out, uint32_t len)
         if (found < 0)
             return false;
         uint32_t have = found == 1 ? row.len : 0;
-        combine(out, row.val, have, i > 3 ? BITOP_OR : last);
+        combine_bytes(out, row.val, have, i > 3 ? BITOP_OR : last);
         if (i == 3 && last != BITOP_LESS)
             memset(out + have, 0, len - have);
     }
     return true;
 }
 
-/* ONE: the bits that a single source has. */
-static bool combine_single(nd_cmd *c, uint8_t *out, uint32_t len)
+/* BITOP ONE: keeps the bits that are set in exactly one source. */
+static bool keep_bits_set_in_one_source(nd_cmd *c, uint8_t *out, uint32_t len)
 {
     uint8_t *several = calloc(1, len), *both = malloc(len);
     bool fine = true;
@@ -299,11 +299,11 @@ static bool combine_single(nd_cmd *c, uint8_t *out, uint32_t len)
         if (found != 1)
             continue;
         memcpy(both, out, row.len);
-        combine(both, row.val, row.len, BITOP_AND);
-        combine(several, both, row.len, BITOP_OR);
-        combine(out, row.val, row.len, BITOP_OR);
+        combine_bytes(both, row.val, row.len, BITOP_AND);
+        combine_bytes(several, both, row.len, BITOP_OR);
+        combine_bytes(out, row.val, row.len, BITOP_OR);
     }
-    combine(out, several, len, BITOP_LESS);
+    combine_bytes(out, several, len, BITOP_LESS);
     free(several);
     free(both);
     return fine;
@@ -313,16 +313,16 @@ static bool combine_single(nd_cmd *c, uint8_t *out, uint32_t len)
 static bool combine_sources(nd_cmd *c, bitop op, uint8_t *out, uint32_t len)
 {
     if (op == BITOP_ONE)
-        return combine_single(c, out, len);
+        return keep_bits_set_in_one_source(c, out, len);
     if (op > BITOP_NOT)
-        return combine_with_first(c, op, out, len);
+        return bitop_first_with_union_of_rest(c, op, out, len);
     for (uint32_t i = 3; i < c->argc; i++) {
         nd_row row = {0};
         int found = cmd_lookup(c, &c->argv[i], &row);
         if (found < 0)
             return false;
         uint32_t have = found == 1 ? row.len : 0;
-        combine(out, row.val, have, i == 3 && op != BITOP_NOT ? BITOP_OR : op);
+        combine_bytes(out, row.val, have, i == 3 && op != BITOP_NOT ? BITOP_OR : op);
         if (op == BITOP_AND)
             memset(out + have, 0, len - have);
     }
@@ -333,7 +333,7 @@ static void cmd_bitop(nd_cmd *c)
 {
     static const char *const names[] = {"and", "or", "xor", "not", "diff", "diff1", "andor", "one"};
     uint32_t op = 0;
-    while (op < 8 && !cmd_word(&c->argv[1], names[op]))
+    while (op < 8 && !cmd_is_word(&c->argv[1], names[op]))
         op++;
     if (op == 8) {
         nd_reply_error(c->reply, ERR_SYNTAX);
@@ -393,11 +393,11 @@ static bool parse_field_type(nd_cmd *c, const nd_arg *arg, field_op *op)
 
 static bool parse_overflow(nd_cmd *c, const nd_arg *arg, overflow *out)
 {
-    if (cmd_word(arg, "wrap")) {
+    if (cmd_is_word(arg, "wrap")) {
         *out = OVERFLOW_WRAP;
-    } else if (cmd_word(arg, "sat")) {
+    } else if (cmd_is_word(arg, "sat")) {
         *out = OVERFLOW_SAT;
-    } else if (cmd_word(arg, "fail")) {
+    } else if (cmd_is_word(arg, "fail")) {
         *out = OVERFLOW_FAIL;
     } else {
         nd_reply_error(c->reply, "ERR Invalid OVERFLOW type specified");
@@ -406,11 +406,12 @@ static bool parse_overflow(nd_cmd *c, const nd_arg *arg, overflow *out)
     return true;
 }
 
-/* The next operation from argv[*at] on; op->overflow is carried from call to call. 1 = *op filled, 0 = no more, -1 = replied. */
+/* Parses the next operation from argv[*at] on, keeping op->overflow. Returns 1, 0 at the end, or -1 after an error
+ * reply. */
 static int next_field_op(nd_cmd *c, uint32_t *at, field_op *op)
 {
     uint32_t i = *at, left = c->argc - i;
-    while (left >= 2 && cmd_word(&c->argv[i], "overflow")) {
+    while (left >= 2 && cmd_is_word(&c->argv[i], "overflow")) {
         if (!parse_overflow(c, &c->argv[i + 1], &op->overflow))
             return -1;
         i += 2;
@@ -418,11 +419,11 @@ static int next_field_op(nd_cmd *c, uint32_t *at, field_op *op)
     }
     if (left == 0)
         return 0;
-    if (left >= 3 && cmd_word(&c->argv[i], "get")) {
+    if (left >= 3 && cmd_is_word(&c->argv[i], "get")) {
         op->kind = FIELD_GET;
-    } else if (left >= 4 && cmd_word(&c->argv[i], "set")) {
+    } else if (left >= 4 && cmd_is_word(&c->argv[i], "set")) {
         op->kind = FIELD_SET;
-    } else if (left >= 4 && cmd_word(&c->argv[i], "incrby")) {
+    } else if (left >= 4 && cmd_is_word(&c->argv[i], "incrby")) {
         op->kind = FIELD_INCRBY;
     } else {
         nd_reply_error(c->reply, ERR_SYNTAX);
@@ -430,13 +431,13 @@ static int next_field_op(nd_cmd *c, uint32_t *at, field_op *op)
     }
     if (!parse_field_type(c, &c->argv[i + 1], op) || !parse_bit_offset(c, &c->argv[i + 2], op->bits, &op->offset))
         return -1;
-    if (op->kind != FIELD_GET && !cmd_int(c, &c->argv[i + 3], &op->operand))
+    if (op->kind != FIELD_GET && !cmd_parse_int(c, &c->argv[i + 3], &op->operand))
         return -1;
     *at = i + (op->kind == FIELD_GET ? 3 : 4);
     return 1;
 }
 
-/* `bits` bits at offset as an unsigned number; what lies behind the value's end is zero. */
+/* Reads `bits` bits at the offset as an unsigned number. Bits beyond the value's end are zero. */
 static uint64_t field_load(const uint8_t *p, int64_t len, int64_t offset, uint32_t bits)
 {
     int64_t last_bit = offset + bits - 1;
@@ -461,8 +462,8 @@ static void field_store(uint8_t *p, int64_t offset, uint32_t bits, uint64_t valu
 
 static int64_t sign_extend(uint64_t value, uint32_t bits) { return (int64_t)(value << (64 - bits)) >> (64 - bits); }
 
-/* The value to store, by the overflow rule; false when the rule is FAIL and it does not fit. */
-static bool field_result(const field_op *op, int64_t old, int64_t *result)
+/* Computes the value to store. Returns false if it overflows and the overflow rule is FAIL. */
+static bool apply_overflow_rule(const field_op *op, int64_t old, int64_t *result)
 {
     __int128 max = ((__int128)1 << (op->is_signed ? op->bits - 1 : op->bits)) - 1;
     __int128 min = op->is_signed ? -max - 1 : 0;
@@ -488,7 +489,7 @@ static bool field_result(const field_op *op, int64_t old, int64_t *result)
 static bool run_field_op(nd_cmd *c, const field_op *op)
 {
     nd_row row;
-    int found = cmd_peek(c, &c->argv[1], &row);
+    int found = cmd_lookup_no_touch(c, &c->argv[1], &row);
     if (found < 0)
         return false;
     uint64_t raw = field_load(found == 1 ? row.val : NULL, found == 1 ? row.len : 0, op->offset, op->bits);
@@ -497,12 +498,12 @@ static bool run_field_op(nd_cmd *c, const field_op *op)
         nd_reply_int(c->reply, old);
         return true;
     }
-    if (!field_result(op, old, &result)) {
+    if (!apply_overflow_rule(op, old, &result)) {
         nd_reply_nil(c->reply);
         return true;
     }
     uint32_t lo = (uint32_t)(op->offset >> 3), hi = (uint32_t)((op->offset + op->bits - 1) >> 3) + 1;
-    uint8_t *p = cmd_edit(c, &c->argv[1], 1, lo, hi, row.len);
+    uint8_t *p = cmd_begin_value_edit(c, &c->argv[1], 1, lo, hi, row.len);
     if (p == NULL)
         return false;
     field_store(p, op->offset, op->bits, (uint64_t)result);
@@ -512,26 +513,26 @@ static bool run_field_op(nd_cmd *c, const field_op *op)
 }
 
 /* Makes the row of argv[1] at least `bytes` long; false after a reply or a fatal error. */
-static bool make_room(nd_cmd *c, int64_t bytes)
+static bool grow_value(nd_cmd *c, int64_t bytes)
 {
     nd_row row;
     int found = cmd_lookup_string(c, &c->argv[1], &row);
     if (found < 0)
         return false;
     if (bytes > ND_VALUE_BYTES_MAX) {
-        nd_reply_error(c->reply, ERR_TOO_LONG);
+        nd_reply_non_redis_error(c->reply, ERR_TOO_LONG);
         return false;
     }
     uint32_t len_old = found == 1 ? row.len : 0;
     if (bytes <= len_old)
         return true;
-    if (cmd_edit(c, &c->argv[1], found, len_old, len_old, (uint32_t)bytes) == NULL)
+    if (cmd_begin_value_edit(c, &c->argv[1], found, len_old, len_old, (uint32_t)bytes) == NULL)
         return false;
     nd_store_edit_end(c->store);
     return true;
 }
 
-static void bitfield(nd_cmd *c, bool read_only)
+static void bitfield_command(nd_cmd *c, bool read_only)
 {
     field_op op = {.overflow = OVERFLOW_WRAP};
     int64_t ops = 0, bytes_needed = 0;
@@ -552,7 +553,7 @@ static void bitfield(nd_cmd *c, bool read_only)
     } else if (read_only) {
         nd_reply_error(c->reply, "ERR BITFIELD_RO only supports the GET subcommand");
         return;
-    } else if (!make_room(c, bytes_needed)) {
+    } else if (!grow_value(c, bytes_needed)) {
         return;
     }
     nd_reply_array(c->reply, (size_t)ops);
@@ -562,9 +563,9 @@ static void bitfield(nd_cmd *c, bool read_only)
     }
 }
 
-static void cmd_bitfield(nd_cmd *c) { bitfield(c, false); }
+static void cmd_bitfield(nd_cmd *c) { bitfield_command(c, false); }
 
-static void cmd_bitfield_ro(nd_cmd *c) { bitfield(c, true); }
+static void cmd_bitfield_ro(nd_cmd *c) { bitfield_command(c, true); }
 
 const nd_cmd_reg nd_cmds_bitmap[] = {
     {"setbit", cmd_setbit}, {"getbit", cmd_getbit},     {"bitcount", cmd_bitcount},       {"bitpos", cmd_bitpos},

@@ -11,8 +11,8 @@
 
 /* cffi:begin */
 #define ND_CHECK_KEYS 0   /* parts of a vShard, in the order of the walk */
-#define ND_CHECK_INDEX 1  /* of series by their labels */
-#define ND_CHECK_OUTBOX 2 /* what rules of series have yet to deliver to other vShards */
+#define ND_CHECK_INDEX 1  /* the label index of time series */
+#define ND_CHECK_OUTBOX 2 /* compaction updates that wait to be sent to other vShards */
 #define ND_CHECK_EXPIRY 3 /* the store's index of expiry times, which is no collection: store/expiry.h */
 #define ND_CHECK_DONE 4
 

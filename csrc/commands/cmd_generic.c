@@ -4,18 +4,19 @@
 #include "commands/hash.h"
 #include "commands/series/index.h"
 #include "commands/series/rules.h"
+#include "store/pages.h"
 
 /* ---- existence ---- */
 
-/* DEL and UNLINK are one: a row is dropped at once, its memory goes back in pieces of bounded size. */
+/* Implements both DEL and UNLINK. The row is dropped at once, and its memory is freed in bounded steps. */
 static void cmd_delete(nd_cmd *c)
 {
     int64_t deleted = 0;
     for (uint32_t i = 1; i < c->argc; i++) {
         nd_row row;
-        int found = cmd_peek(c, &c->argv[i], &row);
+        int found = cmd_lookup_no_touch(c, &c->argv[i], &row);
         if (found == 1 && cmd_is_series(row.type))
-            series_unlist(c, &c->argv[i]);
+            series_index_remove(c, &c->argv[i]);
         if (found < 0 || (found == 1 && cmd_del(c, &c->argv[i]) < 0))
             return;
         deleted += found;
@@ -23,12 +24,12 @@ static void cmd_delete(nd_cmd *c)
     nd_reply_int(c->reply, deleted);
 }
 
-static void count_present(nd_cmd *c, bool touch)
+static void count_existing_keys(nd_cmd *c, bool touch)
 {
     int64_t present = 0;
     for (uint32_t i = 1; i < c->argc; i++) {
         nd_row row;
-        int found = touch ? cmd_lookup(c, &c->argv[i], &row) : cmd_peek(c, &c->argv[i], &row);
+        int found = touch ? cmd_lookup(c, &c->argv[i], &row) : cmd_lookup_no_touch(c, &c->argv[i], &row);
         if (found < 0)
             return;
         present += found;
@@ -36,14 +37,14 @@ static void count_present(nd_cmd *c, bool touch)
     nd_reply_int(c->reply, present);
 }
 
-static void cmd_exists(nd_cmd *c) { count_present(c, false); }
+static void cmd_exists(nd_cmd *c) { count_existing_keys(c, false); }
 
-static void cmd_touch(nd_cmd *c) { count_present(c, true); }
+static void cmd_touch(nd_cmd *c) { count_existing_keys(c, true); }
 
 static void cmd_type(nd_cmd *c)
 {
     nd_row row;
-    int found = cmd_peek(c, &c->argv[1], &row);
+    int found = cmd_lookup_no_touch(c, &c->argv[1], &row);
     if (found >= 0)
         nd_reply_simple(c->reply, found == 1 ? cmd_type_name(row.type) : "none");
 }
@@ -53,7 +54,7 @@ static void cmd_type(nd_cmd *c)
 static void reply_expiry(nd_cmd *c, bool seconds, bool absolute)
 {
     nd_row row;
-    int found = cmd_peek(c, &c->argv[1], &row);
+    int found = cmd_lookup_no_touch(c, &c->argv[1], &row);
     if (found < 0)
         return;
     int64_t ms = -2;
@@ -74,13 +75,13 @@ static void cmd_pexpiretime(nd_cmd *c) { reply_expiry(c, false, true); }
 
 enum { EXPIRE_NX = 1, EXPIRE_XX = 2, EXPIRE_GT = 4, EXPIRE_LT = 8 };
 
-static bool parse_conditions(nd_cmd *c, uint32_t *conditions)
+static bool parse_expire_conditions(nd_cmd *c, uint32_t *conditions)
 {
     static const char *const words[] = {"nx", "xx", "gt", "lt"};
     *conditions = 0;
     for (uint32_t i = 3; i < c->argc; i++) {
         uint32_t w = 0;
-        while (w < 4 && !cmd_word(&c->argv[i], words[w]))
+        while (w < 4 && !cmd_is_word(&c->argv[i], words[w]))
             w++;
         if (w == 4) {
             int len = (int)strnlen((const char *)c->argv[i].ptr, c->argv[i].len);
@@ -100,8 +101,8 @@ static bool parse_conditions(nd_cmd *c, uint32_t *conditions)
     return true;
 }
 
-/* No expiry counts as infinitely late. */
-static bool conditions_hold(uint32_t conditions, int64_t now, int64_t then)
+/* Checks EXPIRE's NX, XX, GT and LT options. A key without an expiry counts as expiring infinitely late. */
+static bool expire_conditions_hold(uint32_t conditions, int64_t now, int64_t then)
 {
     if ((conditions & EXPIRE_NX) != 0 && now != 0)
         return false;
@@ -117,7 +118,7 @@ static void set_expiry(nd_cmd *c, cmd_unit unit, const char *name)
     uint32_t conditions;
     int64_t then;
     nd_row row;
-    if (!parse_conditions(c, &conditions) || !cmd_int(c, &c->argv[2], &then))
+    if (!parse_expire_conditions(c, &conditions) || !cmd_parse_int(c, &c->argv[2], &then))
         return;
     bool seconds = unit == CMD_SECONDS || unit == CMD_AT_SECONDS;
     bool relative = unit == CMD_SECONDS || unit == CMD_MILLISECONDS;
@@ -129,7 +130,7 @@ static void set_expiry(nd_cmd *c, cmd_unit unit, const char *name)
     int found = cmd_lookup(c, &c->argv[1], &row);
     if (found < 0)
         return;
-    bool applies = found == 1 && conditions_hold(conditions, row.expire_ms, then);
+    bool applies = found == 1 && expire_conditions_hold(conditions, row.expire_ms, then);
     if (!applies || cmd_expire_at(c, &c->argv[1], then))
         nd_reply_int(c->reply, applies);
 }
@@ -149,47 +150,47 @@ static void cmd_persist(nd_cmd *c)
     if (found < 0)
         return;
     bool had = found == 1 && row.expire_ms != 0;
-    if (!had || cmd_retime(c, &c->argv[1], 0))
+    if (!had || cmd_set_expiry(c, &c->argv[1], 0))
         nd_reply_int(c->reply, had);
 }
 
 /* ---- copying ---- */
 
-/* Stores the value and expiry of argv[1], which has this row, under another key; false = fatal. */
-static bool duplicate(nd_cmd *c, const nd_row *row, const nd_arg *key)
+/* Copies the value and expiry of argv[1], given as `row`, to another key. Returns false on a fatal error. */
+static bool copy_value_to(nd_cmd *c, const nd_row *row, const nd_arg *key)
 {
     if (cmd_is_collection(row->type)) {
         nd_coll h;
-        series_unlist(c, key);
-        cmd_coll(c, 1, row->type, &h);
-        nd_coll_copy(&h, key);
+        series_index_remove(c, key);
+        cmd_open_coll(c, 1, row->type, &h);
+        nd_coll_clone(&h, key);
         if (cmd_is_series(row->type)) {
-            series_copied(c, key);
-            series_list(c, key);
+            series_on_copy(c, key);
+            series_index_add(c, key);
         }
-        hash_wake(c, key);
+        hash_schedule_expiry(c, key);
         return !c->fatal;
     }
-    /* A put may lend its own row's bytes to itself, not another row's: those may move while it makes room. */
+    /* Copy the value first, because a put may move other rows while it makes room. */
     uint8_t *val = malloc(row->len > 0 ? row->len : 1);
     ND_ASSERT(val != NULL);
     memcpy(val, row->val, row->len);
     int rc = nd_store_put(c->store, c->vshard, key, row->type, val, row->len, row->expire_ms);
     free(val);
-    return rc < 0 ? cmd_failed(c, rc) >= 0 : true;
+    return rc < 0 ? cmd_record_store_error(c, rc) >= 0 : true;
 }
 
-/* Sets *row to the source; 1 = go on, 0 = the destination is taken and `replace` is false, < 0 = fatal. */
-static int destination_free(nd_cmd *c, const nd_arg *key, bool replace)
+/* Returns 1 if the key may be written, 0 if it exists and `replace` is false, or < 0 on a fatal error. */
+static int check_destination(nd_cmd *c, const nd_arg *key, bool replace)
 {
     nd_row row;
     if (replace)
         return 1;
-    int found = cmd_peek(c, key, &row);
+    int found = cmd_lookup_no_touch(c, key, &row);
     return found < 0 ? found : found == 0;
 }
 
-/* 1 = renamed, 0 = the destination is taken and `replace` is false, < 0 = replied or fatal. */
+/* Returns 1 if the key was renamed, 0 if the destination exists and `replace` is false, or < 0 after an error. */
 static int rename_key(nd_cmd *c, const nd_arg *from, const nd_arg *to, bool replace)
 {
     nd_row row;
@@ -203,25 +204,25 @@ static int rename_key(nd_cmd *c, const nd_arg *from, const nd_arg *to, bool repl
     uint8_t uid[GRAPH_UID_BYTES] = {0};
     if (row.type == ND_TYPE_GRAPH && !graph_may_rename(c, &row, to, uid))
         return -1;
-    if (nd_same(from, to))
+    if (nd_bytes_equal(from, to))
         return replace;
-    int go = destination_free(c, to, replace);
+    int go = check_destination(c, to, replace);
     if (go <= 0)
         return go;
     const uint8_t type = row.type;
-    series_unlist(c, to);
+    series_index_remove(c, to);
     if (cmd_is_series(type))
-        series_unlist(c, from);
+        series_index_remove(c, from);
     int rc = nd_store_rename(c->store, c->vshard, from, to);
     if (rc >= 0 && type == ND_TYPE_TIMED)
-        hash_wake(c, to);
+        hash_schedule_expiry(c, to);
     if (rc >= 0 && type == ND_TYPE_GRAPH)
-        rc = graph_renamed(c, uid, to);
+        rc = graph_record_rename(c, uid, to);
     if (rc >= 0 && cmd_is_series(type)) {
-        series_renamed(c, from, to);
-        series_list(c, to);
+        series_on_rename(c, from, to);
+        series_index_add(c, to);
     }
-    return rc < 0 ? cmd_failed(c, rc) : 1;
+    return rc < 0 ? cmd_record_store_error(c, rc) : 1;
 }
 
 static void cmd_rename(nd_cmd *c)
@@ -237,11 +238,11 @@ static void cmd_renamenx(nd_cmd *c)
         nd_reply_int(c->reply, renamed);
 }
 
-/* A database's number; false after the reply. */
-static bool database(nd_cmd *c, const nd_arg *arg)
+/* Checks a database number. Returns false after replying with an error. */
+static bool check_database_arg(nd_cmd *c, const nd_arg *arg)
 {
     int64_t db;
-    if (!cmd_int(c, arg, &db))
+    if (!cmd_parse_int(c, arg, &db))
         return false;
     if (db < INT32_MIN || db > INT32_MAX)
         nd_reply_errorf(c->reply, "ERR value is out of range, value must between %d and %d", INT32_MIN, INT32_MAX);
@@ -252,15 +253,15 @@ static bool database(nd_cmd *c, const nd_arg *arg)
     return false;
 }
 
-/* COPY's options; false after the reply. The destination's key has the database's number already (databases.c). */
+/* Parses COPY's options; returns false after an error. The destination already has its prefix (databases.c). */
 static bool parse_copy_options(nd_cmd *c, bool *replace)
 {
     *replace = false;
     for (uint32_t i = 3; i < c->argc; i++) {
-        if (cmd_word(&c->argv[i], "replace")) {
+        if (cmd_is_word(&c->argv[i], "replace")) {
             *replace = true;
-        } else if (cmd_word(&c->argv[i], "db") && i + 1 < c->argc) {
-            if (!database(c, &c->argv[++i]))
+        } else if (cmd_is_word(&c->argv[i], "db") && i + 1 < c->argc) {
+            if (!check_database_arg(c, &c->argv[++i]))
                 return false;
         } else {
             nd_reply_error(c->reply, ERR_SYNTAX);
@@ -277,38 +278,38 @@ static void cmd_copy(nd_cmd *c)
     nd_row row;
     if (!parse_copy_options(c, &replace))
         return;
-    if (nd_same(from, to)) {
+    if (nd_bytes_equal(from, to)) {
         nd_reply_error(c->reply, "ERR source and destination objects are the same");
         return;
     }
-    int go = destination_free(c, to, replace);
+    int go = check_destination(c, to, replace);
     if (go < 0)
         return;
     int found = cmd_lookup(c, from, &row);
     if (found < 0)
         return;
     if (found == 1 && row.type == ND_TYPE_GRAPH) {
-        nd_reply_error(c->reply, ERR_GRAPH_STAYS);
+        nd_reply_non_redis_error(c->reply, ERR_GRAPH_STAYS);
         return;
     }
     bool copied = found == 1 && go == 1;
-    if (!copied || duplicate(c, &row, to))
+    if (!copied || copy_value_to(c, &row, to))
         nd_reply_int(c->reply, copied);
 }
 
-/* MOVE key db, which the engine has made MOVE from to unless something is wrong with it (databases.c). 1, or 0 when there is nothing
- * to move or something where it would go. */
+/* MOVE key db, which databases.c has rewritten as MOVE from to if it is valid. Replies 1, or 0 if the source is missing
+ * or the destination exists. */
 static void cmd_move(nd_cmd *c)
 {
     nd_row row;
     nd_arg to = c->argv[2];
-    if (!nd_key_is_own(to.ptr, to.len)) {
-        if (database(c, &to))
+    if (!nd_key_is_reserved(to.ptr, to.len)) {
+        if (check_database_arg(c, &to))
             nd_reply_error(c->reply, "ERR source and destination objects are the same");
         return;
     }
-    if (nd_db_of(&to) == 0)
-        to = nd_db_name(&to);
+    if (nd_db_of_key(&to) == 0)
+        to = nd_db_strip_prefix(&to);
     int found = cmd_lookup(c, &c->argv[1], &row);
     int moved = found == 1 ? rename_key(c, &c->argv[1], &to, false) : found;
     if (moved >= 0)
@@ -320,22 +321,22 @@ static void cmd_move(nd_cmd *c)
 #define EMBEDDED_BYTES_MAX 44 /* Redis keeps shorter strings in the object itself */
 #define SHARED_INTEGERS 10000 /* Redis shares the objects of smaller integers, and counts no references to them */
 
-/* The row of argv[2]; otherwise nil is replied (or the store failed) and the result is < 1. */
-static int object_row(nd_cmd *c, nd_row *row)
+/* Looks up the key argv[2]. Returns less than 1 after replying nil, or if the store failed. */
+static int lookup_object(nd_cmd *c, nd_row *row)
 {
-    int found = cmd_peek(c, &c->argv[2], row);
+    int found = cmd_lookup_no_touch(c, &c->argv[2], row);
     if (found == 0)
         nd_reply_nil(c->reply);
     return found;
 }
 
 /* Whether Redis would keep the collection of argv[2] in its small form: few elements, none long or, in a set, all integers. */
-static bool is_small(nd_cmd *c, uint8_t type)
+static bool has_compact_encoding(nd_cmd *c, uint8_t type)
 {
     const uint32_t most = type == ND_TYPE_ZSET ? 128 : 512,
-                   longest = type == ND_TYPE_ZSET ? 72 : 64; /* with its score */
+                   longest = type == ND_TYPE_ZSET ? 72 : 64; /* a sorted set's element includes its 8-byte score */
     nd_coll h;
-    cmd_coll(c, 2, type, &h);
+    cmd_open_coll(c, 2, type, &h);
     nd_walker w;
     nd_elem e;
     int64_t number;
@@ -353,17 +354,17 @@ static void cmd_object_encoding(nd_cmd *c)
 {
     nd_row row;
     int64_t number;
-    if (object_row(c, &row) < 1)
+    if (lookup_object(c, &row) < 1)
         return;
     const char *name = row.len <= EMBEDDED_BYTES_MAX && row.type == ND_TYPE_STRING ? "embstr" : "raw";
     if (row.type == ND_TYPE_LIST || row.type == ND_TYPE_STREAM) {
         name = row.type == ND_TYPE_LIST ? "quicklist" : "stream";
     } else if (row.type == ND_TYPE_TIMED) {
-        name = is_small(c, ND_TYPE_HASH) ? "listpackex" : "hashtable";
+        name = has_compact_encoding(c, ND_TYPE_HASH) ? "listpackex" : "hashtable";
     } else if (row.type >= ND_TYPE_HASH && row.type <= ND_TYPE_ZSET) {
         static const char *const names[][2] = {
             {"hashtable", "listpack"}, {"hashtable", "intset"}, {"skiplist", "listpack"}};
-        name = names[row.type - ND_TYPE_HASH][is_small(c, row.type)];
+        name = names[row.type - ND_TYPE_HASH][has_compact_encoding(c, row.type)];
     } else if (row.type == ND_TYPE_STRING && nd_parse_i64(row.val, row.len, &number)) {
         name = "int";
     }
@@ -371,27 +372,28 @@ static void cmd_object_encoding(nd_cmd *c)
 }
 
 #define MEMORY_SAMPLES_MAX 100000
-#define ROW_FRAME_BYTES 48 /* of a row in memory, beside key and value */
-#define PAGE_FILLED 0.7    /* of a page's bytes, on average */
+#define ROW_FRAME_BYTES 48 /* a row's memory overhead besides key and value */
+#define PAGE_FILLED 0.7    /* average fill factor of a page */
 
-/* MEMORY USAGE key [SAMPLES n]: the row and, of a large collection, its pages, from the size of some elements. */
+/* MEMORY USAGE key [SAMPLES n]: replies with the row's size. The pages of a large collection are estimated from a
+ * sample. */
 static void cmd_memory_usage(nd_cmd *c)
 {
     nd_row row;
     int64_t samples = 5;
     for (uint32_t i = 3; i < c->argc; i += 2) {
-        if (!cmd_word(&c->argv[i], "samples") || i + 1 == c->argc) {
+        if (!cmd_is_word(&c->argv[i], "samples") || i + 1 == c->argc) {
             nd_reply_error(c->reply, ERR_SYNTAX);
             return;
         }
-        if (!cmd_int(c, &c->argv[i + 1], &samples))
+        if (!cmd_parse_int(c, &c->argv[i + 1], &samples))
             return;
         if (samples < 0) {
             nd_reply_error(c->reply, ERR_SYNTAX);
             return;
         }
     }
-    int found = cmd_peek(c, &c->argv[2], &row);
+    int found = cmd_lookup_no_touch(c, &c->argv[2], &row);
     if (found < 1) {
         if (found == 0)
             nd_reply_nil(c->reply);
@@ -400,7 +402,7 @@ static void cmd_memory_usage(nd_cmd *c)
     double bytes = ROW_FRAME_BYTES + (double)c->argv[2].len + row.len;
     if (cmd_is_collection(row.type) && row.len && row.val[0] == ND_OWNER) {
         nd_coll h;
-        cmd_coll(c, 2, row.type, &h);
+        cmd_open_coll(c, 2, row.type, &h);
         uint64_t n = nd_coll_count(&h), looked = samples == 0 || (uint64_t)samples > n ? n : (uint64_t)samples;
         looked = looked < MEMORY_SAMPLES_MAX ? looked : MEMORY_SAMPLES_MAX;
         uint64_t size = 0;
@@ -420,7 +422,7 @@ static void cmd_object_refcount(nd_cmd *c)
 {
     nd_row row;
     int64_t number;
-    if (object_row(c, &row) < 1)
+    if (lookup_object(c, &row) < 1)
         return;
     bool shared = row.type == ND_TYPE_STRING && nd_parse_i64(row.val, row.len, &number) && number >= 0 &&
                   number < SHARED_INTEGERS;
@@ -430,14 +432,14 @@ static void cmd_object_refcount(nd_cmd *c)
 static void cmd_object_idletime(nd_cmd *c)
 {
     nd_row row;
-    if (object_row(c, &row) == 1)
+    if (lookup_object(c, &row) == 1)
         nd_reply_int(c->reply, row.idle_s);
 }
 
 static void cmd_object_freq(nd_cmd *c)
 {
     nd_row row;
-    if (object_row(c, &row) == 1)
+    if (lookup_object(c, &row) == 1)
         nd_reply_error(c->reply,
                        "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note "
                        "that when switching between policies at runtime LRU and LFU data will take some time to "

@@ -1,7 +1,7 @@
-/* cmd_geo.c: places on the earth: members of a sorted set whose score is the place.
+/* cmd_geo.c: geospatial commands, on sorted sets whose scores are geohashes.
  *
- * The score has 26 bits of latitude and 26 of longitude, taken in turns (longitude first), so that the places of a cell of a grid have
- * scores in a row: a search reads a few cells around what it looks for. Distances are along a great circle (haversine).
+ * A score interleaves 26 bits of longitude and 26 of latitude (longitude first), so each grid cell is a contiguous
+ * range of scores. A search reads a few cells around its shape. Distances are along a great circle (haversine).
  */
 #include "commands/zset.h"
 
@@ -10,18 +10,18 @@
 #define STEPS 26
 #define LATITUDE_MAX 85.05112878
 #define LONGITUDE_MAX 180.0
-#define RADIUS_M 6372797.560856 /* of the earth */
-#define CELLS_MAX 3             /* of a search, in each direction */
+#define RADIUS_M 6372797.560856 /* the earth's radius */
+#define CELLS_MAX 3             /* most cells that a search reads in each direction */
 #define ERR_UNIT "ERR unsupported unit provided. please use M, KM, FT, MI"
 
-typedef struct place {
+typedef struct geo_point {
     double lon, lat;
-} place;
+} geo_point;
 
 /* ---- scores ---- */
 
-/* Bit i of v to bit 2 i. */
-static uint64_t spread(uint32_t v)
+/* Moves bit i of v to bit 2 i. */
+static uint64_t spread_bits(uint32_t v)
 {
     uint64_t x = 0;
     for (uint32_t i = 0; i < 32; i++)
@@ -29,7 +29,7 @@ static uint64_t spread(uint32_t v)
     return x;
 }
 
-static uint32_t gather(uint64_t x)
+static uint32_t gather_bits(uint64_t x)
 {
     uint32_t v = 0;
     for (uint32_t i = 0; i < 32; i++)
@@ -37,46 +37,48 @@ static uint32_t gather(uint64_t x)
     return v;
 }
 
-static uint32_t step_of(double v, double max) { return (uint32_t)((v + max) / (2 * max) * (1u << STEPS)); }
+static uint32_t quantize_coordinate(double v, double max) { return (uint32_t)((v + max) / (2 * max) * (1u << STEPS)); }
 
-static uint64_t score_of(place p, double latitude_max)
+static uint64_t encode_geohash(geo_point p, double latitude_max)
 {
-    return spread(step_of(p.lat, latitude_max)) | spread(step_of(p.lon, LONGITUDE_MAX)) << 1;
+    return spread_bits(quantize_coordinate(p.lat, latitude_max)) |
+           spread_bits(quantize_coordinate(p.lon, LONGITUDE_MAX)) << 1;
 }
 
-/* The middle of the smallest cell. */
-static double middle(uint32_t step, double max)
+/* Returns the centre of a cell of the finest grid. */
+static double cell_centre(uint32_t step, double max)
 {
     double low = -max + step * 1.0 / (1u << STEPS) * (2 * max), high = -max + (step + 1.0) / (1u << STEPS) * (2 * max),
            v = (low + high) / 2;
     return v > max ? max : v < -max ? -max : v;
 }
 
-static place place_of(double score)
+static geo_point decode_geohash(double score)
 {
     uint64_t bits = score >= 0 && score < 0x1p63 ? (uint64_t)score : 0;
-    return (place){middle(gather(bits >> 1), LONGITUDE_MAX), middle(gather(bits), LATITUDE_MAX)};
+    return (geo_point){cell_centre(gather_bits(bits >> 1), LONGITUDE_MAX),
+                       cell_centre(gather_bits(bits), LATITUDE_MAX)};
 }
 
 /* ---- distances ---- */
 
 static double radians(double degrees) { return degrees * (M_PI / 180); }
 
-static double distance(place a, place b)
+static double distance(geo_point a, geo_point b)
 {
     double u = sin((radians(b.lat) - radians(a.lat)) / 2), v = sin((radians(b.lon) - radians(a.lon)) / 2);
     return 2 * RADIUS_M * asin(sqrt(u * u + cos(radians(a.lat)) * cos(radians(b.lat)) * v * v));
 }
 
-/* Metres in a unit; 0 after the error. */
-static double unit(nd_cmd *c, uint32_t i)
+/* Returns the metres in the unit at argv[i], or 0 after replying with an error. */
+static double parse_unit(nd_cmd *c, uint32_t i)
 {
     static const struct {
         const char *name;
         double metres;
     } units[] = {{"m", 1}, {"km", 1000}, {"ft", 0.3048}, {"mi", 1609.34}};
     for (uint32_t k = 0; k < 4; k++)
-        if (cmd_word(cmd_arg(c, i), units[k].name))
+        if (cmd_is_word(cmd_arg(c, i), units[k].name))
             return units[k].metres;
     cmd_error(c, ERR_UNIT);
     return 0;
@@ -101,18 +103,18 @@ static void reply_coordinate(nd_cmd *c, double v)
     nd_reply_raw(c->reply, text, len + 3);
 }
 
-static void reply_place(nd_cmd *c, place p)
+static void reply_point(nd_cmd *c, geo_point p)
 {
     nd_reply_array(c->reply, 2);
     reply_coordinate(c, p.lon);
     reply_coordinate(c, p.lat);
 }
 
-/* Longitude and latitude at argv[i] and behind it. */
-static place place_arg(nd_cmd *c, uint32_t i)
+/* Parses the longitude and latitude at argv[i] and argv[i + 1]. */
+static geo_point parse_point(nd_cmd *c, uint32_t i)
 {
     char text[160];
-    place p = {cmd_arg_double(c, i, ERR_NOT_FLOAT), cmd_arg_double(c, i + 1, ERR_NOT_FLOAT)};
+    geo_point p = {cmd_arg_double(c, i, ERR_NOT_FLOAT), cmd_arg_double(c, i + 1, ERR_NOT_FLOAT)};
     if (fabs(p.lon) > LONGITUDE_MAX || fabs(p.lat) > LATITUDE_MAX) {
         snprintf(text, sizeof text, "ERR invalid longitude,latitude pair %f,%f", p.lon, p.lat);
         cmd_error(c, text);
@@ -120,17 +122,17 @@ static place place_arg(nd_cmd *c, uint32_t i)
     return p;
 }
 
-/* ---- one place ---- */
+/* ---- single points ---- */
 
 static void cmd_geoadd(nd_cmd *c)
 {
     uint32_t first = 2, how = 0;
     for (; first < c->argc; first++) {
-        if (cmd_word(cmd_arg(c, first), "nx"))
+        if (cmd_is_word(cmd_arg(c, first), "nx"))
             how |= ZADD_NX;
-        else if (cmd_word(cmd_arg(c, first), "xx"))
+        else if (cmd_is_word(cmd_arg(c, first), "xx"))
             how |= ZADD_XX;
-        else if (cmd_word(cmd_arg(c, first), "ch"))
+        else if (cmd_is_word(cmd_arg(c, first), "ch"))
             how |= ZADD_CH;
         else
             break;
@@ -138,17 +140,17 @@ static void cmd_geoadd(nd_cmd *c)
     if ((c->argc - first) % 3 != 0 || ((how & ZADD_NX) && (how & ZADD_XX)))
         cmd_error(c, ERR_SYNTAX);
     for (uint32_t i = first; i < c->argc && !cmd_stopped(c); i += 3) {
-        place_arg(c, i);
+        parse_point(c, i);
         if (c->argv[i + 2].len > ND_SORTED_KEY_BYTES_MAX - SCORE_BYTES)
-            cmd_error(c, ERR_MEMBER_TOO_LONG);
+            cmd_refuse(c, ERR_MEMBER_TOO_LONG);
     }
-    if (first == c->argc) /* as ZADD without members */
+    if (first == c->argc) /* no members were given; reply as ZADD does */
         cmd_error(c, ERR_SYNTAX);
     nd_coll h;
-    cmd_coll(c, 1, ND_TYPE_ZSET, &h);
+    cmd_open_coll(c, 1, ND_TYPE_ZSET, &h);
     int64_t changed = 0;
     for (uint32_t i = first; i < c->argc && !cmd_stopped(c); i += 3) {
-        double score = (double)score_of(place_arg(c, i), LATITUDE_MAX);
+        double score = (double)encode_geohash(parse_point(c, i), LATITUDE_MAX);
         zadd_result done = zset_add(&h, cmd_arg(c, i + 2), how, &score);
         changed += done == ZADD_ADDED || ((how & ZADD_CH) && done == ZADD_UPDATED);
     }
@@ -159,11 +161,11 @@ static void cmd_geopos(nd_cmd *c)
 {
     double score;
     nd_coll h;
-    cmd_coll(c, 1, ND_TYPE_ZSET, &h);
+    cmd_open_coll(c, 1, ND_TYPE_ZSET, &h);
     cmd_reply_array(c, c->argc - 2);
     for (uint32_t i = 2; i < c->argc && !cmd_stopped(c); i++)
         if (zset_score(&h, cmd_arg(c, i), &score))
-            reply_place(c, place_of(score));
+            reply_point(c, decode_geohash(score));
         else
             nd_reply_nil_array(c->reply);
 }
@@ -173,7 +175,7 @@ static void cmd_geohash(nd_cmd *c)
     static const char letters[] = "0123456789bcdefghjkmnpqrstuvwxyz";
     double score;
     nd_coll h;
-    cmd_coll(c, 1, ND_TYPE_ZSET, &h);
+    cmd_open_coll(c, 1, ND_TYPE_ZSET, &h);
     cmd_reply_array(c, c->argc - 2);
     for (uint32_t i = 2; i < c->argc && !cmd_stopped(c); i++) {
         char text[11];
@@ -181,7 +183,7 @@ static void cmd_geohash(nd_cmd *c)
             cmd_reply_nil(c);
             continue;
         }
-        uint64_t bits = score_of(place_of(score), 90); /* the usual code has other bounds */
+        uint64_t bits = encode_geohash(decode_geohash(score), 90); /* standard geohashes use latitudes up to 90 */
         for (uint32_t k = 0; k < 11; k++)
             text[k] = letters[k < 10 ? bits >> (52 - 5 * (k + 1)) & 31 : 0]; /* 52 bits make ten letters */
         nd_reply_bulk(c->reply, text, sizeof text);
@@ -190,13 +192,13 @@ static void cmd_geohash(nd_cmd *c)
 
 static void cmd_geodist(nd_cmd *c)
 {
-    double metres = c->argc == 5 ? unit(c, 4) : 1, from, to;
+    double metres = c->argc == 5 ? parse_unit(c, 4) : 1, from, to;
     if (c->argc > 5)
         cmd_error(c, ERR_SYNTAX);
     nd_coll h;
-    cmd_coll(c, 1, ND_TYPE_ZSET, &h);
+    cmd_open_coll(c, 1, ND_TYPE_ZSET, &h);
     if (zset_score(&h, cmd_arg(c, 2), &from) && zset_score(&h, cmd_arg(c, 3), &to))
-        reply_distance(c, distance(place_of(from), place_of(to)) / metres);
+        reply_distance(c, distance(decode_geohash(from), decode_geohash(to)) / metres);
     else
         cmd_reply_nil(c);
 }
@@ -204,27 +206,27 @@ static void cmd_geodist(nd_cmd *c)
 /* ---- searches ---- */
 
 typedef struct found {
-    size_t at; /* of the member, in search.bytes */
+    size_t at; /* the member's offset in search.bytes */
     uint32_t len, number;
     double distance, score;
 } found;
 
 typedef struct search {
     bool centred, shaped, box, any;
-    bool coord, dist, hash; /* asked for with each member */
+    bool coord, dist, hash; /* WITHCOORD, WITHDIST, WITHHASH */
     int order;              /* 1 nearest first, -1 last, 0 any */
     int64_t count;          /* 0 = all */
-    place centre;
-    double width, height, metres; /* a circle's radius is both; metres in the unit */
-    uint32_t to;                  /* argument of the key that takes the result, 0 = none */
-    bool to_dist;                 /* with distances as scores */
+    geo_point centre;
+    double width, height, metres; /* both sizes are the radius for a circle; metres per unit */
+    uint32_t to;                  /* index in argv of the destination key, or 0 */
+    bool to_dist;                 /* STOREDIST: store distances as the scores */
     found *v;
     uint32_t n, cap;
     uint8_t *bytes;
     size_t len, bytes_cap;
 } search;
 
-static void keep(search *s, const nd_arg *member, double score, double away)
+static void add_match(search *s, const nd_arg *member, double score, double away)
 {
     if (s->n == s->cap) {
         s->cap = s->cap ? 2 * s->cap : 64;
@@ -242,19 +244,19 @@ static void keep(search *s, const nd_arg *member, double score, double away)
     s->n++;
 }
 
-static bool covers(const search *s, place p, double *away)
+static bool shape_contains(const search *s, geo_point p, double *away)
 {
     *away = distance(s->centre, p);
     if (!s->box)
         return *away <= s->width;
     return RADIUS_M * fabs(radians(p.lat) - radians(s->centre.lat)) <= s->height / 2 &&
-           distance(p, (place){s->centre.lon, p.lat}) <= s->width / 2;
+           distance(p, (geo_point){s->centre.lon, p.lat}) <= s->width / 2;
 }
 
-/* One cell of the grid with `step` bits in each direction. */
+/* Searches one cell of the grid with `step` bits in each direction. */
 static void search_cell(nd_cmd *c, nd_coll *h, search *s, uint32_t step, uint32_t column, uint32_t row)
 {
-    uint64_t first = (spread(row) | spread(column) << 1) << 2 * (STEPS - step);
+    uint64_t first = (spread_bits(row) | spread_bits(column) << 1) << 2 * (STEPS - step);
     uint64_t from = zset_rank_of_score(h, (double)first, false);
     uint64_t to = zset_rank_of_score(h, (double)(first + (1ull << 2 * (STEPS - step))), false);
     nd_walker w;
@@ -262,16 +264,16 @@ static void search_cell(nd_cmd *c, nd_coll *h, search *s, uint32_t step, uint32_
     double away;
     nd_walker_begin(&w, h, ND_TREE_MAIN, from, to - from, false);
     while (!(s->any && s->n == s->count) && !cmd_stopped(c) && nd_walker_next(&w, &e)) {
-        double score = score_get(e.key.ptr);
-        if (covers(s, place_of(score), &away))
-            keep(s, &(nd_arg){e.key.ptr + SCORE_BYTES, e.key.len - SCORE_BYTES}, score, away);
+        double score = score_decode(e.key.ptr);
+        if (shape_contains(s, decode_geohash(score), &away))
+            add_match(s, &(nd_arg){e.key.ptr + SCORE_BYTES, e.key.len - SCORE_BYTES}, score, away);
     }
     nd_walker_end(&w);
 }
 
-/* Cells of the finest grid that covers the shape with few of them. Places at 180 degrees have a column of their own behind the last
- * one, though they lie in the first, and those at the highest latitude a row. */
-static void search_all(nd_cmd *c, nd_coll *h, search *s)
+/* Searches the finest grid that covers the shape with few cells. Points at 180 degrees are in an extra column after the
+ * last, though they lie in the first. Points at the highest latitude are in an extra row. */
+static void search_covering_cells(nd_cmd *c, nd_coll *h, search *s)
 {
     double half_height = s->box ? s->height / 2 : s->height, half_width = s->box ? s->width / 2 : s->width;
     double up = half_height / RADIUS_M * (180 / M_PI) + 1e-6, side = LONGITUDE_MAX;
@@ -291,7 +293,7 @@ static void search_all(nd_cmd *c, nd_coll *h, search *s)
             continue;
         right = step > 0 ? right : left;
         for (; row <= last; row++)
-            for (int64_t column = left; column <= right; column++) { /* they go round the earth */
+            for (int64_t column = left; column <= right; column++) { /* columns wrap around the earth */
                 uint32_t cell = (uint32_t)column & ((1u << step) - 1);
                 search_cell(c, h, s, step, cell, (uint32_t)row);
                 if (cell == 0)
@@ -301,102 +303,101 @@ static void search_all(nd_cmd *c, nd_coll *h, search *s)
     }
 }
 
-static int by_distance(const void *a, const void *b)
+static int compare_nearest_first(const void *a, const void *b)
 {
     const found *x = a, *y = b;
     return x->distance != y->distance ? (x->distance < y->distance ? -1 : 1) : x->number < y->number ? -1 : 1;
 }
 
-static int by_distance_back(const void *a, const void *b)
+static int compare_farthest_first(const void *a, const void *b)
 {
     const found *x = a, *y = b;
     return x->distance != y->distance ? (x->distance > y->distance ? -1 : 1) : x->number < y->number ? -1 : 1;
 }
 
-static void centre_at(nd_cmd *c, nd_coll *h, search *s, uint32_t i)
+static void centre_on_member(nd_cmd *c, nd_coll *h, search *s, uint32_t i)
 {
     double score = 0;
     s->centred = true;
     if (h->exists && !zset_score(h, cmd_arg(c, i), &score))
         cmd_error(c, "ERR could not decode requested zset member");
-    s->centre = place_of(score);
+    s->centre = decode_geohash(score);
 }
 
-static void circle(nd_cmd *c, search *s, uint32_t i)
+static void parse_circle(nd_cmd *c, search *s, uint32_t i)
 {
     double radius = cmd_arg_double(c, i, "ERR need numeric radius");
     if (radius < 0)
         cmd_error(c, "ERR radius cannot be negative");
-    s->metres = unit(c, i + 1);
+    s->metres = parse_unit(c, i + 1);
     s->width = s->height = radius * s->metres;
     s->shaped = true;
 }
 
-static void box(nd_cmd *c, search *s, uint32_t i)
+static void parse_box(nd_cmd *c, search *s, uint32_t i)
 {
     double width = cmd_arg_double(c, i, "ERR need numeric width"),
            height = cmd_arg_double(c, i + 1, "ERR need numeric height");
     if (width < 0 || height < 0)
         cmd_error(c, "ERR height or width cannot be negative");
-    s->metres = unit(c, i + 2);
+    s->metres = parse_unit(c, i + 2);
     s->width = width * s->metres;
     s->height = height * s->metres;
     s->shaped = s->box = true;
 }
 
-/* Reads the centre or the shape of GEOSEARCH and its kin; returns how many arguments that took, 0 = it is something
- * else. */
-static uint32_t shape_option(nd_cmd *c, nd_coll *h, search *s, uint32_t i)
+/* Parses a centre or shape option of GEOSEARCH. Returns the arguments consumed, or 0 for another option. */
+static uint32_t parse_shape_option(nd_cmd *c, nd_coll *h, search *s, uint32_t i)
 {
     uint32_t behind = c->argc - 1 - i;
     const nd_arg *word = cmd_arg(c, i);
-    if (!s->centred && behind >= 1 && cmd_word(word, "frommember")) {
-        centre_at(c, h, s, i + 1);
+    if (!s->centred && behind >= 1 && cmd_is_word(word, "frommember")) {
+        centre_on_member(c, h, s, i + 1);
         return 2;
     }
-    if (!s->centred && behind >= 2 && cmd_word(word, "fromlonlat")) {
-        s->centre = place_arg(c, i + 1);
+    if (!s->centred && behind >= 2 && cmd_is_word(word, "fromlonlat")) {
+        s->centre = parse_point(c, i + 1);
         s->centred = true;
         return 3;
     }
-    if (!s->shaped && behind >= 2 && cmd_word(word, "byradius")) {
-        circle(c, s, i + 1);
+    if (!s->shaped && behind >= 2 && cmd_is_word(word, "byradius")) {
+        parse_circle(c, s, i + 1);
         return 3;
     }
-    if (!s->shaped && behind >= 3 && cmd_word(word, "bybox")) {
-        box(c, s, i + 1);
+    if (!s->shaped && behind >= 3 && cmd_is_word(word, "bybox")) {
+        parse_box(c, s, i + 1);
         return 4;
     }
     return 0;
 }
 
-/* How a search's result is given; returns as above. */
-static uint32_t result_option(nd_cmd *c, search *s, uint32_t i)
+/* Parses an option about the result. Returns the arguments consumed, or 0 for another option. */
+static uint32_t parse_result_option(nd_cmd *c, search *s, uint32_t i)
 {
     const nd_arg *word = cmd_arg(c, i);
-    if (cmd_word(word, "count") && i + 1 < c->argc) {
+    if (cmd_is_word(word, "count") && i + 1 < c->argc) {
         s->count = cmd_arg_int(c, i + 1);
         if (s->count <= 0)
             cmd_error(c, "ERR COUNT must be > 0");
         return 2;
     }
     bool known = true;
-    if (cmd_word(word, "withdist"))
+    if (cmd_is_word(word, "withdist"))
         s->dist = true;
-    else if (cmd_word(word, "withhash"))
+    else if (cmd_is_word(word, "withhash"))
         s->hash = true;
-    else if (cmd_word(word, "withcoord"))
+    else if (cmd_is_word(word, "withcoord"))
         s->coord = true;
-    else if (cmd_word(word, "any"))
+    else if (cmd_is_word(word, "any"))
         s->any = true;
-    else if (cmd_word(word, "asc") || cmd_word(word, "desc"))
+    else if (cmd_is_word(word, "asc") || cmd_is_word(word, "desc"))
         s->order = word->len == 3 ? 1 : -1;
     else
         known = false;
     return known;
 }
 
-static void store(nd_cmd *c, search *s)
+static void store_matches(nd_cmd *c, search *s)
 {
     bag b = {0};
     bool added;
@@ -407,13 +408,13 @@ static void store(nd_cmd *c, search *s)
     }
     if (!cmd_stopped(c)) {
         bag_sort(&b);
-        bag_store(&b, &to);
+        bag_store_at_key(&b, &to);
     }
     cmd_reply_int(c, b.n);
     bag_free(&b);
 }
 
-static void reply_found(nd_cmd *c, const search *s)
+static void reply_matches(nd_cmd *c, const search *s)
 {
     size_t at = c->reply->len, with = (size_t)s->dist + s->hash + s->coord;
     cmd_reply_array(c, s->n);
@@ -427,27 +428,27 @@ static void reply_found(nd_cmd *c, const search *s)
         if (s->hash)
             nd_reply_int(c->reply, (int64_t)f->score);
         if (s->coord)
-            reply_place(c, place_of(f->score));
+            reply_point(c, decode_geohash(f->score));
     }
 }
 
-/* Everything is asked for and right: look. */
-static void run(nd_cmd *c, nd_coll *h, search *s)
+/* Runs a search whose arguments are parsed. */
+static void run_search(nd_cmd *c, nd_coll *h, search *s)
 {
     if (s->any && !s->count)
         cmd_error(c, "ERR the ANY argument requires COUNT argument");
     if (s->count && !s->any && s->order == 0)
         s->order = 1;
     if (!cmd_stopped(c) && h->exists)
-        search_all(c, h, s);
+        search_covering_cells(c, h, s);
     if (s->order && s->n > 1)
-        qsort(s->v, s->n, sizeof *s->v, s->order > 0 ? by_distance : by_distance_back);
+        qsort(s->v, s->n, sizeof *s->v, s->order > 0 ? compare_nearest_first : compare_farthest_first);
     if (s->count && (int64_t)s->n > s->count)
         s->n = (uint32_t)s->count;
     if (s->to)
-        store(c, s);
+        store_matches(c, s);
     else
-        reply_found(c, s);
+        reply_matches(c, s);
     free(s->v);
     free(s->bytes);
 }
@@ -458,11 +459,11 @@ static void search_command(nd_cmd *c, uint32_t key, const char *name)
     char text[128];
     search s = {.to = key - 1};
     nd_coll h;
-    cmd_coll(c, key, ND_TYPE_ZSET, &h);
+    cmd_open_coll(c, key, ND_TYPE_ZSET, &h);
     for (uint32_t i = key + 1, n; i < c->argc && !cmd_stopped(c); i += n) {
-        n = shape_option(c, &h, &s, i);
-        n = n ? n : result_option(c, &s, i);
-        if (n == 0 && s.to && cmd_word(cmd_arg(c, i), "storedist"))
+        n = parse_shape_option(c, &h, &s, i);
+        n = n ? n : parse_result_option(c, &s, i);
+        if (n == 0 && s.to && cmd_is_word(cmd_arg(c, i), "storedist"))
             s.to_dist = (n = 1) != 0;
         if (n == 0)
             cmd_error(c, ERR_SYNTAX);
@@ -473,29 +474,29 @@ static void search_command(nd_cmd *c, uint32_t key, const char *name)
              s.centred ? "BYRADIUS and BYBOX" : "FROMMEMBER or FROMLONLAT", name);
     if (!s.centred || !s.shaped)
         cmd_error(c, text);
-    run(c, &h, &s);
+    run_search(c, &h, &s);
 }
 
 static void cmd_geosearch(nd_cmd *c) { search_command(c, 1, "geosearch"); }
 
 static void cmd_geosearchstore(nd_cmd *c) { search_command(c, 2, "geosearchstore"); }
 
-/* The older commands; the radius stands at argv[radius]. */
+/* GEORADIUS and its variants. The radius is at argv[radius]. */
 static void radius_command(nd_cmd *c, uint32_t radius, bool may_store)
 {
     search s = {0};
     nd_coll h;
-    cmd_coll(c, 1, ND_TYPE_ZSET, &h);
+    cmd_open_coll(c, 1, ND_TYPE_ZSET, &h);
     if (radius == 4)
-        s.centre = place_arg(c, 2);
+        s.centre = parse_point(c, 2);
     else
-        centre_at(c, &h, &s, 2);
-    if (radius == 4 || h.exists) /* as Redis, who does not look at it otherwise */
-        circle(c, &s, radius);
+        centre_on_member(c, &h, &s, 2);
+    if (radius == 4 || h.exists) /* otherwise Redis does not parse it either */
+        parse_circle(c, &s, radius);
     for (uint32_t i = radius + 2, n; i < c->argc && !cmd_stopped(c); i += n) {
-        n = result_option(c, &s, i);
-        bool dist = cmd_word(cmd_arg(c, i), "storedist");
-        if (n == 0 && may_store && i + 1 < c->argc && (dist || cmd_word(cmd_arg(c, i), "store"))) {
+        n = parse_result_option(c, &s, i);
+        bool dist = cmd_is_word(cmd_arg(c, i), "storedist");
+        if (n == 0 && may_store && i + 1 < c->argc && (dist || cmd_is_word(cmd_arg(c, i), "store"))) {
             s.to = i + 1;
             s.to_dist = dist;
             n = 2;
@@ -505,7 +506,7 @@ static void radius_command(nd_cmd *c, uint32_t radius, bool may_store)
     }
     if (s.to && (s.dist || s.hash || s.coord))
         cmd_error(c, "ERR STORE option in GEORADIUS is not compatible with WITHDIST, WITHHASH and WITHCOORD options");
-    run(c, &h, &s);
+    run_search(c, &h, &s);
 }
 
 static void cmd_georadius(nd_cmd *c) { radius_command(c, 4, true); }

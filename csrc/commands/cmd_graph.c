@@ -10,13 +10,13 @@
 #include "base/slot.h"
 #include "commands/cmd_util.h"
 
-#define ANCHOR_BYTES_MIN 3 /* the store looks at so many to tell whether a row owns pages */
+#define ANCHOR_BYTES_MIN 3 /* the store reads this many bytes to see whether a row owns pages */
 #define UID_AT 3           /* behind the MessagePack headers of the array and of the uid */
 #define NAME_BYTES_MAX 1024
 #define LEVEL_RENAME 9 /* older versions would sweep a renamed graph */
 
 /* As cmd_lookup, but a row of another type is answered with WRONGTYPE and counts as a failure (< 0). */
-static int lookup_anchor(nd_cmd *c, nd_row *row)
+static int lookup_graph_key(nd_cmd *c, nd_row *row)
 {
     const int found = cmd_lookup(c, &c->argv[1], row);
     if (found == 1 && row->type != ND_TYPE_GRAPH) {
@@ -30,7 +30,7 @@ static int lookup_anchor(nd_cmd *c, nd_row *row)
 static void cmd_nd_graph_get(nd_cmd *c)
 {
     nd_row row;
-    const int found = lookup_anchor(c, &row);
+    const int found = lookup_graph_key(c, &row);
     if (found == 1)
         nd_reply_bulk(c->reply, row.val, row.len);
     else if (found == 0)
@@ -46,21 +46,21 @@ static void cmd_nd_graph_set(nd_cmd *c)
         nd_reply_error(c->reply, ERR_SYNTAX);
         return;
     }
-    const int found = lookup_anchor(c, &row);
+    const int found = lookup_graph_key(c, &row);
     if (found < 0)
         return;
     const int64_t expire_ms = found ? row.expire_ms : 0;
     const int rc = nd_store_put(c->store, c->vshard, &c->argv[1], ND_TYPE_GRAPH, value->ptr, value->len, expire_ms);
     if (rc < 0)
-        cmd_failed(c, rc);
+        cmd_record_store_error(c, rc);
     else
         nd_reply_raw(c->reply, "+OK\r\n", 5);
 }
 
 bool graph_may_rename(nd_cmd *c, const nd_row *anchor, const nd_arg *to, uint8_t uid[GRAPH_UID_BYTES])
 {
-    if (c->level < LEVEL_RENAME || nd_db_of(to) != 0 || anchor->len < UID_AT + GRAPH_UID_BYTES) {
-        nd_reply_error(c->reply, ERR_GRAPH_STAYS);
+    if (c->level < LEVEL_RENAME || nd_db_of_key(to) != 0 || anchor->len < UID_AT + GRAPH_UID_BYTES) {
+        nd_reply_non_redis_error(c->reply, ERR_GRAPH_STAYS);
         return false;
     }
     if (to->len > NAME_BYTES_MAX) {
@@ -71,8 +71,8 @@ bool graph_may_rename(nd_cmd *c, const nd_row *anchor, const nd_arg *to, uint8_t
     return true;
 }
 
-/* The first hexadecimal number that leads to the vShard as a hash tag. */
-static uint32_t tag_of(uint32_t vshard)
+/* Finds the first hexadecimal number that, as a hash tag, maps to the vShard. */
+static uint32_t find_hash_tag(uint32_t vshard)
 {
     char text[16];
     for (uint32_t tag = 0;; tag++) {
@@ -82,15 +82,15 @@ static uint32_t tag_of(uint32_t vshard)
     }
 }
 
-/* The record is the number of renames so far, which tells a reader that one came in between, and then the name. */
-int graph_renamed(nd_cmd *c, const uint8_t uid[GRAPH_UID_BYTES], const nd_arg *to)
+/* The record holds a rename counter, by which readers detect a concurrent rename, and then the new name. */
+int graph_record_rename(nd_cmd *c, const uint8_t uid[GRAPH_UID_BYTES], const nd_arg *to)
 {
     uint64_t renames = 0;
     uint8_t name[64], record[sizeof renames + NAME_BYTES_MAX];
     uint32_t len = ND_OWN_PREFIX_BYTES;
     memcpy(name, ND_OWN_PREFIX, len);
     name[len++] = ND_DB_HIDDEN_MARK;
-    len += (uint32_t)snprintf((char *)name + len, sizeof name - len, "graph-name:{%x}", tag_of(c->vshard));
+    len += (uint32_t)snprintf((char *)name + len, sizeof name - len, "graph-name:{%x}", find_hash_tag(c->vshard));
     memcpy(name + len, uid, GRAPH_UID_BYTES);
     const nd_arg key = {name, len + GRAPH_UID_BYTES};
     nd_row row;

@@ -19,7 +19,7 @@ static void reply_field(nd_cmd *c, nd_coll *h, const nd_arg *field)
 static void cmd_hget(nd_cmd *c)
 {
     nd_coll h;
-    cmd_coll(c, 1, ND_TYPE_HASH, &h);
+    cmd_open_coll(c, 1, ND_TYPE_HASH, &h);
     reply_field(c, &h, cmd_arg(c, 2));
 }
 
@@ -27,7 +27,7 @@ static void cmd_hstrlen(nd_cmd *c)
 {
     nd_place p;
     nd_coll h;
-    cmd_coll(c, 1, ND_TYPE_HASH, &h);
+    cmd_open_coll(c, 1, ND_TYPE_HASH, &h);
     cmd_reply_int(c, hash_find(c, &h, cmd_arg(c, 2), &p, NULL) ? p.elem.val.len : 0);
 }
 
@@ -35,21 +35,21 @@ static void cmd_hexists(nd_cmd *c)
 {
     nd_place p;
     nd_coll h;
-    cmd_coll(c, 1, ND_TYPE_HASH, &h);
+    cmd_open_coll(c, 1, ND_TYPE_HASH, &h);
     cmd_reply_int(c, hash_find(c, &h, cmd_arg(c, 2), &p, NULL));
 }
 
 static void cmd_hlen(nd_cmd *c)
 {
     nd_coll h;
-    cmd_coll(c, 1, ND_TYPE_HASH, &h);
+    cmd_open_coll(c, 1, ND_TYPE_HASH, &h);
     cmd_reply_int(c, (int64_t)hash_count(&h, c->now_ms));
 }
 
 static void cmd_hmget(nd_cmd *c)
 {
     nd_coll h;
-    cmd_coll(c, 1, ND_TYPE_HASH, &h);
+    cmd_open_coll(c, 1, ND_TYPE_HASH, &h);
     size_t at = c->reply->len;
     cmd_reply_array(c, c->argc - 2);
     for (uint32_t i = 2; i < c->argc && cmd_reply_fits(c, at); i++)
@@ -58,7 +58,7 @@ static void cmd_hmget(nd_cmd *c)
 
 /* ---- changes ---- */
 
-/* Fields and their values from argv[2] on: how many are new. */
+/* Sets the field-value pairs from argv[2] on. Returns the number of new fields. */
 static int64_t set_pairs(nd_cmd *c, const char *name)
 {
     int64_t added = 0;
@@ -66,7 +66,7 @@ static int64_t set_pairs(nd_cmd *c, const char *name)
     if (c->argc % 2 != 0)
         cmd_wrong_arity(c, name);
     nd_coll h;
-    cmd_coll(c, 1, ND_TYPE_HASH, &h);
+    cmd_open_coll(c, 1, ND_TYPE_HASH, &h);
     for (uint32_t i = 2; i < c->argc && !cmd_stopped(c); i += 2) {
         added += !hash_find(c, &h, cmd_arg(c, i), &p, NULL);
         hash_put(&h, &p, cmd_arg(c, i), cmd_arg(c, i + 1), 0);
@@ -90,7 +90,7 @@ static void cmd_hsetnx(nd_cmd *c)
 {
     nd_place p;
     nd_coll h;
-    cmd_coll(c, 1, ND_TYPE_HASH, &h);
+    cmd_open_coll(c, 1, ND_TYPE_HASH, &h);
     bool found = hash_find(c, &h, cmd_arg(c, 2), &p, NULL);
     if (!found && !cmd_stopped(c))
         hash_put(&h, &p, cmd_arg(c, 2), cmd_arg(c, 3), 0);
@@ -102,7 +102,7 @@ static void cmd_hdel(nd_cmd *c)
     int64_t removed = 0;
     nd_place p;
     nd_coll h;
-    cmd_coll(c, 1, ND_TYPE_HASH, &h);
+    cmd_open_coll(c, 1, ND_TYPE_HASH, &h);
     for (uint32_t i = 2; i < c->argc; i++)
         if (hash_find(c, &h, cmd_arg(c, i), &p, NULL)) {
             hash_remove(&h, &p, cmd_arg(c, i));
@@ -117,7 +117,7 @@ static void cmd_hincrby(nd_cmd *c)
     char text[ND_I64_CHARS];
     nd_place p;
     nd_coll h;
-    cmd_coll(c, 1, ND_TYPE_HASH, &h);
+    cmd_open_coll(c, 1, ND_TYPE_HASH, &h);
     if (hash_find(c, &h, cmd_arg(c, 2), &p, &time_ms) && !nd_parse_i64(p.elem.val.ptr, p.elem.val.len, &value))
         cmd_error(c, "ERR hash value is not an integer");
     else if (__builtin_add_overflow(value, by, &value))
@@ -139,7 +139,7 @@ static void cmd_hincrbyfloat(nd_cmd *c)
     else if (isinf(by))
         cmd_error(c, "ERR value is NaN or Infinity");
     nd_coll h;
-    cmd_coll(c, 1, ND_TYPE_HASH, &h);
+    cmd_open_coll(c, 1, ND_TYPE_HASH, &h);
     if (hash_find(c, &h, cmd_arg(c, 2), &p, &time_ms) && !nd_parse_long_double(p.elem.val.ptr, p.elem.val.len, &value))
         cmd_error(c, "ERR hash value is not a float");
     value = nd_add_long_double(value, by);
@@ -162,10 +162,10 @@ static void reply_elem(nd_cmd *c, const nd_elem *e, int what)
         cmd_reply_bulk(c, &e->val);
 }
 
-static void reply_all(nd_cmd *c, int what)
+static void reply_whole_hash(nd_cmd *c, int what)
 {
     nd_coll h;
-    cmd_coll(c, 1, ND_TYPE_HASH, &h);
+    cmd_open_coll(c, 1, ND_TYPE_HASH, &h);
     uint64_t count = hash_count(&h, c->now_ms);
     size_t at = c->reply->len;
     nd_walker w;
@@ -178,16 +178,16 @@ static void reply_all(nd_cmd *c, int what)
         nd_reply_array(c->reply, count);
     nd_walker_begin(&w, &h, ND_TREE_MAIN, 0, nd_coll_count(&h), false);
     while (cmd_reply_fits(c, at) && nd_walker_next(&w, &e))
-        if (hash_shows(&h, c->now_ms, &e))
+        if (hash_field_is_live(&h, c->now_ms, &e))
             reply_elem(c, &e, what);
     nd_walker_end(&w);
 }
 
-static void cmd_hgetall(nd_cmd *c) { reply_all(c, FIELDS | VALUES); }
+static void cmd_hgetall(nd_cmd *c) { reply_whole_hash(c, FIELDS | VALUES); }
 
-static void cmd_hkeys(nd_cmd *c) { reply_all(c, FIELDS); }
+static void cmd_hkeys(nd_cmd *c) { reply_whole_hash(c, FIELDS); }
 
-static void cmd_hvals(nd_cmd *c) { reply_all(c, VALUES); }
+static void cmd_hvals(nd_cmd *c) { reply_whole_hash(c, VALUES); }
 
 static void cmd_hrandfield(nd_cmd *c) { cmd_random_elems(c, ND_TYPE_HASH); }
 

@@ -1,36 +1,37 @@
-/* cmd_hash_time.c: fields that expire: HEXPIRE and its kin, HGETEX, HSETEX, HGETDEL. Replies and error texts are those of Redis 8. */
+/* cmd_hash_time.c: fields that expire: HEXPIRE and its variants, HGETEX, HSETEX, HGETDEL. Replies and error texts are
+ * those of Redis 8. */
 #include "commands/hash.h"
 
 #define ERR_POSITION "ERR Mandatory argument FIELDS is missing or not at the right position"
 #define ERR_NO_FIELDS "ERR missing FIELDS argument"
 #define ERR_ARGUMENTS "ERR wrong number of arguments"
 
-typedef struct fields { /* [first, end) of the arguments */
+typedef struct fields { /* the range [first, end) of argv that lists the fields */
     uint32_t first, end, step;
 } fields;
 
-#define FIRST_FIELD 4 /* where FIELDS n field … is all that stands behind the key */
+#define FIRST_FIELD 4 /* index of the first field, if FIELDS n directly follows the key */
 
-/* Opens the hash of such a command, and begins a reply with an element for each field. */
-static void begin_fields(nd_cmd *c, nd_coll *h)
+/* Opens the command's hash, and begins an array reply with one element per field. */
+static void begin_fields_reply(nd_cmd *c, nd_coll *h)
 {
-    cmd_coll(c, 1, ND_TYPE_HASH, h);
-    if (!cmd_word(cmd_arg(c, 2), "fields"))
+    cmd_open_coll(c, 1, ND_TYPE_HASH, h);
+    if (!cmd_is_word(cmd_arg(c, 2), "fields"))
         cmd_error(c, ERR_POSITION);
-    int64_t n = cmd_arg_within(c, 3, 1, INT32_MAX, "ERR Number of fields must be a positive integer");
+    int64_t n = cmd_arg_in_range(c, 3, 1, INT32_MAX, "ERR Number of fields must be a positive integer");
     if (n != (int64_t)c->argc - FIRST_FIELD)
         cmd_error(c, "ERR The `numfields` parameter must match the number of arguments");
     cmd_reply_array(c, c->argc - FIRST_FIELD);
 }
 
-/* FIELDS n field … among options: *i is that of FIELDS, then of the last argument that belongs to it. */
-static void take_fields(nd_cmd *c, uint32_t *i, fields *f, const char *none)
+/* Parses FIELDS n field … among options. *i is the index of FIELDS, and moves to its last argument. */
+static void parse_fields(nd_cmd *c, uint32_t *i, fields *f, const char *none)
 {
     if (f->first)
         cmd_error(c, "ERR FIELDS keyword specified multiple times");
     if (*i + 1 >= c->argc)
         cmd_error(c, ERR_ARGUMENTS);
-    int64_t n = cmd_stopped(c) ? 0 : cmd_arg_within(c, *i + 1, 1, INT32_MAX, none);
+    int64_t n = cmd_stopped(c) ? 0 : cmd_arg_in_range(c, *i + 1, 1, INT32_MAX, none);
     if (n * f->step > (int64_t)c->argc - *i - 2)
         cmd_error(c, ERR_ARGUMENTS);
     if (cmd_stopped(c))
@@ -40,8 +41,8 @@ static void take_fields(nd_cmd *c, uint32_t *i, fields *f, const char *none)
     *i = f->end - 1;
 }
 
-/* A time that a client named, as one since 1970. */
-static int64_t read_time(nd_cmd *c, uint32_t i, cmd_unit unit, const char *name)
+/* Parses a time argument into Unix milliseconds. */
+static int64_t parse_expiry_time(nd_cmd *c, uint32_t i, cmd_unit unit, const char *name)
 {
     int64_t v = cmd_arg_int(c, i), base = unit == CMD_SECONDS || unit == CMD_MILLISECONDS ? c->now_ms : 0;
     bool seconds = unit == CMD_SECONDS || unit == CMD_AT_SECONDS;
@@ -52,36 +53,36 @@ static int64_t read_time(nd_cmd *c, uint32_t i, cmd_unit unit, const char *name)
     return cmd_stopped(c) ? 0 : v * (seconds ? 1000 : 1) + base;
 }
 
-static void unknown_argument(nd_cmd *c, uint32_t i)
+static void reply_unknown_argument(nd_cmd *c, uint32_t i)
 {
     const nd_arg *word = cmd_arg(c, i);
     cmd_errorf(c, "ERR unknown argument: %.*s", (int)(word->len < 512 ? word->len : 512), (const char *)word->ptr);
 }
 
-/* Some of the fields are there, and may have times from now on; or there is nothing to do. False: the command was answered. */
-static bool ready(nd_cmd *c, nd_coll *h, const fields *f)
+/* Prepares the hash for field expiry if any of the fields exists. Returns false if the command has been answered. */
+static bool enable_expiry_if_any_field_exists(nd_cmd *c, nd_coll *h, const fields *f)
 {
     nd_place p;
     bool any = false;
     for (uint32_t i = f->first; i < f->end && !any; i++)
         any = hash_find(c, h, cmd_arg(c, i), &p, NULL);
-    return !cmd_stopped(c) && (!any || hash_allow_times(c, h, f->first, f->end, 1));
+    return !cmd_stopped(c) && (!any || hash_enable_field_expiry(c, h, f->first, f->end, 1));
 }
 
 /* ---- HEXPIRE … ---- */
 
 enum { NX = 1, XX = 2, GT = 4, LT = 8 };
 
-static uint32_t condition(const nd_arg *word)
+static uint32_t parse_condition(const nd_arg *word)
 {
-    return cmd_word(word, "nx")   ? NX
-           : cmd_word(word, "xx") ? XX
-           : cmd_word(word, "gt") ? GT
-           : cmd_word(word, "lt") ? LT
-                                  : 0;
+    return cmd_is_word(word, "nx")   ? NX
+           : cmd_is_word(word, "xx") ? XX
+           : cmd_is_word(word, "gt") ? GT
+           : cmd_is_word(word, "lt") ? LT
+                                     : 0;
 }
 
-static bool holds(uint32_t when, int64_t before, int64_t time_ms)
+static bool expiry_condition_holds(uint32_t when, int64_t before, int64_t time_ms)
 {
     switch (when) {
     case NX:
@@ -97,78 +98,79 @@ static bool holds(uint32_t when, int64_t before, int64_t time_ms)
     }
 }
 
-/* -2: no such field; 0: the condition does not hold; 2: it has expired by now. */
+/* Sets one field's expiry. Returns -2 if the field is missing, 0 if the condition fails, 2 if it expires at once, or
+ * else 1. */
 static int expire_field(nd_cmd *c, nd_coll *h, const nd_arg *field, uint32_t when, int64_t time_ms)
 {
     nd_place p;
     int64_t before;
     if (!hash_find(c, h, field, &p, &before))
         return -2;
-    if (!holds(when, before, time_ms))
+    if (!expiry_condition_holds(when, before, time_ms))
         return 0;
     if (time_ms <= c->now_ms) {
         hash_remove(h, &p, field);
         return 2;
     }
-    hash_retime(h, &p, field, time_ms);
+    hash_set_field_expiry(h, &p, field, time_ms);
     return 1;
 }
 
-static void expire(nd_cmd *c, cmd_unit unit, const char *name)
+static void hexpire_command(nd_cmd *c, cmd_unit unit, const char *name)
 {
     nd_coll h;
     fields f = {.step = 1};
     uint32_t when = 0;
-    cmd_coll(c, 1, ND_TYPE_HASH, &h);
-    int64_t time_ms = read_time(c, 2, unit, name);
+    cmd_open_coll(c, 1, ND_TYPE_HASH, &h);
+    int64_t time_ms = parse_expiry_time(c, 2, unit, name);
     for (uint32_t i = 3; i < c->argc && !cmd_stopped(c); i++) {
-        uint32_t one = condition(cmd_arg(c, i));
+        uint32_t one = parse_condition(cmd_arg(c, i));
         when |= one;
-        if (cmd_word(cmd_arg(c, i), "fields"))
-            take_fields(c, &i, &f, "ERR Parameter `numFields` should be greater than 0");
+        if (cmd_is_word(cmd_arg(c, i), "fields"))
+            parse_fields(c, &i, &f, "ERR Parameter `numFields` should be greater than 0");
         else if (!one)
-            unknown_argument(c, i);
+            reply_unknown_argument(c, i);
     }
     if (!f.first)
         cmd_error(c, ERR_NO_FIELDS);
     if (when & (when - 1))
         cmd_error(c, "ERR Multiple condition flags specified");
-    if (time_ms > c->now_ms && !ready(c, &h, &f))
+    if (time_ms > c->now_ms && !enable_expiry_if_any_field_exists(c, &h, &f))
         return;
     cmd_reply_array(c, f.end - f.first);
     for (uint32_t i = f.first; i < f.end && !cmd_stopped(c); i++)
         cmd_reply_int(c, expire_field(c, &h, cmd_arg(c, i), when, time_ms));
-    hash_wake(c, cmd_arg(c, 1));
+    hash_schedule_expiry(c, cmd_arg(c, 1));
 }
 
-static void cmd_hexpire(nd_cmd *c) { expire(c, CMD_SECONDS, "hexpire"); }
+static void cmd_hexpire(nd_cmd *c) { hexpire_command(c, CMD_SECONDS, "hexpire"); }
 
-static void cmd_hpexpire(nd_cmd *c) { expire(c, CMD_MILLISECONDS, "hpexpire"); }
+static void cmd_hpexpire(nd_cmd *c) { hexpire_command(c, CMD_MILLISECONDS, "hpexpire"); }
 
-static void cmd_hexpireat(nd_cmd *c) { expire(c, CMD_AT_SECONDS, "hexpireat"); }
+static void cmd_hexpireat(nd_cmd *c) { hexpire_command(c, CMD_AT_SECONDS, "hexpireat"); }
 
-static void cmd_hpexpireat(nd_cmd *c) { expire(c, CMD_AT_MILLISECONDS, "hpexpireat"); }
+static void cmd_hpexpireat(nd_cmd *c) { hexpire_command(c, CMD_AT_MILLISECONDS, "hpexpireat"); }
 
 static void cmd_hpersist(nd_cmd *c)
 {
     nd_coll h;
-    begin_fields(c, &h);
+    begin_fields_reply(c, &h);
     for (uint32_t i = FIRST_FIELD; i < c->argc && !cmd_stopped(c); i++) {
         nd_place p;
         int64_t before;
         const bool found = hash_find(c, &h, cmd_arg(c, i), &p, &before);
         if (found && before)
-            hash_retime(&h, &p, cmd_arg(c, i), 0);
+            hash_set_field_expiry(&h, &p, cmd_arg(c, i), 0);
         cmd_reply_int(c, !found ? -2 : before ? 1 : -1);
     }
 }
 
 /* ---- HTTL … ---- */
 
-static void tell_times(nd_cmd *c, bool left, int64_t unit_ms)
+static void reply_expiry_times(nd_cmd *c, bool left, int64_t unit_ms)
 {
     nd_coll h;
-    begin_fields(c, &h);
+    begin_fields_reply(c, &h);
     for (uint32_t i = FIRST_FIELD; i < c->argc && !cmd_stopped(c); i++) {
         nd_place p;
         int64_t time_ms;
@@ -181,13 +183,13 @@ static void tell_times(nd_cmd *c, bool left, int64_t unit_ms)
     }
 }
 
-static void cmd_httl(nd_cmd *c) { tell_times(c, true, 1000); }
+static void cmd_httl(nd_cmd *c) { reply_expiry_times(c, true, 1000); }
 
-static void cmd_hpttl(nd_cmd *c) { tell_times(c, true, 1); }
+static void cmd_hpttl(nd_cmd *c) { reply_expiry_times(c, true, 1); }
 
-static void cmd_hexpiretime(nd_cmd *c) { tell_times(c, false, 1000); }
+static void cmd_hexpiretime(nd_cmd *c) { reply_expiry_times(c, false, 1000); }
 
-static void cmd_hpexpiretime(nd_cmd *c) { tell_times(c, false, 1); }
+static void cmd_hpexpiretime(nd_cmd *c) { reply_expiry_times(c, false, 1); }
 
 /* ---- HGETEX, HSETEX, HGETDEL ---- */
 
@@ -196,11 +198,11 @@ enum { FXX = 1, FNX = 2 };
 typedef struct options {
     fields f;
     uint32_t when;    /* FXX, FNX */
-    bool timed, keep; /* keep: KEEPTTL, or no word about times in HGETEX */
+    bool timed, keep; /* keep: KEEPTTL, or HGETEX without an expiry option */
     int64_t time_ms;  /* 0: PERSIST, and HSETEX without a time */
 } options;
 
-static bool time_word(const nd_arg *word, cmd_unit *unit)
+static bool parse_time_unit(const nd_arg *word, cmd_unit *unit)
 {
     static const struct {
         const char *word;
@@ -208,20 +210,20 @@ static bool time_word(const nd_arg *word, cmd_unit *unit)
     } words[] = {
         {"ex", CMD_SECONDS}, {"px", CMD_MILLISECONDS}, {"exat", CMD_AT_SECONDS}, {"pxat", CMD_AT_MILLISECONDS}};
     for (uint32_t i = 0; i < 4; i++)
-        if (cmd_word(word, words[i].word)) {
+        if (cmd_is_word(word, words[i].word)) {
             *unit = words[i].unit;
             return true;
         }
     return false;
 }
 
-static options read_options(nd_cmd *c, bool sets)
+static options parse_options(nd_cmd *c, bool sets)
 {
     options o = {.f.step = sets ? 2 : 1};
     for (uint32_t i = 2; i < c->argc && !cmd_stopped(c); i++) {
         const nd_arg *word = cmd_arg(c, i);
         cmd_unit unit;
-        const bool time = time_word(word, &unit), other = cmd_word(word, sets ? "keepttl" : "persist");
+        const bool time = parse_time_unit(word, &unit), other = cmd_is_word(word, sets ? "keepttl" : "persist");
         if (time || other) {
             if (o.timed)
                 cmd_errorf(c, "ERR Only one of EX, PX, EXAT, PXAT or %s arguments can be specified",
@@ -231,17 +233,17 @@ static options read_options(nd_cmd *c, bool sets)
             if (time && i + 1 >= c->argc)
                 cmd_error(c, "ERR missing expire time");
             if (time && !cmd_stopped(c))
-                o.time_ms = read_time(c, ++i, unit, sets ? "hsetex" : "hgetex");
+                o.time_ms = parse_expiry_time(c, ++i, unit, sets ? "hsetex" : "hgetex");
             if (time && o.time_ms == 0)
-                o.time_ms = 1; /* has passed as well */
-        } else if (sets && (cmd_word(word, "fxx") || cmd_word(word, "fnx"))) {
+                o.time_ms = 1; /* also in the past, but 0 would mean no expiry */
+        } else if (sets && (cmd_is_word(word, "fxx") || cmd_is_word(word, "fnx"))) {
             if (o.when)
                 cmd_error(c, "ERR Only one of FXX or FNX arguments can be specified");
-            o.when = cmd_word(word, "fxx") ? FXX : FNX;
-        } else if (cmd_word(word, "fields")) {
-            take_fields(c, &i, &o.f, "ERR invalid number of fields");
+            o.when = cmd_is_word(word, "fxx") ? FXX : FNX;
+        } else if (cmd_is_word(word, "fields")) {
+            parse_fields(c, &i, &o.f, "ERR invalid number of fields");
         } else {
-            unknown_argument(c, i);
+            reply_unknown_argument(c, i);
         }
     }
     if (!o.f.first)
@@ -263,10 +265,10 @@ static void cmd_hgetex(nd_cmd *c)
     nd_coll h;
     nd_place p;
     int64_t before;
-    cmd_coll(c, 1, ND_TYPE_HASH, &h);
-    const options o = read_options(c, false);
+    cmd_open_coll(c, 1, ND_TYPE_HASH, &h);
+    const options o = parse_options(c, false);
     const bool later = o.time_ms > c->now_ms;
-    if (later && !ready(c, &h, &o.f))
+    if (later && !enable_expiry_if_any_field_exists(c, &h, &o.f))
         return;
     cmd_reply_array(c, o.f.end - o.f.first);
     for (uint32_t i = o.f.first; i < o.f.end && !cmd_stopped(c); i++) {
@@ -277,16 +279,16 @@ static void cmd_hgetex(nd_cmd *c)
         if (o.time_ms && !later)
             hash_remove(&h, &p, cmd_arg(c, i));
         else
-            hash_retime(&h, &p, cmd_arg(c, i), o.time_ms);
+            hash_set_field_expiry(&h, &p, cmd_arg(c, i), o.time_ms);
     }
-    hash_wake(c, cmd_arg(c, 1));
+    hash_schedule_expiry(c, cmd_arg(c, 1));
 }
 
 static void cmd_hgetdel(nd_cmd *c)
 {
     nd_coll h;
     nd_place p;
-    begin_fields(c, &h);
+    begin_fields_reply(c, &h);
     for (uint32_t i = FIRST_FIELD; i < c->argc && !cmd_stopped(c); i++) {
         const bool found = hash_find(c, &h, cmd_arg(c, i), &p, NULL);
         reply_value(c, found, &p);
@@ -295,8 +297,8 @@ static void cmd_hgetdel(nd_cmd *c)
     }
 }
 
-/* Whether all fields are there, or none. */
-static bool condition_holds(nd_cmd *c, nd_coll *h, const options *o)
+/* Checks FXX (all fields exist) or FNX (none exists). */
+static bool fields_satisfy_fnx_or_fxx(nd_cmd *c, nd_coll *h, const options *o)
 {
     nd_place p;
     for (uint32_t i = o->f.first; i < o->f.end && o->when; i += 2)
@@ -310,14 +312,14 @@ static void cmd_hsetex(nd_cmd *c)
     nd_coll h;
     nd_place p;
     int64_t before;
-    const options o = read_options(c, true);
-    cmd_coll(c, 1, ND_TYPE_HASH, &h);
-    if (cmd_stopped(c) || !condition_holds(c, &h, &o)) {
+    const options o = parse_options(c, true);
+    cmd_open_coll(c, 1, ND_TYPE_HASH, &h);
+    if (cmd_stopped(c) || !fields_satisfy_fnx_or_fxx(c, &h, &o)) {
         cmd_reply_int(c, 0);
         return;
     }
     const bool passed = o.time_ms && o.time_ms <= c->now_ms;
-    if (o.time_ms && !passed && !hash_allow_times(c, &h, o.f.first, o.f.end, 2))
+    if (o.time_ms && !passed && !hash_enable_field_expiry(c, &h, o.f.first, o.f.end, 2))
         return;
     for (uint32_t i = o.f.first; i < o.f.end && !cmd_stopped(c); i += 2) {
         const bool found = hash_find(c, &h, cmd_arg(c, i), &p, &before);
@@ -326,7 +328,7 @@ static void cmd_hsetex(nd_cmd *c)
         else if (found)
             hash_remove(&h, &p, cmd_arg(c, i));
     }
-    hash_wake(c, cmd_arg(c, 1));
+    hash_schedule_expiry(c, cmd_arg(c, 1));
     cmd_reply_int(c, 1);
 }
 

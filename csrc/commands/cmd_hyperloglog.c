@@ -13,7 +13,7 @@
 #define RANK_MAX 51 /* 64 - INDEX_BITS + 1 */
 #define HEADER 16
 #define DENSE_BYTES (HEADER + REGISTERS * 6 / 8)
-#define SPARSE_BYTES_MAX 3000 /* behind the header */
+#define SPARSE_BYTES_MAX 3000 /* not counting the header */
 #define SPARSE_VALUE_MAX 32
 #define ERR_NO_SKETCH "WRONGTYPE Key is not a valid HyperLogLog string value."
 #define ERR_CORRUPT "INVALIDOBJ Corrupted HLL object detected"
@@ -21,14 +21,14 @@
 typedef struct sketch {
     bool found, dense;
     int64_t expire_ms;
-    uint64_t count; /* as the header has it */
+    uint64_t count; /* the cached count in the header */
     uint8_t ranks[REGISTERS];
 } sketch;
 
 /* ---- registers ---- */
 
 /* MurmurHash64A (Austin Appleby), for little-endian words. */
-static uint64_t hash(const uint8_t *p, uint32_t n)
+static uint64_t murmur_hash64(const uint8_t *p, uint32_t n)
 {
     const uint64_t m = 0xc6a4a7935bd1e995u;
     uint64_t h = 0xadc83b19u ^ n * m, k = 0;
@@ -44,10 +44,10 @@ static uint64_t hash(const uint8_t *p, uint32_t n)
     return h ^ h >> 47;
 }
 
-/* The element's register, and the rank that it has at least. */
-static uint32_t place_of(const nd_arg *elem, uint8_t *rank)
+/* Returns the index of the element's register, and sets *rank to the element's rank. */
+static uint32_t register_and_rank(const nd_arg *elem, uint8_t *rank)
 {
-    uint64_t h = hash(elem->ptr, elem->len);
+    uint64_t h = murmur_hash64(elem->ptr, elem->len);
     *rank = (uint8_t)(__builtin_ctzll(h >> INDEX_BITS | 1ull << (RANK_MAX - 1)) + 1);
     return h & (REGISTERS - 1);
 }
@@ -82,7 +82,7 @@ static bool sparse_read(const uint8_t *p, size_t n, uint8_t *ranks)
     return at == REGISTERS;
 }
 
-/* 0: they do not fit. */
+/* Encodes the registers in sparse form. Returns the length, or 0 if they do not fit. */
 static uint32_t sparse_write(const uint8_t *ranks, uint8_t *out)
 {
     uint32_t n = 0;
@@ -107,7 +107,7 @@ static uint32_t sparse_write(const uint8_t *ranks, uint8_t *out)
 
 /* ---- values ---- */
 
-/* Reads the sketch in argv[i]; nothing there: no sketch, all ranks are 0. */
+/* Reads the sketch at key argv[i]. A missing key gives all ranks 0. */
 static bool sketch_read(nd_cmd *c, uint32_t i, sketch *s)
 {
     nd_row row;
@@ -138,7 +138,7 @@ static void sketch_write(nd_cmd *c, uint32_t i, const sketch *s)
     uint8_t out[DENSE_BYTES + 1] = "HYLL";
     uint32_t len = s->dense ? 0 : sparse_write(s->ranks, out + HEADER);
     if (len == 0)
-        memset(out + HEADER, 0, sizeof out - HEADER); /* a sketch that did not fit has left its beginning */
+        memset(out + HEADER, 0, sizeof out - HEADER); /* clear what a failed sparse encoding left */
     out[15] = 128;                                    /* the count is out of date */
     out[4] = len != 0;
     for (uint32_t k = 0; len == 0 && k < REGISTERS; k++) {
@@ -149,7 +149,7 @@ static void sketch_write(nd_cmd *c, uint32_t i, const sketch *s)
     cmd_put(c, cmd_arg(c, i), out, len ? HEADER + len : DENSE_BYTES, s->expire_ms);
 }
 
-static void merge(const sketch *from, sketch *to)
+static void merge_sketches(const sketch *from, sketch *to)
 {
     for (uint32_t i = 0; i < REGISTERS; i++)
         to->ranks[i] = from->ranks[i] > to->ranks[i] ? from->ranks[i] : to->ranks[i];
@@ -157,7 +157,7 @@ static void merge(const sketch *from, sketch *to)
 
 /* ---- the estimate ---- */
 
-static double sigma(double x)
+static double estimator_sigma(double x)
 {
     double y = 1, z = x, before;
     if (x == 1)
@@ -171,7 +171,7 @@ static double sigma(double x)
     return z;
 }
 
-static double tau(double x)
+static double estimator_tau(double x)
 {
     double y = 1, z = 1 - x, before;
     if (x == 0 || x == 1)
@@ -185,23 +185,23 @@ static double tau(double x)
     return z / 3;
 }
 
-static int64_t estimate(const sketch *s)
+static int64_t estimate_cardinality(const sketch *s)
 {
     const double m = REGISTERS, alpha = 0.721347520444481703680; /* 1 / (2 ln 2) */
     uint32_t have[64] = {0};
     for (uint32_t i = 0; i < REGISTERS; i++)
         have[s->ranks[i]]++;
-    double z = m * tau((m - have[RANK_MAX]) / m);
+    double z = m * estimator_tau((m - have[RANK_MAX]) / m);
     for (uint32_t rank = RANK_MAX - 1; rank >= 1; rank--)
         z = (z + have[rank]) * 0.5;
-    z += m * sigma(have[0] / m);
+    z += m * estimator_sigma(have[0] / m);
     return llround(alpha * m * m / z);
 }
 
 /* ---- commands ---- */
 
-/* Most elements change nothing in a sketch that has seen many: that is seen without taking it apart. */
-static bool changes_dense(nd_cmd *c)
+/* Checks a dense sketch without decoding it, because most elements change nothing once it has seen many. */
+static bool would_change_dense_sketch(nd_cmd *c)
 {
     nd_row row;
     uint8_t rank;
@@ -209,7 +209,7 @@ static bool changes_dense(nd_cmd *c)
         memcmp(row.val, "HYLL\0", 5) != 0)
         return true;
     for (uint32_t i = 2; i < c->argc; i++) {
-        uint32_t at = place_of(cmd_arg(c, i), &rank);
+        uint32_t at = register_and_rank(cmd_arg(c, i), &rank);
         if (dense_get(row.val + HEADER, at) < rank)
             return true;
     }
@@ -220,13 +220,13 @@ static void cmd_pfadd(nd_cmd *c)
 {
     sketch s;
     uint8_t rank;
-    if (!changes_dense(c)) {
+    if (!would_change_dense_sketch(c)) {
         cmd_reply_int(c, 0);
         return;
     }
     bool changes = !sketch_read(c, 1, &s);
     for (uint32_t i = 2; i < c->argc && !cmd_stopped(c); i++) {
-        uint32_t at = place_of(cmd_arg(c, i), &rank);
+        uint32_t at = register_and_rank(cmd_arg(c, i), &rank);
         changes |= rank > s.ranks[at];
         s.ranks[at] = rank > s.ranks[at] ? rank : s.ranks[at];
     }
@@ -239,15 +239,15 @@ static void cmd_pfcount(nd_cmd *c)
 {
     sketch all, one;
     if (c->argc == 2 && sketch_read(c, 1, &all) && all.count >> 63 == 0) {
-        cmd_reply_int(c, (int64_t)all.count); /* Redis wrote it */
+        cmd_reply_int(c, (int64_t)all.count); /* a valid cached count, written by Redis */
         return;
     }
     if (c->argc > 2)
         all = (sketch){0};
     for (uint32_t i = 1; i < c->argc && c->argc > 2; i++)
         if (sketch_read(c, i, &one))
-            merge(&one, &all);
-    cmd_reply_int(c, cmd_stopped(c) ? 0 : estimate(&all));
+            merge_sketches(&one, &all);
+    cmd_reply_int(c, cmd_stopped(c) ? 0 : estimate_cardinality(&all));
 }
 
 static void cmd_pfmerge(nd_cmd *c)
@@ -257,7 +257,7 @@ static void cmd_pfmerge(nd_cmd *c)
     for (uint32_t i = 2; i < c->argc; i++) {
         if (!sketch_read(c, i, &one))
             continue;
-        merge(&one, &all);
+        merge_sketches(&one, &all);
         all.dense |= one.dense;
     }
     if (!cmd_stopped(c))

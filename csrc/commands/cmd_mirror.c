@@ -20,7 +20,7 @@ static void cmd_nd_mirror_rows(nd_cmd *c)
         const nd_arg key = {p + ROW_HEAD, lengths[0]};
         const int rc = nd_store_put(c->store, c->vshard, &key, p[8], key.ptr + key.len, lengths[1], expire_ms);
         if (rc < 0) {
-            cmd_failed(c, rc);
+            cmd_record_store_error(c, rc);
             return;
         }
         at += size;
@@ -28,7 +28,7 @@ static void cmd_nd_mirror_rows(nd_cmd *c)
     nd_reply_int(c->reply, at == chunk->len);
 }
 
-/* nd.mirror and nd.fence: the engine applies them. */
+/* A stub for nd.mirror and nd.fence, which the engine applies itself. */
 static void cmd_nd_mirror(nd_cmd *c) { nd_reply_error(c->reply, ERR_SYNTAX); }
 
 const nd_cmd_reg nd_cmds_mirror[] = {

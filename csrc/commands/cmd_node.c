@@ -10,8 +10,9 @@
 #include "commands/series/index.h"
 #include "commands/state.h"
 #include "store/coll.h"
+#include "store/damage.h"
 
-#define SCAN_ROWS_MAX 8192u /* examined per call, whatever COUNT says: it is a hint */
+#define SCAN_ROWS_MAX 8192u /* most rows examined per call; COUNT is only a hint */
 
 /* ---- internal ---- */
 
@@ -20,31 +21,31 @@ static void cmd_nd_expire(nd_cmd *c)
 {
     int64_t seen;
     nd_row row;
-    if (!cmd_int(c, &c->argv[2], &seen))
+    if (!cmd_parse_int(c, &c->argv[2], &seen))
         return;
-    /* At the beginning of time nothing has expired, so the row shows. */
+    /* Look the row up at the earliest possible time, so that it is found even if it has expired. */
     int found = nd_store_get(c->store, c->vshard, &c->argv[1], INT64_MIN, false, &row);
     if (found < 0) {
-        cmd_failed(c, found);
+        cmd_record_store_error(c, found);
         return;
     }
     bool due = found == 1 && row.expire_ms != 0 && row.expire_ms == seen && seen <= c->now_ms;
     if (due && cmd_is_series(row.type))
-        series_unlist(c, &c->argv[1]);
+        series_index_remove(c, &c->argv[1]);
     if (!due || cmd_del(c, &c->argv[1]) >= 0)
         nd_reply_int(c->reply, due);
 }
 
-/* nd.time ms: the time of the commands behind it in its entry, which the engine gives them (entry_time.h). It changes no row. */
+/* nd.time ms: sets the time for the later commands of its entry (entry_time.h). It changes no row. */
 static void cmd_nd_time(nd_cmd *c) { nd_reply_raw(c->reply, "+OK\r\n", 5); }
 
 /* nd.flush: drops every row of the vShards given by the caller. */
 static void cmd_nd_flush(nd_cmd *c)
 {
     for (uint32_t v = c->vshard_first; v <= c->vshard_last; v++) {
-        int rc = nd_state_flush(c->store, v);
+        int rc = nd_flush_vshard_keeping_metadata(c->store, v);
         if (rc < 0) {
-            cmd_failed(c, rc);
+            cmd_record_store_error(c, rc);
             return;
         }
     }
@@ -53,8 +54,8 @@ static void cmd_nd_flush(nd_cmd *c)
 
 /* ---- databases ---- */
 
-/* The database that argv[i] names: these commands are Python's, which has looked at it. */
-static uint32_t database(const nd_cmd *c, uint32_t i)
+/* Returns the database number in argv[i]. Python issues these commands, and has validated it. */
+static uint32_t database_arg(const nd_cmd *c, uint32_t i)
 {
     uint64_t db = 0;
     bool good = nd_parse_u64(c->argv[i].ptr, c->argv[i].len, &db) && db <= ND_DB_HIDDEN;
@@ -62,20 +63,21 @@ static uint32_t database(const nd_cmd *c, uint32_t i)
 }
 
 /* Whether a database with this many keys in the vShard has it to itself, so that a flush can drop all of its rows. */
-static bool fills_vshard(const nd_cmd *c, uint32_t vshard, uint64_t keys)
+static bool is_only_database_in_vshard(const nd_cmd *c, uint32_t vshard, uint64_t keys)
 {
-    const bool has_replies = c->level >= ND_LEVEL_FLUSHDB_KEEPS_REPLIES && nd_store_answers(c->store, vshard) > 0;
+    const bool has_replies =
+        c->level >= ND_LEVEL_FLUSHDB_KEEPS_REPLIES && nd_store_saved_reply_count(c->store, vshard) > 0;
     return !has_replies && keys == nd_store_count(c->store, vshard);
 }
 
-/* nd.flushdb db: drops the rows of the vShards where there are no others, which takes no time. */
+/* nd.flushdb db: instantly drops the vShards that hold only rows of this database. */
 static void cmd_nd_flushdb(nd_cmd *c)
 {
     for (uint32_t v = c->vshard_first; v <= c->vshard_last; v++) {
-        uint64_t expiring, rows = nd_store_db_count(c->store, v, database(c, 1), &expiring);
-        int rc = rows > 0 && fills_vshard(c, v, rows) ? nd_state_flush(c->store, v) : 0;
+        uint64_t expiring, rows = nd_store_db_key_count(c->store, v, database_arg(c, 1), &expiring);
+        int rc = rows > 0 && is_only_database_in_vshard(c, v, rows) ? nd_flush_vshard_keeping_metadata(c->store, v) : 0;
         if (rc < 0) {
-            cmd_failed(c, rc);
+            cmd_record_store_error(c, rc);
             return;
         }
     }
@@ -89,11 +91,11 @@ typedef struct found_keys {
     uint32_t n;
 } found_keys;
 
-static void find_key(void *ctx, const nd_arg *key, const nd_row *row)
+static void collect_database_key(void *ctx, const nd_arg *key, const nd_row *row)
 {
     found_keys *f = ctx;
     (void)row;
-    if (nd_db_of(key) != f->db)
+    if (nd_db_of_key(key) != f->db)
         return;
     if (f->cap - f->len < 4 + (size_t)key->len) {
         f->cap = 2 * f->cap + 4 + key->len;
@@ -113,15 +115,15 @@ static int key_cmp(const void *a, const void *b)
     return d ? d : (x->len > y->len) - (x->len < y->len);
 }
 
-/* Deletes its rows in one vShard, in the order of their keys: what deleted collections leave is numbered, and the same
- * everywhere. Returns how many, or < 0. */
+/* Deletes the database's rows in one vShard. It goes in key order, so that orphans get the same numbers on all
+ * replicas. Returns the number of rows, or < 0. */
 static int drop_database(nd_cmd *c, uint32_t db)
 {
     found_keys f = {.db = db};
     uint64_t cursor = 0;
     int rows;
     do
-        rows = nd_store_scan(c->store, c->vshard, &cursor, SCAN_ROWS_MAX, INT64_MIN, find_key, &f);
+        rows = nd_store_scan(c->store, c->vshard, &cursor, SCAN_ROWS_MAX, INT64_MIN, collect_database_key, &f);
     while (rows >= 0 && cursor != 0);
     nd_arg *keys = malloc((f.n + 1) * sizeof *keys);
     ND_ASSERT(keys);
@@ -142,14 +144,14 @@ static int drop_database(nd_cmd *c, uint32_t db)
 /* nd.dropdb db */
 static void cmd_nd_dropdb(nd_cmd *c)
 {
-    int rows = drop_database(c, database(c, 1));
+    int rows = drop_database(c, database_arg(c, 1));
     if (rows < 0)
-        cmd_failed(c, rows);
+        cmd_record_store_error(c, rows);
     else
         nd_reply_int(c->reply, rows);
 }
 
-/* nd.empty key db: deletes its rows, or of all databases (16), in the key's vShard: FLUSHALL in a transaction. */
+/* nd.empty key db: empties one database, or all (db = 16), in the key's vShard. Used for flushes in a transaction. */
 static void cmd_nd_empty(nd_cmd *c)
 {
     uint64_t db = 0, expiring;
@@ -158,67 +160,71 @@ static void cmd_nd_empty(nd_cmd *c)
         return;
     }
     const uint64_t all = nd_store_count(c->store, c->vshard);
-    const uint64_t own = db == ND_DATABASES ? all : nd_store_db_count(c->store, c->vshard, (uint32_t)db, &expiring);
-    const bool whole = db == ND_DATABASES || fills_vshard(c, c->vshard, own);
-    int rc = own == 0 ? 0 : whole ? nd_state_flush(c->store, c->vshard) : drop_database(c, (uint32_t)db);
+    const uint64_t own = db == ND_DATABASES ? all : nd_store_db_key_count(c->store, c->vshard, (uint32_t)db, &expiring);
+    const bool whole = db == ND_DATABASES || is_only_database_in_vshard(c, c->vshard, own);
+    int rc = own == 0 ? 0
+             : whole  ? nd_flush_vshard_keeping_metadata(c->store, c->vshard)
+                      : drop_database(c, (uint32_t)db);
     if (rc < 0)
-        cmd_failed(c, rc);
+        cmd_record_store_error(c, rc);
     else
         nd_reply_raw(c->reply, "+OK\r\n", 5);
 }
 
-#define FREED_PAGES_MAX 256 /* of one command: a moment's work */
+#define FREED_PAGES_MAX 256 /* pages that one command frees, to keep it short */
 
-/* nd.free: deletes some of what deleted collections have left in the vShard. */
+/* nd.free: frees some pages of the vShard's deleted collections. */
 static void cmd_nd_free(nd_cmd *c)
 {
     int rc = nd_coll_free_orphan(c->store, c->vshard, FREED_PAGES_MAX);
     if (rc < 0)
-        cmd_failed(c, rc);
+        cmd_record_store_error(c, rc);
     else
         nd_reply_raw(c->reply, "+OK\r\n", 5);
 }
 
-static uint64_t rows_of(const nd_cmd *c, uint32_t vshard, uint32_t db)
+static uint64_t database_row_count(const nd_cmd *c, uint32_t vshard, uint32_t db)
 {
     uint64_t expiring;
-    return nd_store_db_count(c->store, vshard, db, &expiring);
+    return nd_store_db_key_count(c->store, vshard, db, &expiring);
 }
 
 static void cmd_nd_place(nd_cmd *c) { nd_reply_int(c->reply, (int64_t)c->place); }
 
-/* nd.dbsize: rows and those with an expiry, of each database in this group; expired ones count until they are deleted, as in
- * Redis. */
+/* nd.dbsize: counts each database's keys and expiring keys in this group. As in Redis, expired keys count until they
+ * are deleted. */
 static void cmd_nd_dbsize(nd_cmd *c)
 {
     nd_reply_array(c->reply, 2 * ND_DATABASES);
     for (uint32_t db = 0; db < ND_DATABASES; db++) {
         uint64_t rows = 0, expiring = 0, expire;
         for (uint32_t v = c->vshard_first; v <= c->vshard_last; v++, expiring += expire)
-            rows += nd_store_db_count(c->store, v, db, &expire);
+            rows += nd_store_db_key_count(c->store, v, db, &expire);
         nd_reply_int(c->reply, (int64_t)rows);
         nd_reply_int(c->reply, (int64_t)expiring);
     }
 }
 
-#define TTL_VSHARDS 4u /* that are looked at, of those where something expires */
-#define TTL_ROWS 500u  /* in each */
+#define TTL_VSHARDS 4u /* vShards to sample, among those with expiring keys */
+#define TTL_ROWS 500u  /* rows to sample in each */
 
 typedef struct ttls {
     int64_t now_ms, sum_ms[ND_DATABASES], rows[ND_DATABASES];
 } ttls;
 
-static void take_ttl(void *ctx, const nd_arg *key, const nd_row *row)
+static void sample_ttl(void *ctx, const nd_arg *key, const nd_row *row)
 {
     ttls *t = ctx;
-    uint32_t db = nd_db_of(key);
+    uint32_t db = nd_db_of_key(key);
     if (row->expire_ms == 0 || db >= ND_DATABASES)
+        return;
+    if (row->expire_ms - t->now_ms > INT64_MAX - t->sum_ms[db]) /* the sample is smaller instead of overflowing */
         return;
     t->sum_ms[db] += row->expire_ms - t->now_ms;
     t->rows[db]++;
 }
 
-/* nd.ttls: of each database how long some of the group's keys still live, together, and how many these are. */
+/* nd.ttls: samples the group's keys, and replies with the sum and the number of their TTLs for each database. */
 static void cmd_nd_ttls(nd_cmd *c)
 {
     ttls t = {.now_ms = c->now_ms};
@@ -227,13 +233,13 @@ static void cmd_nd_ttls(nd_cmd *c)
         uint32_t vshard = c->vshard_first + (uint32_t)((c->seed + i) % owned);
         uint64_t cursor = 0, expiring = 0, expire;
         for (uint32_t db = 0; db < ND_DATABASES; db++, expiring += expire)
-            nd_store_db_count(c->store, vshard, db, &expire);
+            nd_store_db_key_count(c->store, vshard, db, &expire);
         if (expiring == 0)
             continue;
         looked++;
-        int rc = nd_store_scan(c->store, vshard, &cursor, TTL_ROWS, c->now_ms, take_ttl, &t);
-        if (rc < 0) {
-            cmd_failed(c, rc);
+        int rc = nd_store_scan(c->store, vshard, &cursor, TTL_ROWS, c->now_ms, sample_ttl, &t);
+        if (rc < 0 && rc != ND_STORE_DAMAGED) { /* a sample may skip damaged rows */
+            cmd_record_store_error(c, rc);
             return;
         }
     }
@@ -244,15 +250,16 @@ static void cmd_nd_ttls(nd_cmd *c)
     }
 }
 
-/* nd.dbrows db: vShard and number of rows, of all vShards of the group that have some. */
+/* nd.dbrows db: replies with the vShard and its row count, for each of the group's vShards with rows of the
+ * database. */
 static void cmd_nd_dbrows(nd_cmd *c)
 {
-    uint32_t db = database(c, 1), found = 0;
+    uint32_t db = database_arg(c, 1), found = 0;
     for (uint32_t v = c->vshard_first; v <= c->vshard_last; v++)
-        found += rows_of(c, v, db) != 0;
+        found += database_row_count(c, v, db) != 0;
     nd_reply_array(c->reply, 2 * (uint64_t)found);
     for (uint32_t v = c->vshard_first; v <= c->vshard_last; v++) {
-        uint64_t rows = rows_of(c, v, db);
+        uint64_t rows = database_row_count(c, v, db);
         if (rows) {
             nd_reply_int(c->reply, v);
             nd_reply_int(c->reply, (int64_t)rows);
@@ -260,75 +267,76 @@ static void cmd_nd_dbrows(nd_cmd *c)
     }
 }
 
-#define RANDOM_TRIES 100 /* where databases share a vShard */
+#define RANDOM_TRIES 100 /* attempts to find a key of the right database in a shared vShard */
 
 typedef struct first_key {
     uint32_t db;
-    uint32_t len; /* of the first key found, behind its prefix */
+    uint32_t len; /* length of the first key found, without its prefix */
     uint8_t key[ND_KEY_BYTES_MAX];
     bool found;
 } first_key;
 
-static void take_first(void *ctx, const nd_arg *key, const nd_row *row)
+static void keep_first_key(void *ctx, const nd_arg *key, const nd_row *row)
 {
     first_key *f = ctx;
     (void)row;
-    if (f->found || nd_db_of(key) != f->db || nd_key_is_malformed(key))
+    if (f->found || nd_db_of_key(key) != f->db || nd_key_is_malformed(key))
         return;
-    nd_arg name = nd_db_name(key);
+    nd_arg name = nd_db_strip_prefix(key);
     f->found = true;
     f->len = name.len;
     memcpy(f->key, name.ptr, name.len);
 }
 
-/* A key of the database in the vShard: 1 and the key in *out, 0 = there is none that has not expired. */
+/* Picks a random key of the database in the vShard. Returns 1 with the key in *out, or 0 if there is no live key. */
 static int random_key(nd_cmd *c, uint32_t vshard, uint32_t db, first_key *out)
 {
     nd_arg key;
     *out = (first_key){.db = db};
     for (uint32_t i = 0; i < RANDOM_TRIES; i++) {
-        int found = nd_store_random(c->store, vshard, (c->seed + i) * 0x9e3779b97f4a7c15u, c->now_ms, &key);
+        int found = nd_store_random_key(c->store, vshard, (c->seed + i) * 0x9e3779b97f4a7c15u, c->now_ms, &key);
         if (found < 1)
             return found;
-        take_first(out, &key, NULL);
+        keep_first_key(out, &key, NULL);
         if (out->found)
             return 1;
     }
     uint64_t cursor = 0;
     do {
-        int rows = nd_store_scan(c->store, vshard, &cursor, SCAN_ROWS_MAX, c->now_ms, take_first, out);
+        int rows = nd_store_scan(c->store, vshard, &cursor, SCAN_ROWS_MAX, c->now_ms, keep_first_key, out);
         if (rows < 0)
             return rows;
     } while (cursor != 0 && !out->found);
     return out->found;
 }
 
-/* nd.randomkey db: [its rows in this group, a key of them or nil]; the caller draws among groups by their rows. */
+/* nd.randomkey db: replies [row count in this group, a random key or nil]. The caller weights the groups by their
+ * counts. */
 static void cmd_nd_randomkey(nd_cmd *c)
 {
-    uint32_t db = database(c, 1), start = c->vshard_first, owned = c->vshard_last - c->vshard_first + 1;
+    uint32_t db = database_arg(c, 1), start = c->vshard_first, owned = c->vshard_last - c->vshard_first + 1;
     uint64_t rows = 0, here;
     for (uint32_t v = c->vshard_first; v <= c->vshard_last; v++)
-        rows += rows_of(c, v, db);
+        rows += database_row_count(c, v, db);
     nd_reply_array(c->reply, 2);
     nd_reply_int(c->reply, (int64_t)rows);
     uint64_t skip = rows > 0 ? c->seed % rows : 0;
-    while (rows > 0 && skip >= (here = rows_of(c, start, db))) {
+    while (rows > 0 && skip >= (here = database_row_count(c, start, db))) {
         skip -= here;
         start++;
     }
     first_key *key = malloc(sizeof *key);
     ND_ASSERT(key);
     int found = 0;
-    /* A vShard may hold nothing but expired rows: go on with the next, once round. */
+    /* A vShard may hold only expired rows, so try each of them once. */
     for (uint32_t i = 0; rows > 0 && i < owned && found == 0; i++) {
         uint32_t vshard = c->vshard_first + (start - c->vshard_first + i) % owned;
-        found = rows_of(c, vshard, db) ? random_key(c, vshard, db, key) : 0;
+        found = database_row_count(c, vshard, db) ? random_key(c, vshard, db, key) : 0;
     }
     if (found == 1)
         nd_reply_bulk(c->reply, key->key, key->len);
     else if (found < 0)
-        cmd_failed(c, found);
+        cmd_record_store_error(c, found);
     else
         nd_reply_nil(c->reply);
     free(key);
@@ -338,9 +346,9 @@ static void cmd_nd_randomkey(nd_cmd *c)
 
 #define SCAN_VSHARD_MASK (ND_VSHARDS - 1u)
 #define SCAN_HASH_SHIFT 11      /* keeps cursors below 2^53: many clients hold them as a double */
-#define SCAN_EXACT (1ull << 53) /* in a cursor that is sent; older versions ignore it */
-#define SCAN_HIDDEN_MAX 4096u   /* more, that are answers of ONCE or have expired */
-#define SCAN_ROWS_STEP 256u     /* between looks at the reply's size */
+#define SCAN_EXACT (1ull << 53) /* a flag in a request's cursor (see cmd_nd_scan); older versions ignore it */
+#define SCAN_HIDDEN_MAX 4096u   /* extra rows per call that may be skipped as ONCE replies or expired */
+#define SCAN_ROWS_STEP 256u     /* rows between checks of the reply's size */
 #define SCAN_REPLY_BYTES_MAX (1u << 20)
 #define SCAN_PATTERN_BYTES_MAX 1024u
 #define SCAN_WORK_MAX (1u << 26) /* per call: a key may cost its length times that of the pattern */
@@ -354,7 +362,7 @@ typedef struct scan {
     uint32_t db;
     uint64_t count;
     uint64_t seen, matched, work;
-    bool met_family; /* in the current step of a search for one slot's keys */
+    bool met_family; /* the current step of a slot scan has seen a key that belongs to a key family */
 } scan;
 
 /* A slot's keys may be in any vShard that holds keys of families. To pass over the others quickly, this remembers how far each
@@ -374,15 +382,15 @@ static bool parse_scan_options(nd_cmd *c, scan *s)
         if (i + 1 == c->argc) {
             nd_reply_error(c->reply, ERR_SYNTAX);
             return false;
-        } else if (cmd_word(&c->argv[i], "match")) {
+        } else if (cmd_is_word(&c->argv[i], "match")) {
             s->pattern = value;
-        } else if (cmd_word(&c->argv[i], "type")) {
+        } else if (cmd_is_word(&c->argv[i], "type")) {
             s->type = value;
-        } else if (cmd_word(&c->argv[i], "nd.db")) {
-            s->db = database(c, i + 1);
-        } else if (cmd_word(&c->argv[i], "count") || cmd_word(&c->argv[i], "nd.slot")) {
-            bool count = cmd_word(&c->argv[i], "count");
-            if (!cmd_int(c, value, &number))
+        } else if (cmd_is_word(&c->argv[i], "nd.db")) {
+            s->db = database_arg(c, i + 1);
+        } else if (cmd_is_word(&c->argv[i], "count") || cmd_is_word(&c->argv[i], "nd.slot")) {
+            bool count = cmd_is_word(&c->argv[i], "count");
+            if (!cmd_parse_int(c, value, &number))
                 return false;
             if (number < (count ? 1 : 0) || (!count && number >= ND_SLOTS)) {
                 nd_reply_error(c->reply, ERR_SYNTAX);
@@ -398,24 +406,24 @@ static bool parse_scan_options(nd_cmd *c, scan *s)
         }
     }
     if (s->pattern != NULL && s->pattern->len > SCAN_PATTERN_BYTES_MAX) {
-        nd_reply_error(c->reply, "ERR patterns have at most 1024 bytes here");
+        nd_reply_non_redis_error(c->reply, "ERR patterns have at most 1024 bytes here");
         return false;
     }
     return true;
 }
 
-static void scan_row(void *ctx, const nd_arg *key, const nd_row *row)
+static void collect_key_if_scan_matches(void *ctx, const nd_arg *key, const nd_row *row)
 {
     scan *s = ctx;
-    s->met_family |= s->slot != SLOT_ANY && nd_family_of(key->ptr, key->len, &(nd_arg){0});
-    if (nd_db_of(key) != s->db || nd_key_is_malformed(key))
+    s->met_family |= s->slot != SLOT_ANY && nd_key_family_of(key->ptr, key->len, &(nd_arg){0});
+    if (nd_db_of_key(key) != s->db || nd_key_is_malformed(key))
         return;
     s->seen++;
     if (s->type != NULL && !cmd_is_type(s->type, row->type))
         return;
     if (s->slot != SLOT_ANY && nd_hash_slot(key->ptr, key->len) != s->slot)
         return;
-    nd_arg name = nd_db_name(key);
+    nd_arg name = nd_db_strip_prefix(key);
     s->work += s->pattern != NULL ? (uint64_t)s->pattern->len * name.len : 0;
     if (s->pattern != NULL && !cmd_glob(s->pattern->ptr, s->pattern->len, name.ptr, name.len))
         return;
@@ -423,18 +431,19 @@ static void scan_row(void *ctx, const nd_arg *key, const nd_row *row)
     s->matched++;
 }
 
-/* The cursor's bits for a position in a vShard: with the store's tag, unless it is the beginning. */
-static uint64_t tagged(const nd_cmd *c, uint64_t hash)
+/* Returns the cursor bits for a position in a vShard. They include the store's tag, except at the vShard's start. */
+static uint64_t encode_cursor_position(const nd_cmd *c, uint64_t hash)
 {
-    return hash ? (hash | nd_store_scan_tag(c->store)) >> SCAN_HASH_SHIFT & ~(uint64_t)SCAN_VSHARD_MASK : 0;
+    return hash ? (hash | nd_store_scan_cursor_tag(c->store)) >> SCAN_HASH_SHIFT & ~(uint64_t)SCAN_VSHARD_MASK : 0;
 }
 
-static uint64_t position_of(uint64_t cursor) { return cursor << SCAN_HASH_SHIFT & ~ND_SCAN_FREE_BITS; }
+static uint64_t decode_cursor_position(uint64_t cursor) { return cursor << SCAN_HASH_SHIFT & ~ND_SCAN_FREE_BITS; }
 
-/* Whether the cursor's position is one of another store. */
-static bool is_foreign(const nd_cmd *c, uint64_t cursor)
+/* Whether another store issued the cursor, so that its position means nothing here. */
+static bool is_cursor_of_other_store(const nd_cmd *c, uint64_t cursor)
 {
-    return (cursor & (SCAN_EXACT - 1) & ~(uint64_t)SCAN_VSHARD_MASK) != tagged(c, position_of(cursor));
+    return (cursor & (SCAN_EXACT - 1) & ~(uint64_t)SCAN_VSHARD_MASK) !=
+           encode_cursor_position(c, decode_cursor_position(cursor));
 }
 
 static bool may_hold_slot(const nd_cmd *c, uint32_t vshard, uint32_t slot)
@@ -445,11 +454,11 @@ static bool may_hold_slot(const nd_cmd *c, uint32_t vshard, uint32_t slot)
     const uint64_t state_hash = nd_store_hash(c->store, vshard);
     if (known->store != c->store || known->state_hash != state_hash)
         *known = (family_free){.store = c->store, .state_hash = state_hash};
-    return nd_families_count() && !known->whole;
+    return nd_family_rule_count() && !known->whole;
 }
 
-/* A step from one position to another, or to the end if that is 0, has met no key of a family. */
-static void note_without_families(uint32_t vshard, uint64_t from, uint64_t to)
+/* Records that no key between two scan positions belongs to a key family. `to` is 0 for the vShard's end. */
+static void record_range_without_key_families(uint32_t vshard, uint64_t from, uint64_t to)
 {
     if (from > without_families[vshard].position)
         return;
@@ -457,11 +466,11 @@ static void note_without_families(uint32_t vshard, uint64_t from, uint64_t to)
     without_families[vshard].whole = to == 0;
 }
 
-/* Examines rows from cursor on, in bounded steps; returns the next cursor, 0 behind the last vShard of all. */
-static uint64_t scan_from(nd_cmd *c, scan *s, uint64_t cursor)
+/* Examines rows from cursor on, in bounded steps; returns the next cursor, or 0 after the very last vShard. */
+static uint64_t scan_keys_from_cursor(nd_cmd *c, scan *s, uint64_t cursor)
 {
     uint32_t vshard = (uint32_t)(cursor & SCAN_VSHARD_MASK);
-    uint64_t hash = is_foreign(c, cursor) ? 0 : position_of(cursor);
+    uint64_t hash = is_cursor_of_other_store(c, cursor) ? 0 : decode_cursor_position(cursor);
     uint64_t examined = 0;
     size_t stop_len = c->reply->len + SCAN_REPLY_BYTES_MAX;
     uint32_t step_max = s->pattern != NULL ? 1 + 4 * SCAN_PATTERN_BYTES_MAX / (s->pattern->len + 1) : SCAN_ROWS_STEP;
@@ -473,7 +482,7 @@ static uint64_t scan_from(nd_cmd *c, scan *s, uint64_t cursor)
     }
     while (vshard <= c->vshard_last && s->seen < s->count && examined < s->count + SCAN_HIDDEN_MAX &&
            c->reply->len < stop_len && s->work < SCAN_WORK_MAX) {
-        if (rows_of(c, vshard, s->db) == 0 || !may_hold_slot(c, vshard, s->slot)) {
+        if (database_row_count(c, vshard, s->db) == 0 || !may_hold_slot(c, vshard, s->slot)) {
             vshard++;
             hash = 0;
             continue;
@@ -482,26 +491,26 @@ static uint64_t scan_from(nd_cmd *c, scan *s, uint64_t cursor)
         uint32_t step = left < step_max ? (uint32_t)left : step_max;
         const uint64_t from = hash;
         s->met_family = false;
-        int rows = nd_store_scan(c->store, vshard, &hash, step, c->now_ms, scan_row, s);
+        int rows = nd_store_scan(c->store, vshard, &hash, step, c->now_ms, collect_key_if_scan_matches, s);
         if (rows < 0) {
-            cmd_failed(c, rows);
+            cmd_record_store_error(c, rows);
             return 0;
         }
         if (s->slot != SLOT_ANY && vshard != nd_vshard_of_slot(s->slot) && !s->met_family)
-            note_without_families(vshard, from, hash);
+            record_range_without_key_families(vshard, from, hash);
         examined += (uint64_t)rows;
         s->work +=
-            step_max < SCAN_ROWS_STEP ? SCAN_WORK_MAX / 64 : 0; /* a step may look at rows that it does not give */
+            step_max < SCAN_ROWS_STEP ? SCAN_WORK_MAX / 64 : 0; /* a step may examine rows that it does not return */
         vshard += hash == 0;
     }
-    return vshard == ND_VSHARDS ? 0 : tagged(c, hash) | vshard;
+    return vshard == ND_VSHARDS ? 0 : encode_cursor_position(c, hash) | vshard;
 }
 
-/* nd.scan cursor [MATCH p] [COUNT n] [TYPE t] [nd.slot n] [nd.db n]: [next cursor, keys] over the vShards of one group. A cursor is a
- * vShard (low 10 bits), the store's tag (19 bits) and a position in the vShard (24 bits); behind the group's last vShard it names
- * the next one, of another group. A cursor of a vShard before this group's begins at its first.
- * With the tag of another store the vShard begins anew, so no key is lost and some come twice. A caller that must not get a key
- * twice adds SCAN_EXACT, and gets ND_SCAN_RESTART_TEXT instead. */
+/* nd.scan cursor [MATCH p] [COUNT n] [TYPE t] [nd.slot n] [nd.db n]: [next cursor, keys] over the vShards of one group.
+ * A cursor is a vShard (low 10 bits), the store's tag (19 bits) and a position in the vShard (24 bits); after the
+ * group's last vShard it names the next one, of another group. A cursor of a vShard before this group's begins at its
+ * first. With the tag of another store the vShard restarts, so no key is lost and some come twice. A caller that must
+ * not get a key twice adds SCAN_EXACT, and gets ND_SCAN_RESTART_TEXT instead. */
 static void cmd_nd_scan(nd_cmd *c)
 {
     scan s = {.reply = c->reply, .slot = SLOT_ANY, .count = 10};
@@ -512,13 +521,13 @@ static void cmd_nd_scan(nd_cmd *c)
     }
     if (!parse_scan_options(c, &s))
         return;
-    if ((cursor & SCAN_EXACT) && is_foreign(c, cursor)) {
+    if ((cursor & SCAN_EXACT) && is_cursor_of_other_store(c, cursor)) {
         nd_reply_error(c->reply, ND_SCAN_RESTART_TEXT);
         return;
     }
     /* The keys are written first and moved to make room for their number, which is known last. */
     size_t at = c->reply->len;
-    cursor = scan_from(c, &s, cursor);
+    cursor = scan_keys_from_cursor(c, &s, cursor);
     char head[64], text[24];
     int text_len = snprintf(text, sizeof text, "%llu", (unsigned long long)cursor);
     int head_len =
@@ -559,6 +568,6 @@ const nd_cmd_reg nd_cmds_node[] = {
     {"ping", cmd_ping},
     {"echo", cmd_echo},
     {"nd_time", cmd_nd_time},
-    {"nd_split", cmd_nd_time}, /* the engine does both; neither touches a row */
+    {"nd_split", cmd_nd_time}, /* a stub like nd.time: the engine applies it, and no row changes */
     {NULL, NULL},
 };

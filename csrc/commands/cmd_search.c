@@ -1,4 +1,4 @@
-/* cmd_search.c: what search reads of the documents that it has found. */
+/* cmd_search.c: the internal command that loads the documents of a search result. */
 #include "commands/hash.h"
 #include "commands/json/document.h"
 
@@ -8,7 +8,7 @@ static void reply_hash(nd_cmd *c)
     nd_place p;
     nd_walker w;
     nd_elem elem;
-    cmd_coll(c, 1, ND_TYPE_HASH, &h);
+    cmd_open_coll(c, 1, ND_TYPE_HASH, &h);
     const uint64_t count = hash_count(&h, c->now_ms);
     const size_t at = c->reply->len;
     cmd_reply_array(c, c->argc > 2 ? c->argc - 2 : 2 * count);
@@ -22,7 +22,7 @@ static void reply_hash(nd_cmd *c)
         return;
     nd_walker_begin(&w, &h, ND_TREE_MAIN, 0, nd_coll_count(&h), false);
     while (cmd_reply_fits(c, at) && nd_walker_next(&w, &elem)) {
-        if (!hash_shows(&h, c->now_ms, &elem))
+        if (!hash_field_is_live(&h, c->now_ms, &elem))
             continue;
         cmd_reply_bulk(c, &elem.key);
         cmd_reply_bulk(c, &elem.val);
@@ -30,19 +30,19 @@ static void reply_hash(nd_cmd *c)
     nd_walker_end(&w);
 }
 
-/* A string as it is, all else as JSON has it. */
+/* Replies with a string as it is, and with any other value as JSON text. */
 static void reply_value(nd_cmd *c, const uint8_t *value)
 {
     const json_style style = {0};
-    json_bytes out = {.max = c->reply_max};
+    json_bytes out = {.max = c->max_reply_size};
     if (json_is_string(value)) {
-        const nd_arg text = json_string(value);
+        const nd_arg text = json_get_string(value);
         cmd_reply_bulk(c, &text);
         return;
     }
     json_print(value, &out, &style, 0);
     if (out.full)
-        cmd_error(c, ERR_LONG_ANSWER);
+        cmd_refuse(c, ERR_LONG_ANSWER);
     else
         cmd_reply_bulk(c, &(nd_arg){out.p, (uint32_t)out.len});
     json_free(&out);
@@ -53,7 +53,7 @@ static void reply_json(nd_cmd *c)
 {
     static const nd_arg root = {(const uint8_t *)"$", 1};
     const size_t at = c->reply->len;
-    document d = document_at(c, 1, c->argc);
+    document d = document_open(c, 1, c->argc);
     cmd_reply_array(c, c->argc > 2 ? c->argc - 2 : 2);
     if (c->argc == 2) {
         cmd_reply_bulk(c, &root);
@@ -61,7 +61,7 @@ static void reply_json(nd_cmd *c)
             reply_value(c, d.p);
     }
     for (uint32_t i = 2; i < c->argc && cmd_reply_fits(c, at); i++) {
-        document_seek(&d, cmd_arg(c, i));
+        document_eval_path(&d, cmd_arg(c, i));
         if (!cmd_stopped(c) && d.found.n && d.p[d.found.at[0]] != JSON_NULL)
             reply_value(c, d.p + d.found.at[0]);
         else
@@ -70,11 +70,12 @@ static void reply_json(nd_cmd *c)
     document_free(&d);
 }
 
-/* nd.document key [field or path ...]: fields and values, or the values of those that are named; nil = there is no such document. */
+/* nd.document key [field or path ...]: replies with all fields and values, or only the named values, or nil for a
+ * missing document. */
 static void cmd_nd_document(nd_cmd *c)
 {
     nd_row row;
-    const int found = cmd_peek(c, &c->argv[1], &row);
+    const int found = cmd_lookup_no_touch(c, &c->argv[1], &row);
     if (found == 1 && (row.type == ND_TYPE_HASH || row.type == ND_TYPE_TIMED))
         reply_hash(c);
     else if (found == 1 && row.type == ND_TYPE_JSON)

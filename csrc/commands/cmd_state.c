@@ -9,7 +9,7 @@
 #define NAME "state/0"
 #define VERSION_BYTES 8
 
-static nd_arg name_of(uint32_t number, uint8_t name[sizeof NAME])
+static nd_arg document_page_name(uint32_t number, uint8_t name[sizeof NAME])
 {
     memcpy(name, NAME, sizeof NAME);
     name[sizeof NAME - 2] = (uint8_t)('0' + number);
@@ -20,7 +20,7 @@ int64_t nd_state_get(nd_store *s, uint32_t number, const uint8_t **p, uint32_t *
 {
     ND_ASSERT(number < ND_STATE_DOCUMENTS);
     uint8_t name[sizeof NAME];
-    nd_arg key = name_of(number, name);
+    nd_arg key = document_page_name(number, name);
     nd_spot spot = {0};
     nd_row row;
     uint64_t version;
@@ -36,7 +36,7 @@ int64_t nd_state_get(nd_store *s, uint32_t number, const uint8_t **p, uint32_t *
 int nd_state_put(nd_store *s, uint32_t number, uint64_t version, const uint8_t *p, uint32_t len)
 {
     uint8_t name[sizeof NAME], *page = malloc(VERSION_BYTES + (size_t)len);
-    nd_arg key = name_of(number, name);
+    nd_arg key = document_page_name(number, name);
     ND_ASSERT(page);
     memcpy(page, &version, VERSION_BYTES);
     memcpy(page + VERSION_BYTES, p, len);
@@ -45,7 +45,7 @@ int nd_state_put(nd_store *s, uint32_t number, uint64_t version, const uint8_t *
     return rc < 0 ? rc : 0;
 }
 
-/* ---- what a flush leaves ---- */
+/* ---- pages that survive a flush ---- */
 
 typedef struct kept_page {
     struct kept_page *next;
@@ -59,7 +59,7 @@ typedef struct flush {
     kept_page *pages;
 } flush;
 
-static int keep_page(void *ctx, const nd_arg *name)
+static int save_page_across_flush(void *ctx, const nd_arg *name)
 {
     flush *f = ctx;
     nd_spot spot = {0};
@@ -76,19 +76,19 @@ static int keep_page(void *ctx, const nd_arg *name)
     return 0;
 }
 
-int nd_state_flush(nd_store *s, uint32_t vshard)
+int nd_flush_vshard_keeping_metadata(nd_store *s, uint32_t vshard)
 {
     flush f = {s, vshard, NULL};
-    int rc = nd_txn_record_pages(s, vshard, keep_page, &f);
+    int rc = nd_visit_txn_record_pages(s, vshard, save_page_across_flush, &f);
     for (uint32_t i = 0; i < ND_STATE_DOCUMENTS && vshard == ND_STATE_VSHARD && rc >= 0; i++) {
         uint8_t name[sizeof NAME];
-        nd_arg key = name_of(i, name);
-        rc = keep_page(&f, &key);
+        nd_arg key = document_page_name(i, name);
+        rc = save_page_across_flush(&f, &key);
     }
     if (rc >= 0)
-        rc = keep_page(&f, &ND_FENCE_PAGE);
+        rc = save_page_across_flush(&f, &ND_FENCE_PAGE);
     if (rc >= 0)
-        rc = nd_store_flush(s, vshard);
+        rc = nd_store_clear_vshard(s, vshard);
     while (f.pages) {
         kept_page *k = f.pages;
         nd_arg name = {k->bytes, k->name_len};
@@ -106,7 +106,7 @@ static void cmd_nd_state_set(nd_cmd *c)
     int64_t number, expected;
     const uint8_t *p;
     uint32_t len;
-    if (!cmd_int(c, &c->argv[1], &number) || !cmd_int(c, &c->argv[2], &expected))
+    if (!cmd_parse_int(c, &c->argv[1], &number) || !cmd_parse_int(c, &c->argv[2], &expected))
         return;
     if (number < 0 || number >= ND_STATE_DOCUMENTS) {
         nd_reply_error(c->reply, ERR_SYNTAX);
@@ -119,7 +119,7 @@ static void cmd_nd_state_set(nd_cmd *c)
     if (version == expected)
         rc = nd_state_put(c->store, (uint32_t)number, (uint64_t)version + 1, c->argv[3].ptr, c->argv[3].len);
     if (rc < 0)
-        cmd_failed(c, rc);
+        cmd_record_store_error(c, rc);
     else
         nd_reply_int(c->reply, version == expected);
 }
@@ -130,7 +130,7 @@ void cmd_nd_state_get(nd_cmd *c)
     int64_t number, known;
     const uint8_t *p = (const uint8_t *)"";
     uint32_t len = 0;
-    if (!cmd_int(c, &c->argv[1], &number) || !cmd_int(c, &c->argv[2], &known))
+    if (!cmd_parse_int(c, &c->argv[1], &number) || !cmd_parse_int(c, &c->argv[2], &known))
         return;
     if (number < 0 || number >= ND_STATE_DOCUMENTS) {
         nd_reply_error(c->reply, ERR_SYNTAX);
@@ -138,7 +138,7 @@ void cmd_nd_state_get(nd_cmd *c)
     }
     const int64_t version = nd_state_get(c->store, (uint32_t)number, &p, &len);
     if (version < 0) {
-        cmd_failed(c, (int)version);
+        cmd_record_store_error(c, (int)version);
         return;
     }
     nd_reply_array(c->reply, 2);

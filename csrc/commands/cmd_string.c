@@ -39,9 +39,10 @@ static void cmd_mget(nd_cmd *c)
         if (found < 0)
             return;
         reply_value(c, found == 1 && row.type == ND_TYPE_STRING, &row);
-        if (c->reply->len - before > c->reply_max) {
+        if (c->reply->len - before > c->max_reply_size) {
             c->reply->len = before;
-            nd_reply_error(c->reply, "ERR these values are more than output_bytes_max: ask for fewer keys at a time");
+            nd_reply_non_redis_error(c->reply,
+                                     "ERR these values are more than output_bytes_max: ask for fewer keys at a time");
             return;
         }
     }
@@ -59,7 +60,7 @@ static void cmd_getrange(nd_cmd *c)
 {
     int64_t start, end;
     nd_row row;
-    if (!cmd_int(c, &c->argv[2], &start) || !cmd_int(c, &c->argv[3], &end))
+    if (!cmd_parse_int(c, &c->argv[2], &start) || !cmd_parse_int(c, &c->argv[3], &end))
         return;
     int found = cmd_lookup_string(c, &c->argv[1], &row);
     if (found < 0)
@@ -79,7 +80,7 @@ static void cmd_getrange(nd_cmd *c)
 
 /* ---- setting ---- */
 
-/* Stores argv[value] under argv[1]; a time that is given and has passed leaves no row. */
+/* Stores argv[value] under argv[1]. An expiry time in the past deletes the key instead. */
 static bool store_value(nd_cmd *c, uint32_t value, int64_t expire_ms)
 {
     if (expire_ms != 0 && expire_ms <= c->now_ms)
@@ -89,22 +90,22 @@ static bool store_value(nd_cmd *c, uint32_t value, int64_t expire_ms)
 
 static __attribute__((noinline)) void set_with_options(nd_cmd *c)
 {
-    string_chosen opt;
+    string_parsed_options opt;
     int64_t expire_ms = 0;
     nd_row row = {0};
     int found = 0;
-    if (!string_options(c, 3, OPTS_OF_SET, &opt))
+    if (!string_parse_options(c, 3, OPTS_OF_SET, &opt))
         return;
-    if (opt.time != NULL && !cmd_positive_expire(c, opt.time, opt.unit, "set", &expire_ms))
+    if (opt.time != NULL && !cmd_parse_expiry(c, opt.time, opt.unit, "set", &expire_ms))
         return;
     bool get = (opt.bits & OPT_GET) != 0;
     if ((opt.bits & (OPT_GET | OPT_NX | OPT_XX | OPT_KEEPTTL | OPT_IF)) != 0) {
         const bool reads = (opt.bits & (OPT_GET | OPT_IF)) != 0;
-        found = reads ? cmd_lookup_string(c, &c->argv[1], &row) : cmd_peek(c, &c->argv[1], &row);
+        found = reads ? cmd_lookup_string(c, &c->argv[1], &row) : cmd_lookup_no_touch(c, &c->argv[1], &row);
         if (found < 0)
             return;
     }
-    const int holds = string_holds(c, &opt, found == 1 ? &row : NULL);
+    const int holds = string_conditions_hold(c, &opt, found == 1 ? &row : NULL);
     if (holds < 0)
         return;
     if (get)
@@ -133,23 +134,23 @@ static void cmd_set(nd_cmd *c)
 static void cmd_setnx(nd_cmd *c)
 {
     nd_row row;
-    int found = cmd_peek(c, &c->argv[1], &row);
+    int found = cmd_lookup_no_touch(c, &c->argv[1], &row);
     if (found == 0 && !store_value(c, 2, 0))
         return;
     if (found >= 0)
         nd_reply_int(c->reply, found == 0);
 }
 
-static void set_expiring(nd_cmd *c, cmd_unit unit, const char *name)
+static void setex_command(nd_cmd *c, cmd_unit unit, const char *name)
 {
     int64_t expire_ms;
-    if (cmd_positive_expire(c, &c->argv[2], unit, name, &expire_ms) && store_value(c, 3, expire_ms))
+    if (cmd_parse_expiry(c, &c->argv[2], unit, name, &expire_ms) && store_value(c, 3, expire_ms))
         reply_ok(c);
 }
 
-static void cmd_setex(nd_cmd *c) { set_expiring(c, CMD_SECONDS, "setex"); }
+static void cmd_setex(nd_cmd *c) { setex_command(c, CMD_SECONDS, "setex"); }
 
-static void cmd_psetex(nd_cmd *c) { set_expiring(c, CMD_MILLISECONDS, "psetex"); }
+static void cmd_psetex(nd_cmd *c) { setex_command(c, CMD_MILLISECONDS, "psetex"); }
 
 static void cmd_getset(nd_cmd *c)
 {
@@ -174,15 +175,15 @@ static void cmd_getdel(nd_cmd *c)
 
 static void cmd_getex(nd_cmd *c)
 {
-    string_chosen opt;
+    string_parsed_options opt;
     nd_row row;
     int64_t expire_ms = 0;
-    if (!string_options(c, 2, OPTS_OF_GETEX, &opt))
+    if (!string_parse_options(c, 2, OPTS_OF_GETEX, &opt))
         return;
     int found = cmd_lookup_string(c, &c->argv[1], &row);
     if (found < 0)
         return;
-    if (found == 1 && opt.time != NULL && !cmd_positive_expire(c, opt.time, opt.unit, "getex", &expire_ms))
+    if (found == 1 && opt.time != NULL && !cmd_parse_expiry(c, opt.time, opt.unit, "getex", &expire_ms))
         return;
     reply_value(c, found, &row);
     if (found == 0 || opt.bits == 0)
@@ -190,10 +191,10 @@ static void cmd_getex(nd_cmd *c)
     if (opt.time != NULL)
         cmd_expire_at(c, &c->argv[1], expire_ms);
     else if (row.expire_ms != 0)
-        cmd_retime(c, &c->argv[1], 0);
+        cmd_set_expiry(c, &c->argv[1], 0);
 }
 
-/* Pairs from argv[1] on; false after the arity reply or a fatal error. */
+/* Stores the key-value pairs from argv[1] on. Returns false on an error. */
 static bool store_pairs(nd_cmd *c)
 {
     for (uint32_t i = 1; i < c->argc; i += 2) {
@@ -219,7 +220,7 @@ static void cmd_msetnx(nd_cmd *c)
     }
     for (uint32_t i = 1; i < c->argc; i += 2) {
         nd_row row;
-        int found = cmd_peek(c, &c->argv[i], &row);
+        int found = cmd_lookup_no_touch(c, &c->argv[i], &row);
         if (found != 0) {
             if (found == 1)
                 nd_reply_int(c->reply, 0);
@@ -237,7 +238,7 @@ static void write_range(nd_cmd *c, int found, uint32_t len_old, uint32_t offset,
 {
     uint32_t hi = offset + bytes->len;
     uint32_t len_new = hi > len_old ? hi : len_old;
-    uint8_t *p = cmd_edit(c, &c->argv[1], found, offset, hi, len_new);
+    uint8_t *p = cmd_begin_value_edit(c, &c->argv[1], found, offset, hi, len_new);
     if (p == NULL)
         return;
     memcpy(p + offset, bytes->ptr, bytes->len);
@@ -256,7 +257,7 @@ static void cmd_append(nd_cmd *c)
         if (store_value(c, 2, 0))
             nd_reply_int(c->reply, more->len);
     } else if ((uint64_t)row.len + more->len > ND_VALUE_BYTES_MAX) {
-        nd_reply_error(c->reply, ERR_TOO_LONG);
+        nd_reply_non_redis_error(c->reply, ERR_TOO_LONG);
     } else if (more->len == 0) {
         nd_reply_int(c->reply, row.len);
     } else {
@@ -269,7 +270,7 @@ static void cmd_setrange(nd_cmd *c)
     const nd_arg *bytes = &c->argv[3];
     int64_t offset;
     nd_row row;
-    if (!cmd_int(c, &c->argv[2], &offset))
+    if (!cmd_parse_int(c, &c->argv[2], &offset))
         return;
     if (offset < 0) {
         nd_reply_error(c->reply, "ERR offset is out of range");
@@ -282,12 +283,12 @@ static void cmd_setrange(nd_cmd *c)
     if (bytes->len == 0)
         nd_reply_int(c->reply, len_old);
     else if (offset > ND_VALUE_BYTES_MAX - (int64_t)bytes->len)
-        nd_reply_error(c->reply, ERR_TOO_LONG);
+        nd_reply_non_redis_error(c->reply, ERR_TOO_LONG);
     else
         write_range(c, found, len_old, (uint32_t)offset, bytes);
 }
 
-static void add_integer(nd_cmd *c, int64_t by)
+static void increment_key_by(nd_cmd *c, int64_t by)
 {
     nd_row row;
     int64_t value = 0;
@@ -308,26 +309,26 @@ static void add_integer(nd_cmd *c, int64_t by)
         nd_reply_int(c->reply, value);
 }
 
-static void cmd_incr(nd_cmd *c) { add_integer(c, 1); }
+static void cmd_incr(nd_cmd *c) { increment_key_by(c, 1); }
 
-static void cmd_decr(nd_cmd *c) { add_integer(c, -1); }
+static void cmd_decr(nd_cmd *c) { increment_key_by(c, -1); }
 
 static void cmd_incrby(nd_cmd *c)
 {
     int64_t by;
-    if (cmd_int(c, &c->argv[2], &by))
-        add_integer(c, by);
+    if (cmd_parse_int(c, &c->argv[2], &by))
+        increment_key_by(c, by);
 }
 
 static void cmd_decrby(nd_cmd *c)
 {
     int64_t by;
-    if (!cmd_int(c, &c->argv[2], &by))
+    if (!cmd_parse_int(c, &c->argv[2], &by))
         return;
     if (by == INT64_MIN)
         nd_reply_error(c->reply, "ERR decrement would overflow");
     else
-        add_integer(c, -by);
+        increment_key_by(c, -by);
 }
 
 static void cmd_incrbyfloat(nd_cmd *c)

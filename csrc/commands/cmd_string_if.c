@@ -1,4 +1,4 @@
-/* cmd_string_if.c: strings that change only if their value is right: DIGEST, DELEX, DELIFEQ, MSETEX, INCREX. Replies and error texts are
+/* cmd_string_if.c: conditional string commands: DIGEST, DELEX, DELIFEQ, MSETEX, INCREX. Replies and error texts are
  * those of Redis 8.8, for DELIFEQ those of Valkey 9.
  */
 #include <float.h>
@@ -20,7 +20,7 @@ static void cmd_digest(nd_cmd *c)
     nd_reply_bulk(c->reply, text, STRING_DIGEST_CHARS);
 }
 
-static void remove_if(nd_cmd *c, int holds)
+static void delete_key_if(nd_cmd *c, int holds)
 {
     if (holds == 1 && cmd_del(c, &c->argv[1]) < 0)
         return;
@@ -31,61 +31,61 @@ static void remove_if(nd_cmd *c, int holds)
 static void cmd_delex(nd_cmd *c)
 {
     nd_row row;
-    string_chosen when = {0};
+    string_parsed_options when = {0};
     const int found = c->argc == 2 || c->argc == 4 ? cmd_lookup(c, &c->argv[1], &row) : -1;
     if (c->argc != 2 && c->argc != 4) {
         cmd_wrong_arity(c, "delex");
     } else if (found == 1 && c->argc == 4 && row.type != ND_TYPE_STRING) {
         nd_reply_error(c->reply, "ERR Key should be of string type if conditions are specified");
     } else if (found == 1 && c->argc == 4) {
-        if (string_option_if(&c->argv[2], &c->argv[3], &when))
-            remove_if(c, string_holds(c, &when, &row));
+        if (string_parse_condition(&c->argv[2], &c->argv[3], &when))
+            delete_key_if(c, string_conditions_hold(c, &when, &row));
         else
             nd_reply_error(c->reply, "ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE");
     } else if (found >= 0) {
-        remove_if(c, found);
+        delete_key_if(c, found);
     }
 }
 
 static void cmd_delifeq(nd_cmd *c)
 {
     nd_row row;
-    const string_chosen when = {.bits = OPT_IFEQ, .other = &c->argv[2]};
+    const string_parsed_options when = {.bits = OPT_IFEQ, .other = &c->argv[2]};
     const int found = cmd_lookup_string(c, &c->argv[1], &row);
     if (found >= 0)
-        remove_if(c, string_holds(c, &when, found ? &row : NULL));
+        delete_key_if(c, string_conditions_hold(c, &when, found ? &row : NULL));
 }
 
 /* ---- MSETEX ---- */
 
 /* Whether NX or XX holds for all keys. */
-static bool all_hold(nd_cmd *c, const string_chosen *o, uint32_t end)
+static bool condition_holds_for_all_keys(nd_cmd *c, const string_parsed_options *o, uint32_t end)
 {
     nd_row row;
     for (uint32_t i = 2; i < end && (o->bits & (OPT_NX | OPT_XX)) != 0 && !c->fatal; i += 2)
-        if (string_holds(c, o, cmd_peek(c, &c->argv[i], &row) == 1 ? &row : NULL) != 1)
+        if (string_conditions_hold(c, o, cmd_lookup_no_touch(c, &c->argv[i], &row) == 1 ? &row : NULL) != 1)
             return false;
     return true;
 }
 
 static void cmd_msetex(nd_cmd *c)
 {
-    string_chosen opt;
+    string_parsed_options opt;
     int64_t expire_ms = 0;
-    const int64_t n = cmd_arg_within(c, 1, 1, INT32_MAX, "ERR invalid numkeys value");
+    const int64_t n = cmd_arg_in_range(c, 1, 1, INT32_MAX, "ERR invalid numkeys value");
     if (2 * n > (int64_t)c->argc - 2)
         cmd_error(c, "ERR wrong number of key-value pairs");
     if (cmd_stopped(c))
         return;
     const uint32_t end = 2 + 2 * (uint32_t)n;
-    if (!string_options(c, end, OPTS_OF_MSETEX, &opt) ||
-        (opt.time && !cmd_positive_expire(c, opt.time, opt.unit, "msetex", &expire_ms)))
+    if (!string_parse_options(c, end, OPTS_OF_MSETEX, &opt) ||
+        (opt.time && !cmd_parse_expiry(c, opt.time, opt.unit, "msetex", &expire_ms)))
         return;
-    const bool holds = all_hold(c, &opt, end);
+    const bool holds = condition_holds_for_all_keys(c, &opt, end);
     for (uint32_t i = 2; i < end && holds && !c->fatal; i += 2) {
         nd_row row;
         int64_t until = expire_ms;
-        if ((opt.bits & OPT_KEEPTTL) != 0 && cmd_peek(c, &c->argv[i], &row) == 1)
+        if ((opt.bits & OPT_KEEPTTL) != 0 && cmd_lookup_no_touch(c, &c->argv[i], &row) == 1)
             until = row.expire_ms;
         if (expire_ms && expire_ms <= c->now_ms)
             cmd_del(c, &c->argv[i]);
@@ -97,45 +97,45 @@ static void cmd_msetex(nd_cmd *c)
 
 /* ---- INCREX ---- */
 
-typedef struct growth {
+typedef struct increx_options {
     bool by_float, saturate, only_new, persist;
-    uint32_t by, lower, upper, time; /* arguments, 0 = not given */
+    uint32_t by, lower, upper, time; /* argument indexes; 0 = not given */
     cmd_unit unit;
-} growth;
+} increx_options;
 
-typedef struct bounds { /* of either kind; integers are exact in a long double */
+typedef struct bounds { /* for integers and floats; integers are exact in a long double */
     long double by, lower, upper;
 } bounds;
 
-static bool time_option(const nd_arg *word, cmd_unit *unit)
+static bool parse_time_unit(const nd_arg *word, cmd_unit *unit)
 {
     static const char *const words[] = {"ex", "px", "exat", "pxat"};
     static const cmd_unit units[] = {CMD_SECONDS, CMD_MILLISECONDS, CMD_AT_SECONDS, CMD_AT_MILLISECONDS};
     uint32_t i = 0;
-    while (i < 4 && !cmd_word(word, words[i]))
+    while (i < 4 && !cmd_is_word(word, words[i]))
         i++;
     if (i < 4)
         *unit = units[i];
     return i < 4;
 }
 
-/* Each option may stand once, and its value must be there. */
-static growth parse_growth(nd_cmd *c)
+/* Parses INCREX's options. Each may occur once, and must have its value. */
+static increx_options parse_increx(nd_cmd *c)
 {
-    growth g = {0};
+    increx_options g = {0};
     bool *flag;
     for (uint32_t i = 2; i < c->argc && !cmd_stopped(c); i++) {
         const nd_arg *word = cmd_arg(c, i);
-        const bool by_float = cmd_word(word, "byfloat");
-        uint32_t *value = by_float || cmd_word(word, "byint") ? &g.by
-                          : cmd_word(word, "lbound")          ? &g.lower
-                          : cmd_word(word, "ubound")          ? &g.upper
-                          : time_option(word, &g.unit)        ? &g.time
-                                                              : NULL;
-        flag = cmd_word(word, "saturate")  ? &g.saturate
-               : cmd_word(word, "enx")     ? &g.only_new
-               : cmd_word(word, "persist") ? &g.persist
-                                           : NULL;
+        const bool by_float = cmd_is_word(word, "byfloat");
+        uint32_t *value = by_float || cmd_is_word(word, "byint") ? &g.by
+                          : cmd_is_word(word, "lbound")          ? &g.lower
+                          : cmd_is_word(word, "ubound")          ? &g.upper
+                          : parse_time_unit(word, &g.unit)       ? &g.time
+                                                                 : NULL;
+        flag = cmd_is_word(word, "saturate")  ? &g.saturate
+               : cmd_is_word(word, "enx")     ? &g.only_new
+               : cmd_is_word(word, "persist") ? &g.persist
+                                              : NULL;
         if (value ? *value || i + 1 == c->argc : !flag || *flag) {
             cmd_error(c, ERR_SYNTAX);
         } else if (value) {
@@ -150,8 +150,9 @@ static growth parse_growth(nd_cmd *c)
     return g;
 }
 
-/* The argument, or `none` if it was not given. */
-static long double bound_of(nd_cmd *c, const growth *g, uint32_t i, const char *what, long double none)
+/* Parses the number in argv[i], or returns `none` if the option was not given. */
+static long double parse_number_option(nd_cmd *c, const increx_options *g, uint32_t i, const char *what,
+                                       long double none)
 {
     int64_t whole = 0;
     long double v = none;
@@ -165,15 +166,15 @@ static long double bound_of(nd_cmd *c, const growth *g, uint32_t i, const char *
     return v;
 }
 
-static bounds parse_bounds(nd_cmd *c, const growth *g)
+static bounds parse_bounds(nd_cmd *c, const increx_options *g)
 {
     const long double least = g->by_float ? -ND_LONG_DOUBLE_MAX : INT64_MIN;
     const long double most = g->by_float ? ND_LONG_DOUBLE_MAX : INT64_MAX;
-    bounds b = {.by = bound_of(c, g, g->by, "Increment", 1)};
+    bounds b = {.by = parse_number_option(c, g, g->by, "Increment", 1)};
     if (isinf(b.by))
         cmd_error(c, "ERR BYFLOAT increment cannot be Infinity");
-    b.lower = bound_of(c, g, g->lower, "LBOUND", least);
-    b.upper = bound_of(c, g, g->upper, "UBOUND", most);
+    b.lower = parse_number_option(c, g, g->lower, "LBOUND", least);
+    b.upper = parse_number_option(c, g, g->upper, "UBOUND", most);
     if (b.lower > b.upper)
         cmd_error(c, "ERR LBOUND can't be greater than UBOUND");
     b.lower = b.lower < least ? least : b.lower;
@@ -183,7 +184,7 @@ static bounds parse_bounds(nd_cmd *c, const growth *g)
     return b;
 }
 
-static void reply_grown(nd_cmd *c, const growth *g, long double v)
+static void reply_increx(nd_cmd *c, const increx_options *g, long double v)
 {
     char text[ND_LONG_DOUBLE_CHARS + 3];
     if (!g->by_float) {
@@ -198,8 +199,8 @@ static void reply_grown(nd_cmd *c, const growth *g, long double v)
     }
 }
 
-/* Stores the new value, with the time that it shall have. */
-static void put_grown(nd_cmd *c, const growth *g, long double v, int64_t before_ms, int64_t time_ms)
+/* Stores the new value with its expiry. */
+static void store_increx(nd_cmd *c, const increx_options *g, long double v, int64_t before_ms, int64_t time_ms)
 {
     char text[ND_LONG_DOUBLE_CHARS];
     const uint32_t len = g->by_float ? nd_print_long_double(text, v) : nd_print_i64(text, (int64_t)v);
@@ -215,9 +216,9 @@ static void cmd_increx(nd_cmd *c)
     nd_row row;
     int64_t time_ms = 0, whole = 0;
     long double before = 0;
-    const growth g = parse_growth(c);
+    const increx_options g = parse_increx(c);
     const bounds b = parse_bounds(c, &g);
-    if (cmd_stopped(c) || (g.time && !cmd_positive_expire(c, cmd_arg(c, g.time), g.unit, "increx", &time_ms)))
+    if (cmd_stopped(c) || (g.time && !cmd_parse_expiry(c, cmd_arg(c, g.time), g.unit, "increx", &time_ms)))
         return;
     const int found = cmd_lookup_string(c, cmd_arg(c, 1), &row);
     if (found < 0)
@@ -234,10 +235,10 @@ static void cmd_increx(nd_cmd *c)
     if (!fits)
         after = !g.saturate ? before : after < b.lower ? b.lower : b.upper;
     if (fits || g.saturate)
-        put_grown(c, &g, after, found ? row.expire_ms : 0, time_ms);
+        store_increx(c, &g, after, found ? row.expire_ms : 0, time_ms);
     cmd_reply_array(c, 2);
-    reply_grown(c, &g, after);
-    reply_grown(c, &g, nd_add_long_double(after, -before));
+    reply_increx(c, &g, after);
+    reply_increx(c, &g, nd_add_long_double(after, -before));
 }
 
 const nd_cmd_reg nd_cmds_string_if[] = {{"digest", cmd_digest}, {"delex", cmd_delex},   {"delifeq", cmd_delifeq},

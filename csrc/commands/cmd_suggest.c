@@ -1,8 +1,8 @@
-/* cmd_suggest.c: suggestions for what somebody types, in a sorted set of their own.
+/* cmd_suggest.c: autocomplete suggestions, stored in a sorted set.
  *
- * All its members have the score 0, and so stand in the order of their bytes:
- *   the text in small letters, 0, the text, 0, the suggestion's score (score.h), its payload
- * The texts that begin with something are neighbours, whatever letters they have. A member of another form is passed over.
+ * All its members have the score 0, so they sort by their bytes:
+ *   the lower-case text, 0, the text, 0, the suggestion's score (score.h), its payload
+ * Texts with a common prefix are adjacent, whatever their case. Members of another form are skipped.
  */
 #include <math.h>
 
@@ -10,17 +10,17 @@
 #include "search/text_legacy.h"
 
 #define TEXT_BYTES_MAX 4096
-#define SHOWN 5             /* without MAX */
-#define MISSED_MAX 8        /* in a row, until the next ones are sought in the tree */
-#define EXACT 2147483648.0f /* the score of the text that was typed whole, as in Redis */
+#define DEFAULT_MAX 5       /* default for MAX */
+#define MISSED_MAX 8        /* consecutive mismatches before seeking ahead in the tree */
+#define EXACT 2147483648.0f /* the score of an exact match, as in Redis */
 
 typedef struct suggestion {
     nd_arg text, payload;
     double score;
-    uint32_t head; /* bytes of the text in small letters */
+    uint32_t head; /* length of the lower-case text */
 } suggestion;
 
-static bool read_member(const nd_elem *e, suggestion *s)
+static bool decode_suggestion(const nd_elem *e, suggestion *s)
 {
     const uint8_t *p = e->key.ptr + SCORE_BYTES, *end = e->key.ptr + e->key.len;
     const uint8_t *zero = p < end ? memchr(p, 0, (size_t)(end - p)) : NULL;
@@ -28,14 +28,14 @@ static bool read_member(const nd_elem *e, suggestion *s)
         return false;
     s->head = (uint32_t)(zero - p);
     s->text = (nd_arg){zero + 1, s->head};
-    s->score = score_get(zero + 1 + s->head + 1);
+    s->score = score_decode(zero + 1 + s->head + 1);
     s->payload.ptr = zero + 1 + s->head + 1 + SCORE_BYTES;
     s->payload.len = (uint32_t)(end - s->payload.ptr);
     return !isnan(s->score);
 }
 
-/* The beginning of the text's member, up to its score, in memory of its own with `more` bytes behind it. */
-static uint8_t *member_head(nd_cmd *c, const nd_arg *text, uint32_t more, uint32_t *len)
+/* Allocates the prefix of the text's member, up to its score, with `more` spare bytes after it. */
+static uint8_t *alloc_member_prefix(nd_cmd *c, const nd_arg *text, uint32_t more, uint32_t *len)
 {
     if (text->len == 0 || text->len > TEXT_BYTES_MAX || memchr(text->ptr, 0, text->len))
         cmd_error(c, "ERR a suggestion has 1 to 4096 bytes, none of them zero");
@@ -52,14 +52,14 @@ static uint8_t *member_head(nd_cmd *c, const nd_arg *text, uint32_t more, uint32
     return p;
 }
 
-/* The whole member that begins so, in memory of its own; NULL: there is none. */
+/* Returns an allocated copy of the member with this prefix, or NULL. */
 static uint8_t *find_member(nd_coll *h, const uint8_t *head, uint32_t head_len, uint32_t *len, double *score)
 {
     nd_place p;
     suggestion s;
     const uint64_t rank = zset_rank_of_member(h, &(nd_arg){head, head_len}, false);
     if (!nd_coll_at(h, ND_TREE_MAIN, rank, &p) || p.elem.key.len < SCORE_BYTES + head_len ||
-        memcmp(p.elem.key.ptr + SCORE_BYTES, head, head_len) != 0 || !read_member(&p.elem, &s))
+        memcmp(p.elem.key.ptr + SCORE_BYTES, head, head_len) != 0 || !decode_suggestion(&p.elem, &s))
         return NULL;
     *len = p.elem.key.len - SCORE_BYTES;
     *score = s.score;
@@ -69,7 +69,7 @@ static uint8_t *find_member(nd_coll *h, const uint8_t *head, uint32_t head_len, 
     return member;
 }
 
-/* FT.SUGADD key text score [INCR] [PAYLOAD payload]: how many there are now. */
+/* FT.SUGADD key text score [INCR] [PAYLOAD payload]: replies with the number of suggestions. */
 static void cmd_ft_sugadd(nd_cmd *c)
 {
     nd_arg payload = {0};
@@ -77,18 +77,18 @@ static void cmd_ft_sugadd(nd_cmd *c)
     double score = cmd_arg_double(c, 3, ERR_NOT_FLOAT), old = 0, none = 0;
     uint32_t len = 0, old_len = 0;
     for (uint32_t i = 4; i < c->argc; i++) {
-        if (cmd_word(cmd_arg(c, i), "incr"))
+        if (cmd_is_word(cmd_arg(c, i), "incr"))
             adds = true;
-        else if (cmd_word(cmd_arg(c, i), "payload") && i + 1 < c->argc)
+        else if (cmd_is_word(cmd_arg(c, i), "payload") && i + 1 < c->argc)
             payload = *cmd_arg(c, ++i);
         else
             cmd_error(c, ERR_SYNTAX);
     }
     if (payload.len > ND_SORTED_KEY_BYTES_MAX - 3 * TEXT_BYTES_MAX)
-        cmd_error(c, "ERR the payload of a suggestion has at most 1036288 bytes");
+        cmd_refuse(c, "ERR the payload of a suggestion has at most 1036288 bytes");
     nd_coll h;
-    cmd_coll(c, 1, ND_TYPE_ZSET, &h);
-    uint8_t *member = member_head(c, cmd_arg(c, 2), payload.len, &len);
+    cmd_open_coll(c, 1, ND_TYPE_ZSET, &h);
+    uint8_t *member = alloc_member_prefix(c, cmd_arg(c, 2), payload.len, &len);
     if (!member)
         return;
     uint8_t *before = find_member(&h, member, len, &old_len, &old);
@@ -96,14 +96,14 @@ static void cmd_ft_sugadd(nd_cmd *c)
     if (isnan(score)) {
         cmd_error(c, "ERR resulting score is not a number (NaN)");
     } else {
-        score_put(member + len, score);
+        score_encode(member + len, score);
         if (payload.len)
             memcpy(member + len + SCORE_BYTES, payload.ptr, payload.len);
         const nd_arg new = {member, len + SCORE_BYTES + payload.len}, gone = {before, old_len};
         const bool same = before && gone.len == new.len && memcmp(gone.ptr, new.ptr, new.len) == 0;
         if (!same)
             zset_add(&h, &new, 0, &none);
-        if (!same && before) /* behind it, so that the key never goes */
+        if (!same && before) /* remove the old one last, so that the key is never deleted */
             zset_remove(&h, &gone);
         cmd_reply_int(c, (int64_t)nd_coll_count(&h));
     }
@@ -117,8 +117,8 @@ static void cmd_ft_sugdel(nd_cmd *c)
     nd_coll h;
     uint32_t head_len = 0, len = 0;
     double score;
-    cmd_coll(c, 1, ND_TYPE_ZSET, &h);
-    uint8_t *head = member_head(c, cmd_arg(c, 2), 0, &head_len);
+    cmd_open_coll(c, 1, ND_TYPE_ZSET, &h);
+    uint8_t *head = alloc_member_prefix(c, cmd_arg(c, 2), 0, &head_len);
     uint8_t *member = head ? find_member(&h, head, head_len, &len, &score) : NULL;
     if (member)
         zset_remove(&h, &(nd_arg){member, len});
@@ -131,25 +131,25 @@ static void cmd_ft_sugdel(nd_cmd *c)
 static void cmd_ft_suglen(nd_cmd *c)
 {
     nd_coll h;
-    cmd_coll(c, 1, ND_TYPE_ZSET, &h);
+    cmd_open_coll(c, 1, ND_TYPE_ZSET, &h);
     cmd_reply_int(c, (int64_t)nd_coll_count(&h));
 }
 
 /* ---- FT.SUGGET ---- */
 
-typedef struct wish {
+typedef struct suggest_query {
     uint8_t text[TEXT_BYTES_MAX];
     uint32_t len, letters;
     bool fuzzy, scores, payloads;
     uint64_t max;
-} wish;
+} suggest_query;
 
 typedef struct candidate {
     float score;
     uint64_t rank;
 } candidate;
 
-static uint32_t letters_in(const uint8_t *p, uint32_t len)
+static uint32_t count_characters(const uint8_t *p, uint32_t len)
 {
     uint32_t n = 0;
     for (uint32_t i = 0; i < len; i++)
@@ -157,8 +157,8 @@ static uint32_t letters_in(const uint8_t *p, uint32_t len)
     return n;
 }
 
-/* The place behind the letter at `at`, or the end. */
-static uint32_t behind_letter(const uint8_t *p, uint32_t len, uint32_t at)
+/* Returns the offset after the UTF-8 character at `at`, or the end. */
+static uint32_t next_character(const uint8_t *p, uint32_t len, uint32_t at)
 {
     if (at < len)
         at++;
@@ -167,8 +167,8 @@ static uint32_t behind_letter(const uint8_t *p, uint32_t len, uint32_t at)
     return at;
 }
 
-/* Whether the text from `from` on begins with `head`. *looked: how much of the text was ever looked at. */
-static bool begins(const nd_arg *text, uint32_t from, const uint8_t *head, uint32_t head_len, uint32_t *looked)
+/* Whether the text from `from` on begins with `head`. *looked tracks how many of its bytes were examined. */
+static bool has_prefix_at(const nd_arg *text, uint32_t from, const uint8_t *head, uint32_t head_len, uint32_t *looked)
 {
     uint32_t i = 0;
     while (i < head_len && from + i < text->len && text->ptr[from + i] == head[i])
@@ -177,35 +177,35 @@ static bool begins(const nd_arg *text, uint32_t from, const uint8_t *head, uint3
     return i == head_len;
 }
 
-/* The number of letters that must change for the text to begin with what is wished for: 0, 1, or 2 for more. It is 2 for all texts that
- * begin with the same *looked bytes. */
-static int distance(const wish *w, const nd_arg *text, uint32_t *looked)
+/* Returns the edit distance between the query and a prefix of the text: 0, 1, or 2 for more. A result of 2 holds for
+ * all texts with the same first *looked bytes. */
+static int prefix_edit_distance(const suggest_query *w, const nd_arg *text, uint32_t *looked)
 {
     *looked = 0;
-    if (begins(text, 0, w->text, w->len, looked))
+    if (has_prefix_at(text, 0, w->text, w->len, looked))
         return 0;
     if (!w->fuzzy)
         return 2;
     uint32_t i = *looked - 1;
     while (i > 0 && (w->text[i] & 0xC0) == 0x80)
         i--;
-    const uint32_t wished = behind_letter(w->text, w->len, i), there = behind_letter(text->ptr, text->len, i);
-    const bool other = there > i && begins(text, there, w->text + wished, w->len - wished, looked);
-    const bool lacks = begins(text, i, w->text + wished, w->len - wished, looked);
-    const bool extra = there > i && begins(text, there, w->text + i, w->len - i, looked);
+    const uint32_t wished = next_character(w->text, w->len, i), there = next_character(text->ptr, text->len, i);
+    const bool other = there > i && has_prefix_at(text, there, w->text + wished, w->len - wished, looked);
+    const bool lacks = has_prefix_at(text, i, w->text + wished, w->len - wished, looked);
+    const bool extra = there > i && has_prefix_at(text, there, w->text + i, w->len - i, looked);
     return other || lacks || extra ? 1 : 2;
 }
 
-/* A long text that only begins so counts less, and so does one with another letter. */
-static float worth(const wish *w, const suggestion *s, const uint8_t *folded, int changed)
+/* Scores a match. Longer texts and fuzzy matches score lower. */
+static float match_score(const suggest_query *w, const suggestion *s, const uint8_t *folded, int changed)
 {
     if (!changed && s->head == w->len)
         return EXACT;
-    const double more = fabs((double)letters_in(folded, s->head) - w->letters);
+    const double more = fabs((double)count_characters(folded, s->head) - w->letters);
     return (float)(s->score * exp(-2.0 * changed) / sqrt(1 + more));
 }
 
-static int by_worth(const void *a, const void *b)
+static int compare_match_scores(const void *a, const void *b)
 {
     const candidate *l = a, *r = b;
     if (l->score != r->score)
@@ -213,8 +213,8 @@ static int by_worth(const void *a, const void *b)
     return (l->rank > r->rank) - (l->rank < r->rank);
 }
 
-/* The rank of the first one that does not begin with these bytes, but for those before them. */
-static uint64_t rank_behind(nd_coll *h, const uint8_t *head, uint32_t len)
+/* Returns the rank after the last member with this prefix. */
+static uint64_t rank_after_prefix(nd_coll *h, const uint8_t *head, uint32_t len)
 {
     uint8_t next[TEXT_BYTES_MAX];
     memcpy(next, head, len);
@@ -223,14 +223,14 @@ static uint64_t rank_behind(nd_coll *h, const uint8_t *head, uint32_t len)
     return len ? zset_rank_of_member(h, &(nd_arg){next, len}, false) : nd_coll_count(h);
 }
 
-static void walk_from(nd_walker *walker, nd_coll *h, uint64_t rank)
+static void start_walk_at_rank(nd_walker *walker, nd_coll *h, uint64_t rank)
 {
     const uint64_t count = nd_coll_count(h);
     nd_walker_begin(walker, h, ND_TREE_MAIN, rank, count > rank ? count - rank : 0, false);
 }
 
-/* The suggestions that count most, in their order; the caller frees them. */
-static candidate *choose(nd_coll *h, const wish *w, uint64_t *found)
+/* Returns the best suggestions in order. The caller frees them. */
+static candidate *select_best_suggestions(nd_coll *h, const suggest_query *w, uint64_t *found)
 {
     const uint64_t count = nd_coll_count(h), room = (w->max < count ? w->max : count) * 2 + 64;
     uint64_t rank = w->fuzzy || !w->len ? 0 : zset_rank_of_member(h, &(nd_arg){w->text, w->len}, false), n = 0;
@@ -239,58 +239,58 @@ static candidate *choose(nd_coll *h, const wish *w, uint64_t *found)
     nd_walker walker;
     nd_elem e;
     ND_ASSERT(all);
-    for (walk_from(&walker, h, rank); nd_walker_next(&walker, &e); rank++) {
+    for (start_walk_at_rank(&walker, h, rank); nd_walker_next(&walker, &e); rank++) {
         suggestion s;
-        if (!read_member(&e, &s))
+        if (!decode_suggestion(&e, &s))
             continue;
         const nd_arg folded = {e.key.ptr + SCORE_BYTES, s.head};
-        const int changed = distance(w, &folded, &looked);
+        const int changed = prefix_edit_distance(w, &folded, &looked);
         missed = changed == 2 ? missed + 1 : 0;
         if (missed && !w->fuzzy)
-            break; /* they stand together */
+            break; /* matches are adjacent */
         if (missed > MISSED_MAX && looked <= folded.len) {
-            const uint64_t next = rank_behind(h, folded.ptr, looked);
+            const uint64_t next = rank_after_prefix(h, folded.ptr, looked);
             nd_walker_end(&walker);
-            rank = next > rank ? next - 1 : rank; /* never back, where ZADD has given members other scores */
-            walk_from(&walker, h, rank + 1);
+            rank = next > rank ? next - 1 : rank; /* never move back, even if ZADD has changed scores */
+            start_walk_at_rank(&walker, h, rank + 1);
             missed = 0;
         }
         if (changed == 2)
             continue;
-        all[n++] = (candidate){worth(w, &s, folded.ptr, changed), rank};
+        all[n++] = (candidate){match_score(w, &s, folded.ptr, changed), rank};
         if (n == room) {
-            qsort(all, n, sizeof *all, by_worth);
+            qsort(all, n, sizeof *all, compare_match_scores);
             n = w->max < n ? w->max : n;
         }
     }
     nd_walker_end(&walker);
-    qsort(all, n, sizeof *all, by_worth);
+    qsort(all, n, sizeof *all, compare_match_scores);
     *found = w->max < n ? w->max : n;
     return all;
 }
 
-static void read_wish(nd_cmd *c, wish *w)
+static void parse_query(nd_cmd *c, suggest_query *w)
 {
     const nd_arg *text = cmd_arg(c, 2);
     if (text->len > TEXT_BYTES_MAX) {
-        cmd_error(c, "ERR suggestions have at most 4096 bytes");
+        cmd_refuse(c, "ERR suggestions have at most 4096 bytes");
         return;
     }
     memcpy(w->text, text->ptr, text->len);
     legacy_fold(w->text, text->len);
     w->len = text->len;
-    w->letters = letters_in(w->text, w->len);
-    w->max = SHOWN;
+    w->letters = count_characters(w->text, w->len);
+    w->max = DEFAULT_MAX;
     for (uint32_t i = 3; i < c->argc; i++) {
         const nd_arg *word = cmd_arg(c, i);
-        if (cmd_word(word, "fuzzy"))
+        if (cmd_is_word(word, "fuzzy"))
             w->fuzzy = true;
-        else if (cmd_word(word, "withscores"))
+        else if (cmd_is_word(word, "withscores"))
             w->scores = true;
-        else if (cmd_word(word, "withpayloads"))
+        else if (cmd_is_word(word, "withpayloads"))
             w->payloads = true;
-        else if (cmd_word(word, "max") && i + 1 < c->argc)
-            w->max = (uint64_t)cmd_arg_within(c, ++i, 1, 1000000, "ERR MAX is a number from 1 to 1000000");
+        else if (cmd_is_word(word, "max") && i + 1 < c->argc)
+            w->max = (uint64_t)cmd_arg_in_range(c, ++i, 1, 1000000, "ERR MAX is a number from 1 to 1000000");
         else
             cmd_error(c, ERR_SYNTAX);
     }
@@ -299,20 +299,20 @@ static void read_wish(nd_cmd *c, wish *w)
 /* FT.SUGGET key text [FUZZY] [WITHSCORES] [WITHPAYLOADS] [MAX n] */
 static void cmd_ft_sugget(nd_cmd *c)
 {
-    wish w = {0};
+    suggest_query w = {0};
     nd_coll h;
     uint64_t n = 0;
-    read_wish(c, &w);
-    cmd_coll(c, 1, ND_TYPE_ZSET, &h);
+    parse_query(c, &w);
+    cmd_open_coll(c, 1, ND_TYPE_ZSET, &h);
     if (cmd_stopped(c))
         return;
-    candidate *chosen = choose(&h, &w, &n);
+    candidate *chosen = select_best_suggestions(&h, &w, &n);
     const size_t at = c->reply->len;
     cmd_reply_array(c, n * (1 + w.scores + w.payloads));
     for (uint64_t i = 0; i < n && cmd_reply_fits(c, at); i++) {
         nd_place p;
         suggestion s;
-        if (!nd_coll_at(&h, ND_TREE_MAIN, chosen[i].rank, &p) || !read_member(&p.elem, &s))
+        if (!nd_coll_at(&h, ND_TREE_MAIN, chosen[i].rank, &p) || !decode_suggestion(&p.elem, &s))
             break; /* the store failed */
         cmd_reply_bulk(c, &s.text);
         if (w.scores)

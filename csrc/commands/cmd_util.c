@@ -1,19 +1,19 @@
 /* cmd_util.c: see cmd_util.h. */
 #include "commands/cmd_util.h"
 
-bool cmd_reach(nd_cmd *c, const nd_arg *key)
+bool cmd_may_read_unnamed_key(nd_cmd *c, const nd_arg *key)
 {
     if (!c->reach)
         return nd_vshard_of_key(key) == cmd_vshard(c, key);
-    if (key->len <= ND_KEY_BYTES_MAX) /* a longer one does not exist anywhere */
+    if (key->len <= ND_KEY_BYTES_MAX) /* a longer key cannot exist */
         c->reach->note(c->reach->ctx, key);
     return true;
 }
 
-bool cmd_positive_expire(nd_cmd *c, const nd_arg *arg, cmd_unit unit, const char *name, int64_t *expire_ms)
+bool cmd_parse_expiry(nd_cmd *c, const nd_arg *arg, cmd_unit unit, const char *name, int64_t *expire_ms)
 {
     int64_t t;
-    if (!cmd_int(c, arg, &t))
+    if (!cmd_parse_int(c, arg, &t))
         return false;
     bool seconds = unit == CMD_SECONDS || unit == CMD_AT_SECONDS;
     bool relative = unit == CMD_SECONDS || unit == CMD_MILLISECONDS;
@@ -26,33 +26,33 @@ bool cmd_positive_expire(nd_cmd *c, const nd_arg *arg, cmd_unit unit, const char
     return true;
 }
 
-bool cmd_retime(nd_cmd *c, const nd_arg *key, int64_t expire_ms)
+bool cmd_set_expiry(nd_cmd *c, const nd_arg *key, int64_t expire_ms)
 {
     int rc = nd_store_set_expire(c->store, c->vshard, key, expire_ms);
-    return rc < 0 ? cmd_failed(c, rc) >= 0 : true;
+    return rc < 0 ? cmd_record_store_error(c, rc) >= 0 : true;
 }
 
 bool cmd_expire_at(nd_cmd *c, const nd_arg *key, int64_t expire_ms)
 {
-    return expire_ms <= c->now_ms ? cmd_del(c, key) >= 0 : cmd_retime(c, key, expire_ms);
+    return expire_ms <= c->now_ms ? cmd_del(c, key) >= 0 : cmd_set_expiry(c, key, expire_ms);
 }
 
-uint8_t *cmd_edit(nd_cmd *c, const nd_arg *key, int found, uint32_t lo, uint32_t hi, uint32_t len_new)
+uint8_t *cmd_begin_value_edit(nd_cmd *c, const nd_arg *key, int found, uint32_t lo, uint32_t hi, uint32_t len_new)
 {
     uint8_t *p;
     if (found == 0 && cmd_del(c, key) < 0)
         return NULL;
     int rc = nd_store_edit_begin(c->store, c->vshard, key, ND_TYPE_STRING, lo, hi, len_new, &p);
     if (rc < 0) {
-        cmd_failed(c, rc);
+        cmd_record_store_error(c, rc);
         return NULL;
     }
     return p;
 }
 
-/* A bracket set at pattern[0]: *size = its bytes (all that is left when the bracket never closes). Ranges work in both
- * directions; a backslash quotes the next byte. */
-static bool set_holds(const uint8_t *pattern, uint32_t len, uint8_t byte, uint32_t *size)
+/* Matches a byte against the bracket set at pattern[0], and sets *size to its length (all that is left when the bracket
+ * never closes). Ranges work in both directions; a backslash quotes the next byte. */
+static bool bracket_set_matches(const uint8_t *pattern, uint32_t len, uint8_t byte, uint32_t *size)
 {
     uint32_t at = 1;
     bool negated = len > 1 && pattern[1] == '^';
@@ -76,15 +76,15 @@ static bool set_holds(const uint8_t *pattern, uint32_t len, uint8_t byte, uint32
     return holds != negated;
 }
 
-/* One pattern element that takes exactly one byte (anything but '*'). */
-static bool element_takes(const uint8_t *pattern, uint32_t len, uint8_t byte, uint32_t *size)
+/* Matches a byte against one pattern element other than '*'. */
+static bool glob_element_matches(const uint8_t *pattern, uint32_t len, uint8_t byte, uint32_t *size)
 {
     *size = 1;
     switch (pattern[0]) {
     case '?':
         return true;
     case '[':
-        return set_holds(pattern, len, byte, size);
+        return bracket_set_matches(pattern, len, byte, size);
     case '\\':
         if (len >= 2) {
             *size = 2;
@@ -96,8 +96,8 @@ static bool element_takes(const uint8_t *pattern, uint32_t len, uint8_t byte, ui
     }
 }
 
-/* Going back to the last '*' only is enough: what an earlier one could take, the last one can take as well. So the cost is
- * bounded by pattern times text, whatever a client sends. */
+/* Backtracks only to the last '*', which can match anything that an earlier one could. That bounds the cost by the
+ * pattern's length times the text's. */
 bool cmd_glob(const uint8_t *pattern, uint32_t pattern_len, const uint8_t *text, uint32_t text_len)
 {
     uint32_t p = 0, t = 0, size = 0;
@@ -106,7 +106,7 @@ bool cmd_glob(const uint8_t *pattern, uint32_t pattern_len, const uint8_t *text,
         if (p < pattern_len && pattern[p] == '*') {
             behind_star = ++p;
             star_text = t;
-        } else if (p < pattern_len && element_takes(pattern + p, pattern_len - p, text[t], &size)) {
+        } else if (p < pattern_len && glob_element_matches(pattern + p, pattern_len - p, text[t], &size)) {
             p += size;
             t++;
         } else if (behind_star != 0) {

@@ -1,6 +1,6 @@
 /* cmd_util.h: what the command families share: argument words, typed look-ups, the error texts of Redis.
  *
- * Used by cmd_*.c only, but for cmd_glob and cmd_word. Every function that can fail has already written its reply (or set c->fatal)
+ * Used by cmd_*.c only, but for cmd_glob and cmd_is_word. Every function that can fail has already written its reply (or set c->fatal)
  * when it says so: the caller just returns.
  */
 #ifndef ND_CMD_UTIL_H
@@ -20,42 +20,43 @@
     "GRAPH.COPY"
 #define ERR_TOO_LONG "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
 
-/* The store failed: the worker stops, so no reply is due. Returns rc. */
-static inline int cmd_failed(nd_cmd *c, int rc)
+/* Records a store failure and returns rc. The worker stops, so no reply is needed. */
+static inline int cmd_record_store_error(nd_cmd *c, int rc)
 {
     if (c->fatal == 0)
         c->fatal = rc;
     return rc;
 }
 
-static inline int cmd_looked(nd_cmd *c, int found)
+static inline int cmd_count_hit_or_miss(nd_cmd *c, int found)
 {
     if (__builtin_expect(found < 0, 0))
-        return cmd_failed(c, found);
+        return cmd_record_store_error(c, found);
     c->found += found == 1;
     c->missed += found == 0;
     return found;
 }
 
-/* The vShard in which the command looks for this key. */
+/* Returns the vShard in which the command looks for this key. */
 static inline uint32_t cmd_vshard(const nd_cmd *c, const nd_arg *key)
 {
     return __builtin_expect(c->vshard == ND_VSHARD_ANY, 0) ? nd_vshard_of_key(key) : c->vshard;
 }
 
-/* Whether the command may read a key that none of its arguments names. It must ask before it reads one. */
-bool cmd_reach(nd_cmd *c, const nd_arg *key);
+/* Whether the command may read a key that none of its arguments names. It must check before it reads one. */
+bool cmd_may_read_unnamed_key(nd_cmd *c, const nd_arg *key);
 
-/* 1 = found, 0 = absent or expired, < 0 = fatal. The row is valid until the next call on the store. */
+/* Looks a key up. Returns 1, 0 if it is absent or expired, or < 0 on a fatal error. The row is valid until the next
+ * store call. */
 static inline int cmd_lookup(nd_cmd *c, const nd_arg *key, nd_row *row)
 {
-    return cmd_looked(c, nd_store_get(c->store, cmd_vshard(c, key), key, c->now_ms, true, row));
+    return cmd_count_hit_or_miss(c, nd_store_get(c->store, cmd_vshard(c, key), key, c->now_ms, true, row));
 }
 
-/* The same for commands that look without using (TTL, TYPE, OBJECT). */
-static inline int cmd_peek(nd_cmd *c, const nd_arg *key, nd_row *row)
+/* Like cmd_lookup, but does not count as a use of the key (TTL, TYPE, OBJECT). */
+static inline int cmd_lookup_no_touch(nd_cmd *c, const nd_arg *key, nd_row *row)
 {
-    return cmd_looked(c, nd_store_get(c->store, cmd_vshard(c, key), key, c->now_ms, false, row));
+    return cmd_count_hit_or_miss(c, nd_store_get(c->store, cmd_vshard(c, key), key, c->now_ms, false, row));
 }
 
 /* As cmd_lookup, but a row that is not a string is answered with WRONGTYPE and counts as a failure (< 0). */
@@ -69,28 +70,28 @@ static inline int cmd_lookup_string(nd_cmd *c, const nd_arg *key, nd_row *row)
     return found;
 }
 
-/* true = done; false = fatal. */
+/* Stores a string value. Returns false on a fatal error. */
 static inline bool cmd_put(nd_cmd *c, const nd_arg *key, const void *val, uint32_t len, int64_t expire_ms)
 {
     int rc = nd_store_put(c->store, c->vshard, key, ND_TYPE_STRING, val, len, expire_ms);
-    return __builtin_expect(rc < 0, 0) ? cmd_failed(c, rc) >= 0 : true;
+    return __builtin_expect(rc < 0, 0) ? cmd_record_store_error(c, rc) >= 0 : true;
 }
 
-/* 1 = was there, 0 = was not, < 0 = fatal. */
+/* Deletes a key. Returns 1 if it existed, 0 if not, or < 0 on a fatal error. */
 static inline int cmd_del(nd_cmd *c, const nd_arg *key)
 {
     int rc = nd_store_del(c->store, c->vshard, key);
-    return rc < 0 ? cmd_failed(c, rc) : rc;
+    return rc < 0 ? cmd_record_store_error(c, rc) : rc;
 }
 
-/* Whether a row is a collection, whose elements coll.h knows; else it is a value that stands whole in its row. */
+/* Whether the type is a collection (coll.h), as opposed to a value stored whole in its row. */
 static inline bool cmd_is_collection(uint8_t type)
 {
     return type >= ND_TYPE_HASH && type != ND_TYPE_JSON && type != ND_TYPE_GRAPH;
 }
 
 /* Case-insensitive equality with a word given in lower case. */
-static inline bool cmd_word(const nd_arg *arg, const char *lower)
+static inline bool cmd_is_word(const nd_arg *arg, const char *lower)
 {
     size_t len = strlen(lower);
     if (arg->len != len)
@@ -103,7 +104,7 @@ static inline bool cmd_word(const nd_arg *arg, const char *lower)
     return true;
 }
 
-/* The name that TYPE gives. */
+/* Returns the type's name as the TYPE command reports it. */
 static inline const char *cmd_type_name(uint8_t type)
 {
     static const char *const names[] = {
@@ -125,8 +126,8 @@ static inline bool cmd_is_type(const nd_arg *arg, uint8_t type)
     return arg->len == strlen(name) && strncasecmp((const char *)arg->ptr, name, arg->len) == 0;
 }
 
-/* An integer argument; false after the reply "value is not an integer or out of range". */
-static inline bool cmd_int(nd_cmd *c, const nd_arg *arg, int64_t *out)
+/* Parses an integer argument. Returns false after replying "value is not an integer or out of range". */
+static inline bool cmd_parse_int(nd_cmd *c, const nd_arg *arg, int64_t *out)
 {
     if (nd_parse_i64(arg->ptr, arg->len, out))
         return true;
@@ -134,21 +135,22 @@ static inline bool cmd_int(nd_cmd *c, const nd_arg *arg, int64_t *out)
     return false;
 }
 
-/* How an expiry argument is meant. */
+/* The unit of an expiry argument, and whether it is relative or absolute. */
 typedef enum cmd_unit { CMD_SECONDS, CMD_MILLISECONDS, CMD_AT_SECONDS, CMD_AT_MILLISECONDS } cmd_unit;
 
-/* SET/GETEX/SETEX: a positive time to an absolute one; false after the reply. `name` is the command's, for the error. */
-bool cmd_positive_expire(nd_cmd *c, const nd_arg *arg, cmd_unit unit, const char *name, int64_t *expire_ms);
-/* Gives an existing row another expiry, 0 = none; false = fatal. */
-bool cmd_retime(nd_cmd *c, const nd_arg *key, int64_t expire_ms);
-/* The same for a time a client named: if it has passed, the row is deleted. */
+/* Converts the positive time of SET, GETEX or SETEX to an absolute one. Returns false after replying with an error,
+ * which names the command `name`. */
+bool cmd_parse_expiry(nd_cmd *c, const nd_arg *arg, cmd_unit unit, const char *name, int64_t *expire_ms);
+/* Sets the expiry of an existing row; 0 removes it. Returns false on a fatal error. */
+bool cmd_set_expiry(nd_cmd *c, const nd_arg *key, int64_t expire_ms);
+/* Like cmd_set_expiry, but deletes the row if the time has passed. */
 bool cmd_expire_at(nd_cmd *c, const nd_arg *key, int64_t expire_ms);
 /* Whether BY or GET of SORT name keys outside of the vShard, or may do so. */
-bool sort_strays(const nd_arg *argv, uint32_t argc, uint32_t vshard);
+bool sort_may_read_other_vshards(const nd_arg *argv, uint32_t argc, uint32_t vshard);
 /* Whether a command with the flag LATEST has that option. */
-bool series_asks_latest(const nd_arg *argv, uint32_t argc);
-/* nd_store_edit_begin, with the row (its expiry passed) deleted first when `found` is 0. NULL = fatal. */
-uint8_t *cmd_edit(nd_cmd *c, const nd_arg *key, int found, uint32_t lo, uint32_t hi, uint32_t len_new);
+bool series_has_latest_option(const nd_arg *argv, uint32_t argc);
+/* Calls nd_store_edit_begin, after deleting any expired row if `found` is 0. Returns NULL on a fatal error. */
+uint8_t *cmd_begin_value_edit(nd_cmd *c, const nd_arg *key, int found, uint32_t lo, uint32_t hi, uint32_t len_new);
 /* cffi:begin */
 /* Glob as Redis matches keys: * ? [a-z] [^a] and \ to quote; bytes, case-sensitive.
  * Costs at most pattern times text. */

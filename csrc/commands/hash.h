@@ -1,9 +1,9 @@
-/* hash.h: hashes as commands see them: fields, their values, and the time at which a field expires.
+/* hash.h: hashes as commands see them: fields, values and field expiry times.
  *
- * A hash whose fields may expire is a row of a type of its own (ND_TYPE_TIMED), so that all others keep their form and their speed: each
- * value stands behind the time of its field, 0 = none. Once it has pages a second tree has the fields in the order of their times. A
- * field whose time has passed is nowhere to be seen; nd.hexpire deletes it. When that is due says a row beside the hash, which clients do
- * not see: it expires with the first of the fields.
+ * A hash whose fields may expire has its own row type (ND_TYPE_TIMED), so that other hashes keep their format and
+ * speed. Each value is then prefixed with its field's expiry time, or 0. Once the hash has pages, a second tree orders
+ * the fields by time. Expired fields are invisible until nd.hexpire deletes them. That is triggered by a hidden "clock"
+ * row, which expires with the earliest field.
  */
 #ifndef ND_HASH_FIELDS_H
 #define ND_HASH_FIELDS_H
@@ -11,32 +11,32 @@
 
 #define ND_FIELD_MS_MAX ((1ll << 46) - 1) /* the latest time at which a field can expire, as in Redis */
 
-/* The hash, of either type; 1, 0 = there is none, -EEXIST = another type, or fatal. */
+/* Opens a hash of either type. Returns 1, 0 if the key is absent, -EEXIST for another type, or a fatal code. */
 int hash_open(nd_coll *h, nd_store *s, uint32_t vshard, const nd_arg *key, int64_t now_ms, int *fatal);
-/* The time of an element that came from a hash, whose value becomes that without it. */
-int64_t hash_time(const nd_coll *h, nd_elem *e);
-/* The same of a field that can be seen; false: it has expired. */
-bool hash_shows(const nd_coll *h, int64_t now_ms, nd_elem *e);
-/* False: no such field, or an expired one, which p has; its time is in *time_ms unless that is NULL. */
+/* Returns a hash element's expiry time, and strips it from the element's value. */
+int64_t hash_strip_expiry(const nd_coll *h, nd_elem *e);
+/* Strips the time like hash_strip_expiry. Returns false if the field has expired. */
+bool hash_field_is_live(const nd_coll *h, int64_t now_ms, nd_elem *e);
+/* Returns false if the field is absent or expired; p still locates an expired one. Sets *time_ms unless it is NULL. */
 bool hash_find(nd_cmd *c, nd_coll *h, const nd_arg *field, nd_place *p, int64_t *time_ms);
 uint64_t hash_count(nd_coll *h, int64_t now_ms);
-/* Ranks of the fields that can be seen, to be freed; NULL: all can. */
-uint64_t *hash_ranks(nd_coll *h, int64_t now_ms);
+/* Returns the ranks of the unexpired fields, which the caller frees, or NULL if none has expired. */
+uint64_t *hash_unexpired_field_ranks(nd_coll *h, int64_t now_ms);
 
-/* The place is that of hash_find. Another time than 0 only behind hash_allow_times. */
+/* Stores a field at the place from hash_find. A nonzero time requires hash_enable_field_expiry first. */
 void hash_put(nd_coll *h, nd_place *p, const nd_arg *field, const nd_arg *val, int64_t time_ms);
-/* The field keeps its value. Its hash is one whose fields may have times. */
-void hash_retime(nd_coll *h, nd_place *p, const nd_arg *field, int64_t time_ms);
+/* Changes only a field's expiry time. The hash must allow times. */
+void hash_set_field_expiry(nd_coll *h, nd_place *p, const nd_arg *field, int64_t time_ms);
 void hash_remove(nd_coll *h, nd_place *p, const nd_arg *field);
-/* From now on the fields of argv[1] may have times. False: the command was answered, as its key or a field, argv[first] and each `step`
- * behind it, is too long. */
-bool hash_allow_times(nd_cmd *c, nd_coll *h, uint32_t first, uint32_t end, uint32_t step);
-/* Elements take the place of what argv[1] holds; times: of each field, 0 = none. They must not lie in the store. seed: of their order, for
- * scans that have begun; 0 = any. */
+/* Enables field expiry for the hash argv[1]. Returns false after replying with an error if its key is too long, or one
+ * of the fields, which are every `step`-th argument from argv[first] on. */
+bool hash_enable_field_expiry(nd_cmd *c, nd_coll *h, uint32_t first, uint32_t end, uint32_t step);
+/* Replaces argv[1] with a hash of these elements, which must not point into the store. `times` has each field's expiry,
+ * or 0. `seed` preserves their order for scans in progress; 0 = any. */
 void hash_build(nd_cmd *c, const nd_elem *elems, const int64_t *times, uint64_t n, uint64_t seed);
-/* Behind changes of times, and where a hash got another key: when to look at it. */
-void hash_wake(nd_cmd *c, const nd_arg *key);
+/* Schedules the hash's next expiry check. Call after changing field times, or renaming the hash. */
+void hash_schedule_expiry(nd_cmd *c, const nd_arg *key);
 
-/* Whether the key of a row that has expired stands for a hash with fields that have; *key becomes that of the hash. */
-bool hash_of_clock(nd_arg *key);
+/* Whether an expired key is the clock row of a hash. If so, *key becomes the hash's key. */
+bool hash_key_from_expiry_row(nd_arg *key);
 #endif

@@ -23,7 +23,7 @@ void nd_reply_free(nd_reply *r)
 
 static __attribute__((noinline)) void grow(nd_reply *r, size_t more)
 {
-    size_t cap = nd_capacity_for(r->cap, r->len + more);
+    size_t cap = nd_grown_capacity(r->cap, r->len + more);
     uint8_t *buf = realloc(r->buf, cap);
     ND_ASSERT(buf != NULL);
     r->buf = buf;
@@ -45,7 +45,7 @@ void nd_reply_raw(nd_reply *r, const void *p, size_t n)
     r->len += n;
 }
 
-/* Type byte, number, CR LF; room for `more` bytes behind it. */
+/* Writes the type byte, the number and CR LF, and reserves `more` bytes after them. */
 static void put_header(nd_reply *r, char type, int64_t v, size_t more)
 {
     nd_reply_reserve(r, HEADER_BYTES_MAX + more);
@@ -89,6 +89,12 @@ void nd_reply_error(nd_reply *r, const char *text)
 {
     if (!r->discard)
         put_error(r, text, strlen(text));
+}
+
+void nd_reply_non_redis_error(nd_reply *r, const char *text)
+{
+    r->refused = true;
+    nd_reply_error(r, text);
 }
 
 void nd_reply_errorf(nd_reply *r, const char *fmt, ...)
@@ -155,13 +161,14 @@ void nd_reply_map(nd_reply *r, size_t pairs)
         put_header(r, '*', (int64_t)(2 * pairs), 0);
 }
 
-void nd_reply_set(nd_reply *r, size_t n)
+void nd_reply_set_header(nd_reply *r, size_t n)
 {
     if (!r->discard)
         put_header(r, r->resp == 2 ? '*' : '~', (int64_t)n, 0);
 }
 
-/* Kept replies have two marks of their own: '(' is a null array, '=' an array of pairs, and ')' begins a pair. */
+/* Stored replies (ND_RESP_KEPT) have extra type bytes: '(' is a null array, '=' an array of pairs, and ')' begins a
+ * pair. */
 void nd_reply_pairs(nd_reply *r, size_t n, bool paired)
 {
     if (!r->discard)
@@ -176,7 +183,7 @@ void nd_reply_pair(nd_reply *r)
         nd_reply_raw(r, ")\r\n", 3);
 }
 
-void nd_reply_triples(nd_reply *r, size_t n)
+void nd_reply_map_of_pairs(nd_reply *r, size_t n)
 {
     if (!r->discard)
         put_header(r, r->resp == 2 ? '*' : r->resp == 3 ? '%' : '<', (int64_t)(r->resp == 2 ? 3 * n : n), 0);
@@ -190,8 +197,8 @@ void nd_reply_bool(nd_reply *r, bool v)
         nd_reply_raw(r, r->resp == 2 ? (v ? ":1\r\n" : ":0\r\n") : (v ? "#1\r\n" : "#0\r\n"), 4);
 }
 
-/* Framed like a bulk string, with the protocol's digit in place of the dollar sign. */
-void nd_reply_keep_only(nd_reply *r, const nd_reply *part)
+/* The part is framed like a bulk string, with the protocol's digit in place of the dollar sign. */
+void nd_reply_store_for_protocol(nd_reply *r, const nd_reply *part)
 {
     ND_ASSERT(r->resp == ND_RESP_KEPT && !r->discard);
     put_header(r, (char)('0' + part->resp), (int64_t)part->len, 0);
@@ -199,8 +206,8 @@ void nd_reply_keep_only(nd_reply *r, const nd_reply *part)
     nd_reply_raw(r, "\r\n", 2);
 }
 
-/* One line of a kept reply that is not the same in both protocols. */
-static void put_kept(nd_reply *r, const uint8_t *line, size_t len)
+/* Converts a line of a stored reply whose encoding differs between RESP2 and RESP3. */
+static void convert_stored_line(nd_reply *r, const uint8_t *line, size_t len)
 {
     size_t n = strtoul((const char *)line + 1, NULL, 10);
     switch (*line) {
@@ -211,7 +218,7 @@ static void put_kept(nd_reply *r, const uint8_t *line, size_t len)
         nd_reply_nil_array(r);
         break;
     case '~':
-        nd_reply_set(r, n);
+        nd_reply_set_header(r, n);
         break;
     case '%':
         nd_reply_map(r, n);
@@ -223,7 +230,7 @@ static void put_kept(nd_reply *r, const uint8_t *line, size_t len)
         nd_reply_pair(r);
         break;
     case '<':
-        nd_reply_triples(r, n);
+        nd_reply_map_of_pairs(r, n);
         break;
     case '#':
         nd_reply_bool(r, n != 0);
@@ -241,7 +248,7 @@ static void put_kept(nd_reply *r, const uint8_t *line, size_t len)
     }
 }
 
-void nd_reply_kept(nd_reply *r, const uint8_t *p, size_t n)
+void nd_reply_from_stored(nd_reply *r, const uint8_t *p, size_t n)
 {
     const uint8_t *end = p + n, *from = p;
     while (p < end) {
@@ -252,7 +259,7 @@ void nd_reply_kept(nd_reply *r, const uint8_t *p, size_t n)
         if (memchr("$*:+-", *line, 5))
             continue;
         nd_reply_raw(r, from, (size_t)(line - from));
-        put_kept(r, line, (size_t)(p - line));
+        convert_stored_line(r, line, (size_t)(p - line));
         from = p;
     }
     nd_reply_raw(r, from, (size_t)(end - from));

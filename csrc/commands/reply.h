@@ -17,29 +17,33 @@ typedef struct nd_reply {
     size_t len, cap;
     uint8_t resp;
     bool discard;
+    bool refused; /* set by nd_reply_non_redis_error; a caller that checks it clears it first */
 } nd_reply;
 
 void nd_reply_init(nd_reply *r);
 void nd_reply_free(nd_reply *r);
 void nd_reply_reserve(nd_reply *r, size_t more);
-void nd_reply_raw(nd_reply *r, const void *p, size_t n);     /* bytes that are RESP already */
-void nd_reply_kept(nd_reply *r, const uint8_t *p, size_t n); /* what these functions wrote as ND_RESP_KEPT */
+void nd_reply_raw(nd_reply *r, const void *p, size_t n);            /* bytes that are RESP already */
+void nd_reply_from_stored(nd_reply *r, const uint8_t *p, size_t n); /* converts a reply stored as ND_RESP_KEPT */
 /* Appends `part` to a kept reply. It is given only to clients that speak part->resp. */
-void nd_reply_keep_only(nd_reply *r, const nd_reply *part);
+void nd_reply_store_for_protocol(nd_reply *r, const nd_reply *part);
 void nd_reply_simple(nd_reply *r, const char *text); /* +text */
 void nd_reply_error(nd_reply *r, const char *text);  /* -text, text begins with its code: "ERR …" */
+/* Writes an error that Redis would not give, such as for a limit that it lacks. It rolls a script back. */
+void nd_reply_non_redis_error(nd_reply *r, const char *text);
 void nd_reply_errorf(nd_reply *r, const char *fmt, ...) __attribute__((format(printf, 2, 3)));
 void nd_reply_int(nd_reply *r, int64_t v);                /* :v */
 void nd_reply_bulk(nd_reply *r, const void *p, size_t n); /* $n */
 void nd_reply_nil(nd_reply *r);                           /* $-1 or _ */
 void nd_reply_nil_array(nd_reply *r);                     /* *-1 or _ */
 void nd_reply_array(nd_reply *r, size_t n);               /* *n: n replies follow */
-void nd_reply_set(nd_reply *r, size_t n);                 /* ~n, or *n in RESP2 */
+void nd_reply_set_header(nd_reply *r, size_t n);          /* ~n, or *n in RESP2 */
 void nd_reply_map(nd_reply *r, size_t pairs);             /* %n, or *2n in RESP2 */
-/* An array of n elements. `paired`: each is an array of two in RESP3, which nd_reply_pair begins; in RESP2 all stand in a row. */
+/* Begins an array of n elements. `paired`: each is an array of two in RESP3, which nd_reply_pair begins; in RESP2 the
+ * array is flat. */
 void nd_reply_pairs(nd_reply *r, size_t n, bool paired);
 void nd_reply_pair(nd_reply *r);
-/* A map of n keys, whose values nd_reply_pair begins; in RESP2 an array of 3n. */
-void nd_reply_triples(nd_reply *r, size_t n);
+/* Begins a map of n keys, whose values nd_reply_pair begins; in RESP2 an array of 3n. */
+void nd_reply_map_of_pairs(nd_reply *r, size_t n);
 void nd_reply_bool(nd_reply *r, bool v); /* #t, or :1 in RESP2 */
 #endif

@@ -7,16 +7,16 @@
 
 #define SCORE_BYTES 8
 
-static inline void score_put(uint8_t to[SCORE_BYTES], double score)
+static inline void score_encode(uint8_t to[SCORE_BYTES], double score)
 {
     uint64_t bits;
-    score = score == 0 ? 0 : score; /* minus zero is equal to zero, and sorts so */
+    score = score == 0 ? 0 : score; /* minus zero must sort like zero */
     memcpy(&bits, &score, 8);
     bits = __builtin_bswap64(bits >> 63 ? ~bits : bits | 1ull << 63);
     memcpy(to, &bits, 8);
 }
 
-static inline double score_get(const uint8_t *from)
+static inline double score_decode(const uint8_t *from)
 {
     uint64_t bits;
     double score;

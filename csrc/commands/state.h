@@ -1,4 +1,4 @@
-/* state.h: what all nodes of a cluster agree on beside clients' rows: its nodes, its users, its certificates.
+/* state.h: replicated documents of cluster metadata, such as nodes, users and certificates.
  *
  * Such a document is bytes that Python makes and reads, with a version. It is kept in a page (store.h) of vShard 0, which
  * counts, scans and clients know nothing of, and FLUSHALL leaves; so it is replicated, snapshotted and recovered as rows are.
@@ -15,12 +15,13 @@
 /* cffi:begin */
 #define ND_STATE_DOCUMENTS 7
 
-/* A document as this replica has it: its version, 0 = there is none; *p is valid until the next call on the store. */
+/* Reads this replica's copy of a document. Returns its version, or 0 if there is none. *p is valid until the next store
+ * call. */
 int64_t nd_state_get(nd_store *s, uint32_t number, const uint8_t **p, uint32_t *len);
 int nd_state_put(nd_store *s, uint32_t number, uint64_t version, const uint8_t *p, uint32_t len); /* 0 or -errno */
 /* cffi:end */
 
-/* As nd_store_flush, but for the documents, the fence, and what is known of transactions (txn_records.h). */
-int nd_state_flush(nd_store *s, uint32_t vshard);
-void cmd_nd_state_get(nd_cmd *c); /* no fence stops it */
+/* Like nd_store_clear_vshard, but keeps the documents, the fence and the transaction records (txn_records.h). */
+int nd_flush_vshard_keeping_metadata(nd_store *s, uint32_t vshard);
+void cmd_nd_state_get(nd_cmd *c); /* runs even while the cluster is fenced */
 #endif

@@ -31,20 +31,20 @@ static const option options[] = {
     {"ifdne", OPT_IFDNE, IF_BUT(OPT_IFDNE), 0},
 };
 
-static const option *option_named(const nd_arg *arg, uint32_t allowed)
+static const option *find_option(const nd_arg *arg, uint32_t allowed)
 {
     for (size_t i = 0; i < sizeof options / sizeof *options; i++) {
-        if ((options[i].bit & allowed) != 0 && cmd_word(arg, options[i].word))
+        if ((options[i].bit & allowed) != 0 && cmd_is_word(arg, options[i].word))
             return &options[i];
     }
     return NULL;
 }
 
-bool string_options(nd_cmd *c, uint32_t first, uint32_t allowed, string_chosen *out)
+bool string_parse_options(nd_cmd *c, uint32_t first, uint32_t allowed, string_parsed_options *out)
 {
-    *out = (string_chosen){0, NULL, CMD_SECONDS, NULL};
+    *out = (string_parsed_options){0, NULL, CMD_SECONDS, NULL};
     for (uint32_t i = first; i < c->argc; i++) {
-        const option *o = option_named(&c->argv[i], allowed);
+        const option *o = find_option(&c->argv[i], allowed);
         const bool valued = o != NULL && (o->bit & (OPT_TIMES | OPT_IF)) != 0;
         if (o == NULL || (out->bits & o->excludes) != 0 || (valued && i + 1 == c->argc)) {
             nd_reply_error(c->reply, ERR_SYNTAX);
@@ -64,10 +64,10 @@ bool string_options(nd_cmd *c, uint32_t first, uint32_t allowed, string_chosen *
     return true;
 }
 
-bool string_option_if(const nd_arg *word, const nd_arg *other, string_chosen *out)
+bool string_parse_condition(const nd_arg *word, const nd_arg *other, string_parsed_options *out)
 {
-    const option *o = option_named(word, OPT_IF);
-    *out = (string_chosen){.bits = o ? o->bit : 0, .other = other};
+    const option *o = find_option(word, OPT_IF);
+    *out = (string_parsed_options){.bits = o ? o->bit : 0, .other = other};
     return o != NULL;
 }
 
@@ -76,7 +76,7 @@ void string_digest(const nd_row *row, char to[STRING_DIGEST_CHARS + 1])
     snprintf(to, STRING_DIGEST_CHARS + 1, "%016llx", (unsigned long long)XXH3_64bits(row->val, row->len));
 }
 
-int string_holds(nd_cmd *c, const string_chosen *o, const nd_row *row)
+int string_conditions_hold(nd_cmd *c, const string_parsed_options *o, const nd_row *row)
 {
     const bool equal = (o->bits & (OPT_IFEQ | OPT_IFDEQ)) != 0;
     if ((o->bits & OPT_IF) == 0)
@@ -91,5 +91,5 @@ int string_holds(nd_cmd *c, const string_chosen *o, const nd_row *row)
     }
     char digest[STRING_DIGEST_CHARS + 1];
     string_digest(row, digest);
-    return cmd_word(o->other, digest) == equal;
+    return cmd_is_word(o->other, digest) == equal;
 }

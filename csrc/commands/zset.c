@@ -8,19 +8,19 @@
 
 #define KEY_BYTES_SMALL 256
 
-/* Score and member as one key; `small` takes it if it can, else it is to be freed. */
-static nd_arg key_make(double score, const nd_arg *member, uint8_t small[KEY_BYTES_SMALL])
+/* Joins score and member into one key. It uses `small` if it fits, and must otherwise be freed. */
+static nd_arg make_score_key(double score, const nd_arg *member, uint8_t small[KEY_BYTES_SMALL])
 {
     uint32_t len = SCORE_BYTES + member->len;
     uint8_t *p = len <= KEY_BYTES_SMALL ? small : malloc(len);
     ND_ASSERT(p);
-    score_put(p, score);
+    score_encode(p, score);
     if (member->len)
         memcpy(p + SCORE_BYTES, member->ptr, member->len);
     return (nd_arg){p, len};
 }
 
-static void key_drop(const nd_arg *key, const uint8_t *small)
+static void free_score_key(const nd_arg *key, const uint8_t *small)
 {
     if (key->ptr != small)
         free((void *)key->ptr);
@@ -29,40 +29,41 @@ static void key_drop(const nd_arg *key, const uint8_t *small)
 bool zset_score(nd_coll *h, const nd_arg *member, double *score)
 {
     nd_place p;
-    if (!(h->paged ? nd_coll_find(h, ND_TREE_MEMBERS, member, &p) : nd_coll_find_rest(h, SCORE_BYTES, member, &p)))
+    if (!(h->paged ? nd_coll_find(h, ND_TREE_MEMBERS, member, &p)
+                   : nd_coll_find_by_key_suffix(h, SCORE_BYTES, member, &p)))
         return false;
-    *score = score_get(h->paged ? p.elem.val.ptr : p.elem.key.ptr);
+    *score = score_decode(h->paged ? p.elem.val.ptr : p.elem.key.ptr);
     return true;
 }
 
-static void member_set(nd_coll *h, const nd_arg *member, double score)
+static void index_member_score(nd_coll *h, const nd_arg *member, double score)
 {
     uint8_t bytes[SCORE_BYTES];
     nd_place p;
-    score_put(bytes, score);
+    score_encode(bytes, score);
     nd_coll_find(h, ND_TREE_MEMBERS, member, &p);
     nd_coll_put(h, &p, member, &(nd_arg){bytes, SCORE_BYTES});
 }
 
-static void insert(nd_coll *h, const nd_arg *member, double score)
+static void insert_member(nd_coll *h, const nd_arg *member, double score)
 {
     uint8_t small[KEY_BYTES_SMALL];
     nd_place p;
-    nd_arg key = key_make(score, member, small);
-    bool paged = h->exists && h->paged; /* else both trees are made at once, if any is */
+    nd_arg key = make_score_key(score, member, small);
+    bool paged = h->exists && h->paged; /* otherwise both trees are built together when it gets pages */
     nd_coll_find(h, ND_TREE_MAIN, &key, &p);
     nd_coll_put(h, &p, &key, &(nd_arg){0});
     if (paged)
-        member_set(h, member, score);
-    key_drop(&key, small);
+        index_member_score(h, member, score);
+    free_score_key(&key, small);
 }
 
-/* The only member stays where it is, so that the key does not go; any other one moves. */
-static void move(nd_coll *h, const nd_arg *member, double from, double to)
+/* Changes a member's score. A sole member is replaced in place, because removing it would delete the key. */
+static void update_score(nd_coll *h, const nd_arg *member, double from, double to)
 {
     uint8_t small[2][KEY_BYTES_SMALL];
     nd_place p;
-    nd_arg old = key_make(from, member, small[0]), new = key_make(to, member, small[1]);
+    nd_arg old = make_score_key(from, member, small[0]), new = make_score_key(to, member, small[1]);
     if (nd_coll_find(h, ND_TREE_MAIN, &old, &p)) {
         if (nd_coll_count(h) == 1) {
             nd_coll_find(h, ND_TREE_MAIN, &old, &p);
@@ -73,10 +74,10 @@ static void move(nd_coll *h, const nd_arg *member, double from, double to)
         bool paged = h->paged;
         nd_coll_put(h, &p, &new, &(nd_arg){0});
         if (paged)
-            member_set(h, member, to);
+            index_member_score(h, member, to);
     }
-    key_drop(&old, small[0]);
-    key_drop(&new, small[1]);
+    free_score_key(&old, small[0]);
+    free_score_key(&new, small[1]);
 }
 
 zadd_result zset_add(nd_coll *h, const nd_arg *member, uint32_t how, double *score)
@@ -85,7 +86,7 @@ zadd_result zset_add(nd_coll *h, const nd_arg *member, uint32_t how, double *sco
     if (!zset_score(h, member, &old)) {
         if (how & ZADD_XX)
             return ZADD_NOTHING;
-        insert(h, member, new);
+        insert_member(h, member, new);
         return ZADD_ADDED;
     }
     if (how & ZADD_NX)
@@ -98,7 +99,7 @@ zadd_result zset_add(nd_coll *h, const nd_arg *member, uint32_t how, double *sco
     *score = new;
     if (new == old)
         return ZADD_SAME;
-    move(h, member, old, new);
+    update_score(h, member, old, new);
     return ZADD_UPDATED;
 }
 
@@ -109,12 +110,12 @@ bool zset_remove(nd_coll *h, const nd_arg *member)
     nd_place p;
     if (!zset_score(h, member, &score))
         return false;
-    nd_arg key = key_make(score, member, small);
+    nd_arg key = make_score_key(score, member, small);
     if (h->paged && nd_coll_find(h, ND_TREE_MEMBERS, member, &p))
         nd_coll_remove(h, &p, 1);
     if (nd_coll_find(h, ND_TREE_MAIN, &key, &p))
         nd_coll_remove(h, &p, 1);
-    key_drop(&key, small);
+    free_score_key(&key, small);
     return true;
 }
 
@@ -137,8 +138,9 @@ uint64_t zset_rank_of_score(nd_coll *h, double score, bool after)
 {
     uint8_t bytes[SCORE_BYTES];
     nd_place p;
-    score_put(bytes, score);
-    for (int i = SCORE_BYTES - 1; after && i >= 0 && ++bytes[i] == 0;) /* the next bytes: above all of this score */
+    score_encode(bytes, score);
+    /* Increment the encoded score, so that it sorts after all members with this score. */
+    for (int i = SCORE_BYTES - 1; after && i >= 0 && ++bytes[i] == 0;)
         i--;
     nd_coll_find(h, ND_TREE_MAIN, &(nd_arg){bytes, SCORE_BYTES}, &p);
     return p.rank;
@@ -151,10 +153,10 @@ bool zset_rank(nd_coll *h, const nd_arg *member, uint64_t *rank)
     nd_place p;
     if (!zset_score(h, member, &score))
         return false;
-    nd_arg key = key_make(score, member, small);
+    nd_arg key = make_score_key(score, member, small);
     bool found = nd_coll_find(h, ND_TREE_MAIN, &key, &p);
     *rank = p.rank;
-    key_drop(&key, small);
+    free_score_key(&key, small);
     return found;
 }
 
@@ -164,8 +166,8 @@ uint64_t zset_rank_of_member(nd_coll *h, const nd_arg *member, bool after)
     nd_place p;
     if (!nd_coll_at(h, ND_TREE_MAIN, 0, &p))
         return 0;
-    nd_arg key = key_make(score_get(p.elem.key.ptr), member, small);
+    nd_arg key = make_score_key(score_decode(p.elem.key.ptr), member, small);
     bool found = nd_coll_find(h, ND_TREE_MAIN, &key, &p);
-    key_drop(&key, small);
+    free_score_key(&key, small);
     return p.rank + (found && after);
 }

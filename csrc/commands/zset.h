@@ -1,4 +1,4 @@
-/* zset.h: sorted sets as their commands and those on places see them: members with scores, ranges of ranks. */
+/* zset.h: sorted sets as their commands and the geospatial ones see them: members with scores, ranges of ranks. */
 #ifndef ND_ZSET_H
 #define ND_ZSET_H
 #include "commands/bag.h"
@@ -12,7 +12,7 @@ enum { ZADD_NX = 1, ZADD_XX = 2, ZADD_GT = 4, ZADD_LT = 8, ZADD_INCR = 16, ZADD_
 typedef enum zadd_result { ZADD_NOTHING, ZADD_ADDED, ZADD_UPDATED, ZADD_SAME, ZADD_NAN } zadd_result;
 
 bool zset_score(nd_coll *h, const nd_arg *member, double *score);
-/* *score: the given one, or what is to be added; then what the member has. */
+/* Adds or updates a member. *score is the score or increment on entry, and the resulting score on return. */
 zadd_result zset_add(nd_coll *h, const nd_arg *member, uint32_t how, double *score);
 bool zset_remove(nd_coll *h, const nd_arg *member);
 
@@ -24,8 +24,8 @@ typedef struct zspan {
 } zspan;
 
 void zset_remove_span(nd_coll *h, zspan s);
-/* Number of members before this score, or (`after`) up to it. */
+/* Returns the number of members with a lower score or, if `after`, a lower or equal one. */
 uint64_t zset_rank_of_score(nd_coll *h, double score, bool after);
-/* The same for a member, where all have one score. */
+/* Returns the rank of a member in a set whose scores are all equal. */
 uint64_t zset_rank_of_member(nd_coll *h, const nd_arg *member, bool after);
 #endif

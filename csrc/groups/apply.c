@@ -11,8 +11,11 @@
 #include "clients/turn_time.h"
 #include "clients/window.h"
 #include "commands/cmd_check.h"
+#include "commands/cmd_staging.h"
 #include "groups/engines/cold_fetch.h"
+#include "groups/changes.h"
 #include "groups/damage.h"
+#include "groups/disk_damage.h"
 #include "groups/evict.h"
 #include "groups/forward.h"
 #include "groups/log_tail.h"
@@ -27,9 +30,9 @@
 #define RUNS_TIMED 64 /* a fast command's duration is measured once in this many runs */
 #define LOOK_AHEAD 16 /* number of commands whose rows are prefetched together */
 
-static void scope(const nd_engine *e, const nd_cmdrow *row, nd_cmd *c)
+static void set_group_range(const nd_engine *e, const nd_cmdrow *row, nd_cmd *c)
 {
-    if (reads_group(row)) {
+    if (reads_whole_group(row)) {
         const group *g = vshard_group(e, c->vshard);
         c->vshard_first = g->first;
         c->vshard_last = g->last;
@@ -38,7 +41,7 @@ static void scope(const nd_engine *e, const nd_cmdrow *row, nd_cmd *c)
 
 /* Returns the maximum size of a reply: it must fit a client's output limit, and a shared-memory message to another
  * worker. */
-size_t reply_max(const nd_engine *e)
+size_t max_reply_size(const nd_engine *e)
 {
     const size_t most = ND_RING_MESSAGE_BYTES_MAX - 64;
     return e->cfg.output_bytes_max < most ? e->cfg.output_bytes_max : most;
@@ -46,24 +49,24 @@ size_t reply_max(const nd_engine *e)
 
 /* Returns the apply level (log format version) for a write: that of the log entry being applied. If no entry is being
  * applied, the write is a trial run for a future entry, and uses the cluster's level. */
-static uint32_t write_level(const nd_engine *e) { return e->entry_level ? e->entry_level : e->level; }
+static uint32_t apply_level_for_write(const nd_engine *e) { return e->entry_level ? e->entry_level : e->level; }
 
-void count_time(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint64_t took_ns)
+void record_command_time(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint64_t took_ns)
 {
     nd_command_row *seen = &e->m->by_command[row->number];
     seen->timed++;
     seen->timed_ns += took_ns;
     if (row->flags & ND_CMD_TIMED)
-        turn_time_ran(e, row, took_ns);
+        turn_time_record(e, row, took_ns);
     if (took_ns / 1000 >= (uint64_t)e->clients->slow_us)
-        slow_note(e, row, argv, argc, took_ns / 1000);
+        slowlog_record(e, row, argv, argc, took_ns / 1000);
 }
 
 void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const entry_time *when,
          nd_reply *reply)
 {
-    const int fence = nd_store_fence(e->store, vshard);
-    if (__builtin_expect(fence != ND_FENCE_OPEN, 0) && fence_stops(e, fence, row, vshard, argv, reply))
+    const int fence = nd_store_fence_state(e->store, vshard);
+    if (__builtin_expect(fence != ND_FENCE_OPEN, 0) && fence_rejects_command(e, fence, row, vshard, argv, argc, reply))
         return;
     nd_cmd c = {.store = e->store, /* naming all fields avoids zeroing the whole struct for each command */
                 .tab = e->tab,
@@ -75,14 +78,14 @@ void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv
                 .seed = when->seed,
                 .place = e->place,
                 .number = e->command,
-                .level = row->flags & ND_CMD_WRITE ? write_level(e) : 0,
+                .level = row->flags & ND_CMD_WRITE ? apply_level_for_write(e) : 0,
                 .argv = argv,
                 .argc = argc,
                 .found = 0,
                 .missed = 0,
                 .paged = 0,
                 .reply = reply,
-                .reply_max = reply_max(e),
+                .max_reply_size = max_reply_size(e),
                 .fatal = 0,
                 .stopped = false,
                 .owes = false,
@@ -92,18 +95,21 @@ void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv
                 .cold = &e->colds->cold,
                 .all_indexed = e->level >= ND_LEVEL_UNLABELLED ? e->all_indexed : NULL,
                 .reach = e->reach,
-                .guard = damage_guard(e, row->flags & ND_CMD_WRITE, write_level(e)),
+                .guard = damage_prepare_guard(e, row->flags & ND_CMD_WRITE, apply_level_for_write(e)),
                 .waits = NULL};
-    scope(e, row, &c);
+    set_group_range(e, row, &c);
     if (__builtin_expect(e->evictor->uses != NULL, 0))
-        evict_used(e, row, argv, argc);
+        evict_record_command_access(e, row, argv, argc);
     size_t before = reply->len;
     nd_command_row *seen = &e->m->by_command[row->number];
     bool timed =
         __builtin_expect((row->flags & ND_CMD_TIMED) || e->clients->time_all || seen->runs % RUNS_TIMED == 0, 0);
     uint64_t began_ns = timed ? nd_clock_ns(CLOCK_MONOTONIC) : 0;
     row->fn(&c);
-    if (__builtin_expect(e->guard.found != 0, 0) && damage_found(e, &c, before)) {
+    if (__builtin_expect(disk_has_damage(e), 0) &&
+        disk_damage_replace_reply(e, row, vshard, argv, argc, c.fatal, reply, before))
+        return;
+    if (__builtin_expect(e->guard.found != 0, 0) && damage_handle_corrupt_collection(e, &c, before)) {
         run(e, row, vshard, argv, argc, when, reply);
         return;
     }
@@ -111,12 +117,12 @@ void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv
     if (__builtin_expect(c.lacks, 0) && (c.reads || c.stopped)) {
         e->lacks = c.lacks;
         if (c.reads)
-            series_lacking(&c, before);
+            series_reply_if_archived(&c, before);
     }
     if (timed && !c.fatal)
-        count_time(e, row, argv, argc, nd_clock_ns(CLOCK_MONOTONIC) - began_ns);
+        record_command_time(e, row, argv, argc, nd_clock_ns(CLOCK_MONOTONIC) - began_ns);
     seen->runs++;
-    if (row->flags & ND_CMD_READ) {
+    if ((row->flags & (ND_CMD_READ | ND_CMD_INTERNAL)) == ND_CMD_READ) {
         e->m->keyspace_hits += c.found;
         e->m->keyspace_misses += c.missed;
     }
@@ -128,7 +134,7 @@ void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv
 }
 
 /* Returns the record of pending writes for the command's client, or NULL if it has no client or the client is gone. */
-origin *origin_of(nd_engine *e, const dest *to)
+origin *find_client_origin(nd_engine *e, const dest *to)
 {
     origin *from = NULL;
     if (to->src & SRC_REMOTE) {
@@ -142,12 +148,12 @@ origin *origin_of(nd_engine *e, const dest *to)
     return from && from->gen == to->gen ? from : NULL;
 }
 
-void settle(nd_engine *e, const op *o)
+void release_pending_op(nd_engine *e, const op *o)
 {
     e->pending--;
     if (o->read)
         return;
-    origin *from = origin_of(e, &o->to);
+    origin *from = find_client_origin(e, &o->to);
     if (from && from->pending && --from->pending == 0) {
         from->vshards = from->promised = from->planned_ns = from->largest = 0;
         if (o->to.src != SRC_LOCAL && !(o->to.src & SRC_REMOTE))
@@ -155,19 +161,21 @@ void settle(nd_engine *e, const op *o)
     }
 }
 
-bool is_leased(const group *g) { return g->leads && nd_clock_us() < g->lease_us; }
+bool holds_leader_lease(const group *g) { return g->leads && nd_clock_us() < g->lease_us; }
 
 /* Runs a read, and checks the leader lease only afterwards: a replica that lost its leadership during the read could
  * have missed the newest value. */
-bool run_leased(nd_engine *e, const group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                nd_reply *reply)
+bool run_read_under_lease(nd_engine *e, const group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                          uint32_t argc, nd_reply *reply)
 {
     size_t before = reply->len;
-    const entry_time when = read_moment(e);
+    const entry_time when = time_for_read(e);
     run(e, row, vshard, argv, argc, &when, reply);
-    if (!g || is_leased(g)) {
+    if (!g || holds_leader_lease(g)) {
+        if (__builtin_expect(row->fn == cmd_nd_export, 0) && reply->len > before && reply->buf[before] == STAGING_DONE)
+            nd_reply_raw(reply, &(uint64_t){changes_key_version(e, vshard, &argv[1])}, 8);
         if (__builtin_expect(e->notify->classes & ND_NOTIFY_MISS, 0))
-            notify_misses(e, row, vshard, argv, argc);
+            notify_missed_keys(e, row, vshard, argv, argc);
         return true;
     }
     reply->len = before;
@@ -182,30 +190,31 @@ void run_read(nd_engine *e, batch *b, const op *o, bool committed)
     /* Refuse the read if the client's worker has a backlog of replies. If postponed, it would see later writes. */
     if (peer_is_behind(e, &o->to)) {
         e->m->overload_refusals++;
-        deliver_text(e, &o->to, e->texts[ND_TEXT_OVERLOAD]);
+        deliver_error(e, &o->to, e->texts[ND_TEXT_OVERLOAD]);
         return;
     }
     size_t at = o->offset + 4;
     uint32_t argc = decode_args(e, b->reads.p, b->reads.len, &at);
     ND_ASSERT(argc);
-    if (__builtin_expect(e->colds->first != NULL, 0) && cold_fetch_follows(e, o->row, o->vshard, e->argv, argc, &o->to))
+    if (__builtin_expect(e->colds->first != NULL, 0) &&
+        cold_fetch_queue_behind_earlier(e, o->row, o->vshard, e->argv, argc, &o->to))
         return;
     e->reply.len = 0;
     e->reply.resp = o->to.resp;
-    group *g = shared_group(e, o->vshard);
+    group *g = replicated_group_of(e, o->vshard);
     /* After the writes commit, the read needs no lease check if it arrived before they were proposed (`early`), or if
      * it precedes a pending group split and the leader lease that the split suspended has not expired. */
     const bool covered = committed && (o->early || (g && g->splitting && nd_clock_us() < g->paused_lease_us));
     if (__builtin_expect(o->row == e->vsim_row, 0) &&
-        vector_sets_ask(e, covered ? NULL : g, o->vshard, e->argv, argc, read_ms(e), &o->to))
+        vector_sets_query(e, covered ? NULL : g, o->vshard, e->argv, argc, read_ms(e), &o->to))
         return;
-    const bool leased = run_leased(e, covered ? NULL : g, o->row, o->vshard, e->argv, argc, &e->reply);
+    const bool leased = run_read_under_lease(e, covered ? NULL : g, o->row, o->vshard, e->argv, argc, &e->reply);
     if (__builtin_expect(e->lacks == LACKS_PARTS, 0))
-        cold_fetch_keep(e, o->row, o->vshard, e->argv, argc, &o->to);
+        cold_fetch_enqueue(e, o->row, o->vshard, e->argv, argc, &o->to);
     else if (leased)
-        deliver(e, &o->to, e->reply.buf, e->reply.len);
+        deliver_reply(e, &o->to, e->reply.buf, e->reply.len);
     else
-        forward_depose(e, g, o->row, o->vshard, e->argv, argc, &o->to);
+        forward_to_new_leader(e, g, o->row, o->vshard, e->argv, argc, &o->to);
 }
 
 /* ---- apply ---- */
@@ -233,10 +242,10 @@ static void run_write(nd_engine *e, const nd_cmdrow *row, group *g, uint32_t vsh
             (replay_index <= nd_store_applied_index(e->store, v) || (e->ends && replay_index > e->ends[v])))
             continue;
         reply->len = 0; /* a command for a whole group returns only the last vShard's reply */
-        txn_write(e, row, v, e->argv, argc, when, reply);
+        txn_apply_write(e, row, v, e->argv, argc, when, reply);
     }
     if (__builtin_expect(row->fn == cmd_nd_resume, 0))
-        damage_resume(e, first);
+        damage_resume_halted_group(e, first);
 }
 
 /* Finds the first argument after the name of the command encoded at offset `at`. Returns false if there is none. */
@@ -251,14 +260,14 @@ static bool first_key(const bytes *from, size_t at, nd_arg *key)
 
 /* Prefetches the rows of the next commands together, so that their cache misses overlap. Sets near[i] to the location
  * of the i-th command's key, or to {0} if the key was not looked up. */
-static void look_ahead(nd_engine *e, const batch *b, uint32_t first, nd_placed near[LOOK_AHEAD])
+static void prefetch_rows(nd_engine *e, const batch *b, uint32_t first, nd_placed near[LOOK_AHEAD])
 {
     const uint32_t n = b->n_ops - first < LOOK_AHEAD ? b->n_ops - first : LOOK_AHEAD;
     const op *o = &b->ops[first];
     near[0] = (nd_placed){0};
     for (uint32_t i = 0; i < n && n > 1; i++) {
         near[i] = (nd_placed){0};
-        if (written_to(o[i].row, o[i].vshard) != ND_VSHARD_NONE &&
+        if (vshard_for_log_entry(o[i].row, o[i].vshard) != ND_VSHARD_NONE &&
             first_key(o[i].read ? &b->reads : &b->entry, o[i].offset + 4, &near[i].key))
             near[i].place = nd_store_prefetch(e->store, o[i].vshard, &near[i].key);
     }
@@ -274,7 +283,7 @@ static void finish_batch(nd_engine *e, batch *b)
         ND_ASSERT(applied);
     }
     nd_hist_add(&e->m->command_us, e->now_us - b->opened_us);
-    batch_done(e, b);
+    batch_recycle(e, b);
 }
 
 static void apply_batch(nd_engine *e, group *g, batch *b)
@@ -287,14 +296,14 @@ static void apply_batch(nd_engine *e, group *g, batch *b)
         e->entry_level = 0;
         return;
     }
-    reads_follow(e, b);
+    advance_read_stamp(e, b);
     g->now_ms = b->now_ms;
     for (uint32_t k = 0; k < b->n_ops && !e->fatal; k++) {
         const op *o = &b->ops[k];
         if (k % LOOK_AHEAD == 0)
-            look_ahead(e, b, k, near);
-        nd_store_expect(e->store, &near[k % LOOK_AHEAD]);
-        settle(e, o);
+            prefetch_rows(e, b, k, near);
+        nd_store_hint_next_key(e->store, &near[k % LOOK_AHEAD]);
+        release_pending_op(e, o);
         e->clients->served = &o->to;
         if (o->read) {
             run_read(e, b, o, true);
@@ -306,17 +315,21 @@ static void apply_batch(nd_engine *e, group *g, batch *b)
         e->reply.len = 0;
         e->reply.resp = o->to.resp;
         e->command = done++;
+        e->place = b->index;
         const entry_time when = {b->stamp, b->now_ms, command_seed(b->seed, e->command)};
-        run_write(e, o->row, g, written_to(o->row, o->vshard), argc, &when, g->shared ? b->index : 0, &e->reply);
-        noop_learn(e, o->row, o->vshard, argc);
+        run_write(e, o->row, g, vshard_for_log_entry(o->row, o->vshard), argc, &when, g->shared ? b->index : 0,
+                  &e->reply);
+        noop_record_outcome(e, o->row, o->vshard, argc);
         if (__builtin_expect(o->row == e->expire_row, 0)) /* count only deletes that removed a key, not duplicates */
             e->m->store_expired += e->reply.len == 4 && e->reply.buf[1] == '1';
+        if (__builtin_expect(o->row == e->hexpire_row, 0) && e->reply.len && e->reply.buf[0] == ':')
+            e->m->fields_expired += strtoull((const char *)e->reply.buf + 1, NULL, 10);
         if (__builtin_expect(e->lacks == LACKS_PARTS, 0))
-            cold_fetch_keep(e, o->row, o->vshard, e->argv, argc, &o->to);
+            cold_fetch_enqueue(e, o->row, o->vshard, e->argv, argc, &o->to);
         else
-            deliver(e, &o->to, e->reply.buf, e->reply.len);
+            deliver_reply(e, &o->to, e->reply.buf, e->reply.len);
     }
-    nd_store_expect(e->store, &(nd_placed){0});
+    nd_store_hint_next_key(e->store, &(nd_placed){0});
     e->entry_level = 0;
     e->clients->served = NULL;
 }
@@ -326,14 +339,18 @@ static int replay_entry(nd_engine *e, const nd_wal_rec *rec);
 /* Applies the entry at `index` of a replicated group. First retries or fails this worker's proposals that another
  * leader overwrote: once an entry of a later term is committed at or before their index, they can never be
  * committed. */
-static int apply_shared(nd_engine *e, group *g, uint32_t number, uint64_t index)
+static int apply_replicated(nd_engine *e, group *g, uint32_t number, uint64_t index)
 {
     log_tail_entry *x = log_tail_at(&g->tail, index);
     ND_ASSERT(x && index == g->applied + 1);
+    if (__builtin_expect(disk_damage_in_group(e, g), 0)) {
+        g->stopped_at = index;
+        return 0;
+    }
     while (g->flying && (g->flying->term < x->term || g->flying->index < index)) {
         batch *b = g->flying;
         g->flying = b->next;
-        depose_batch(e, b);
+        retry_overwritten_batch(e, b);
     }
     uint64_t term = x->term;
     batch *b = g->flying;
@@ -354,12 +371,12 @@ static int apply_shared(nd_engine *e, group *g, uint32_t number, uint64_t index)
     }
     g->applied = index;
     g->applied_term = term;
-    statehash_keep(e, g);
+    state_hash_record_if_due(e, g);
     return e->fatal;
 }
 
 /* Applies the next log entry of an unreplicated group, where every entry is one of this worker's own batches. */
-static int apply_own(nd_engine *e, group *g, uint64_t index)
+static int apply_unreplicated(nd_engine *e, group *g, uint64_t index)
 {
     batch *b = g->flying;
     ND_ASSERT(b && b->index == index && index == g->applied + 1);
@@ -376,27 +393,29 @@ static int apply_own(nd_engine *e, group *g, uint64_t index)
 int nd_engine_commit(nd_engine *e, const nd_commit *commits, uint32_t n, uint64_t now_us)
 {
     int stopped = 0;
-    ND_ASSERT(!nd_store_is_trying(e->store)); /* no undo log may be active: it would undo committed writes */
+    ND_ASSERT(!nd_store_has_savepoint(e->store)); /* no undo log may be active: it would undo committed writes */
     e->now_us = now_us;
     for (uint32_t i = 0; i < n; i++) {
         ND_ASSERT(commits[i].group < e->groups_n);
         group *g = &e->groups[commits[i].group];
         for (uint64_t index = commits[i].first; index <= commits[i].last && !g->stopped_at; index++) {
-            int rc = g->shared ? apply_shared(e, g, commits[i].group, index) : apply_own(e, g, index);
+            int rc = g->shared ? apply_replicated(e, g, commits[i].group, index) : apply_unreplicated(e, g, index);
             if (rc < 0)
                 return rc;
         }
-        if (g->stopped_at)
+        if (g->stopped_at) {
+            log_tail_discard_up_to(e, g, commits[i].last);
             stopped = ND_TURN_STOPPED;
+        }
     }
     for (uint32_t i = 0; e->splits.len && i < n; i++) {
-        forward_look(e, &e->groups[commits[i].group]);
+        forward_dispatch(e, &e->groups[commits[i].group]);
         stopped = ND_TURN_STOPPED;
     }
-    blocking_look(e);
-    coordinator_look(e);
-    free_orphans(e);
-    return stopped | (e->open_groups.n || txns_wait(e) ? ND_TURN_PROPOSE : 0);
+    blocking_serve_ready(e);
+    coordinator_advance(e);
+    submit_orphan_page_cleanup(e);
+    return stopped | (e->open_groups.n || txns_are_queued(e) ? ND_TURN_PROPOSE : 0);
 }
 
 /* ---- replay ---- */
@@ -410,7 +429,7 @@ void nd_engine_set_replay_limits(nd_engine *e, const uint64_t *indexes)
 
 /* Whether the vShard (key partition) may once have belonged to the group. A lagging replica can give vShards to a
  * split-off group before it applies the split's entry, and then still meets their commands in earlier entries. */
-static bool was_of(const nd_engine *e, const group *g, uint32_t vshard)
+static bool may_have_owned_vshard(const nd_engine *e, const group *g, uint32_t vshard)
 {
     const uint32_t per = ND_VSHARDS / e->cfg.groups;
     return vshard >= g->first && (vshard < g->rows_end || vshard / per == g->first / per);
@@ -428,10 +447,10 @@ static const nd_cmdrow *replay_command(nd_engine *e, const nd_wal_rec *rec, size
     *vshard = get16(rec->data + *at + 2);
     *at += 4;
     *argc = decode_args(e, rec->data, rec->len, at);
-    if (!row || !row->fn || !*argc || (*vshard != ND_VSHARD_NONE && !was_of(e, g, *vshard)))
+    if (!row || !row->fn || !*argc || (*vshard != ND_VSHARD_NONE && !may_have_owned_vshard(e, g, *vshard)))
         return NULL;
     uint32_t begin;
-    const nd_cmdrow *inner = nd_cmdtab_inner(e->tab, row, e->argv, *argc, &begin);
+    const nd_cmdrow *inner = nd_cmdtab_unwrap_once(e->tab, row, e->argv, *argc, &begin);
     return inner && inner->fn && nd_cmdrow_arity_fits(inner, *argc - begin) ? row : NULL;
 }
 
@@ -456,7 +475,7 @@ static int replay_entry(nd_engine *e, const nd_wal_rec *rec)
         e->reply.discard = true;
         e->command = k;
         if (row == e->time_row)
-            now_ms = entry_time_told(&e->argv[1]);
+            now_ms = entry_time_parse(&e->argv[1]);
         const entry_time when = {stamp, now_ms, command_seed(seed, k)};
         e->entry_level = get16(rec->data);
         run_write(e, row, g, vshard, argc, &when, rec->index, &e->reply);
@@ -468,14 +487,14 @@ static int replay_entry(nd_engine *e, const nd_wal_rec *rec)
     e->newest = stamp > e->newest ? stamp : e->newest;
     g->stamp = stamp > g->stamp ? stamp : g->stamp;
     g->now_ms = now_ms;
-    if (entry_splits(rec->data) && !split_apply(e, g, rec->data, rec->len, rec->index, rec->term))
+    if (is_split_entry(rec->data) && !split_apply(e, g, rec->data, rec->len, rec->index, rec->term))
         return -EBADMSG;
     return 0;
 }
 
 int nd_engine_replay(nd_engine *e, const nd_wal_rec *recs, uint32_t n)
 {
-    ND_ASSERT(!nd_store_is_trying(e->store));
+    ND_ASSERT(!nd_store_has_savepoint(e->store));
     for (uint32_t i = 0; i < n; i++) {
         if (recs[i].type != ND_WAL_ENTRY)
             continue;
@@ -503,11 +522,11 @@ int nd_engine_replay(nd_engine *e, const nd_wal_rec *recs, uint32_t n)
     return (int)n;
 }
 
-uint64_t nd_engine_stopped_at(nd_engine *e, uint32_t number) { return e->groups[number].stopped_at; }
+uint64_t nd_engine_failed_entry_index(nd_engine *e, uint32_t number) { return e->groups[number].stopped_at; }
 
-uint64_t nd_engine_stamp(nd_engine *e) { return e->newest; }
+uint64_t nd_engine_newest_timestamp(nd_engine *e) { return e->newest; }
 
-uint64_t nd_engine_applied(nd_engine *e, uint32_t number) { return e->groups[number].applied; }
+uint64_t nd_engine_applied_index(nd_engine *e, uint32_t number) { return e->groups[number].applied; }
 
 uint64_t nd_engine_applied_term(nd_engine *e, uint32_t number) { return e->groups[number].applied_term; }
 

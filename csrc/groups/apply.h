@@ -15,11 +15,11 @@ int nd_engine_replay(nd_engine *e, const nd_wal_rec *recs, uint32_t n);
 /* Sets the last log index to apply for each vShard; later entries do not affect that vShard. Call it before replay. */
 void nd_engine_set_replay_limits(nd_engine *e, const uint64_t *indexes);
 /* Returns the index of the log entry that could not be applied and so stopped the group, or 0 if there is none. */
-uint64_t nd_engine_stopped_at(nd_engine *e, uint32_t group);
+uint64_t nd_engine_failed_entry_index(nd_engine *e, uint32_t group);
 /* Returns the highest timestamp of any log entry seen so far. After a restart, the worker's logical clock must not
  * start below this value. */
-uint64_t nd_engine_stamp(nd_engine *e);
-uint64_t nd_engine_applied(nd_engine *e, uint32_t group);
+uint64_t nd_engine_newest_timestamp(nd_engine *e);
+uint64_t nd_engine_applied_index(nd_engine *e, uint32_t group);
 uint64_t nd_engine_applied_term(nd_engine *e, uint32_t group);
 void nd_engine_applied_set(nd_engine *e, uint32_t group, uint64_t index, uint64_t term);
 /* cffi:end */
@@ -28,23 +28,26 @@ void run(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv
          nd_reply *reply);
 /* Runs a read. Returns false, leaving the reply unchanged, if group g has no valid leader lease, so that the result may
  * be stale. */
-bool run_leased(nd_engine *e, const group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                nd_reply *reply);
+bool run_read_under_lease(nd_engine *e, const group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                          uint32_t argc, nd_reply *reply);
 /* Whether this replica leads the group and its lease is still valid, so that it may serve reads. */
-bool is_leased(const group *g);
-origin *origin_of(nd_engine *e, const dest *to);
+bool holds_leader_lease(const group *g);
+origin *find_client_origin(nd_engine *e, const dest *to);
 /* Removes a finished command from the pending counts, so that its connection no longer waits for it. */
-void settle(nd_engine *e, const op *o);
+void release_pending_op(nd_engine *e, const op *o);
 void run_read(nd_engine *e, batch *b, const op *o, bool committed);
 /* Records a command's duration in its metrics and the slow log, and charges it to this loop iteration's time budget. */
-void count_time(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint64_t took_ns);
-size_t reply_max(const nd_engine *e);
+void record_command_time(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint64_t took_ns);
+size_t max_reply_size(const nd_engine *e);
 uint64_t command_seed(uint64_t seed, uint32_t n); /* derives the random seed of a log entry's n-th command */
 
-static inline uint64_t read_seed(nd_engine *e) { return nd_mix64(e->stamp + 0x9e3779b97f4a7c15u * ++e->reads); }
+static inline uint64_t random_seed_for_read(nd_engine *e)
+{
+    return nd_mix64(e->stamp + 0x9e3779b97f4a7c15u * ++e->reads);
+}
 
 /* Sets the timestamp at which reads run in this event-loop iteration. */
-static inline void see_stamp(nd_engine *e, uint64_t stamp)
+static inline void set_read_stamp(nd_engine *e, uint64_t stamp)
 {
     e->stamp = stamp;
     e->newest = stamp > e->newest ? stamp : e->newest;
@@ -52,5 +55,8 @@ static inline void see_stamp(nd_engine *e, uint64_t stamp)
 
 static inline int64_t read_ms(const nd_engine *e) { return (int64_t)(e->stamp >> 16); }
 
-static inline entry_time read_moment(nd_engine *e) { return (entry_time){e->stamp, read_ms(e), read_seed(e)}; }
+static inline entry_time time_for_read(nd_engine *e)
+{
+    return (entry_time){e->stamp, read_ms(e), random_seed_for_read(e)};
+}
 #endif

@@ -8,30 +8,31 @@
 #include "engine/group.h"
 
 /* cffi:begin */
-nd_wal_rec *nd_engine_recs(nd_engine *e);
-/* Closes the pending batches of writes, puts one log record for each into nd_engine_recs, and returns their number. The
- * payload pointers stay valid until the batches are applied. `alone` means that none of this worker's groups is
- * replicated, so the log accepts all records and writes them in one append. A transaction may then write to several
- * groups (txn.h). */
-int nd_engine_seal(nd_engine *e, uint64_t stamp, uint64_t seed, uint64_t now_us, uint32_t alone);
+nd_wal_rec *nd_engine_sealed_records(nd_engine *e);
+/* Closes the pending batches of writes, puts one log record for each into nd_engine_sealed_records, and returns their
+ * number. The payload pointers stay valid until the batches are applied. `alone` means that none of this worker's
+ * groups is replicated, so the log accepts all records and writes them in one append. A transaction may then write to
+ * several groups (txn.h). */
+int nd_engine_seal_batches(nd_engine *e, uint64_t stamp, uint64_t seed, uint64_t now_us, uint32_t alone);
 /* Sets the time that new log entries use to decide whether keys have expired. With 0, each entry uses its own timestamp
  * (entry_time.h). */
 void nd_engine_set_expiry_time(nd_engine *e, int64_t now_ms);
-/* Returns 1 if the log records just built by nd_engine_seal contain a command that needs disk space, and so must fail
- * when the disk is full. */
+/* Returns 1 if the log records just built by nd_engine_seal_batches contain a command that needs disk space, and so
+ * must fail when the disk is full. */
 int nd_engine_sealed_needs_space(nd_engine *e);
 /* Copies the term and index that the Raft log assigned to each record into the record's batch. A record with index 0
  * was refused, and its term field holds the ND_TEXT_* error for its commands. Returns the number of refused records. */
-uint32_t nd_engine_proposed(nd_engine *e, uint32_t n);
+uint32_t nd_engine_on_batches_proposed(nd_engine *e, uint32_t n);
 /* Halts the group: from now on, commands for its keys, including reads, get this error, unless they can be forwarded to
  * another replica. Writes that were proposed but not committed get UNKNOWN. Reads that cover the whole group still run.
  * Must not be called while a log append is in flight. */
 void nd_engine_halt(nd_engine *e, uint32_t group, const char *text);
-/* Fails the writes in all records from nd_engine_seal with the ND_TEXT_* error, because the log refused them. */
+/* Fails the writes in all records from nd_engine_seal_batches with the ND_TEXT_* error, because the log refused
+ * them. */
 void nd_engine_refuse_sealed(nd_engine *e, uint32_t text);
 /* Submits deletes for expired rows: about due_max of the rows in memory, and up to rows_max of those that are only on
  * disk. Returns the number of expired rows found, which is at least the limit if work is left. */
-int nd_engine_sweep(nd_engine *e, uint64_t stamp, uint64_t now_us, uint32_t due_max, uint32_t rows_max);
+int nd_engine_sweep_expired(nd_engine *e, uint64_t stamp, uint64_t now_us, uint32_t due_max, uint32_t rows_max);
 /* cffi:end */
 
 typedef struct op {
@@ -71,7 +72,7 @@ struct batch {
 
 /* Returns the vShard (key partition) to store with a write in its log entry, or ND_VSHARD_NONE if the write affects all
  * vShards of the group, as FLUSHALL does. */
-static inline uint16_t written_to(const nd_cmdrow *row, uint32_t vshard)
+static inline uint16_t vshard_for_log_entry(const nd_cmdrow *row, uint32_t vshard)
 {
     return row->flags & ND_CMD_GROUP_ALL ? ND_VSHARD_NONE : (uint16_t)vshard;
 }
@@ -82,12 +83,12 @@ void submit(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *a
             origin *from);
 /* Dispatches a transaction request (ND_CMD_TXN) to its handler: locks, the coordinator, follower reads or local
  * transactions. Either this worker leads the group, or the handler can forward the request itself. */
-void txn_or_part(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                 const dest *to);
+void dispatch_txn_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                          const dest *to);
 /* Runs a read, or adds a write to the next log entry, without first checking for leadership as submit does. This worker
  * must lead the group, or the group must be unreplicated. */
-void submit_led(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to,
-                origin *from);
+void submit_as_leader(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                      const dest *to, origin *from);
 
 /* Appends a write to the open batch (the next log entry) of the vShard's group. */
 void submit_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
@@ -96,36 +97,36 @@ batch *batch_new(nd_engine *e, uint32_t number);
 /* Appends a command to the batch's log entry, but not to b->ops, so that no client gets a reply for it. */
 void batch_add(nd_engine *e, batch *b, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
 /* Writes the entry header of the batch e->rec_batches[i], and fills e->recs[i] with the batch's log record. */
-void batch_record(nd_engine *e, uint32_t i, uint64_t stamp, uint64_t seed);
+void batch_build_log_record(nd_engine *e, uint32_t i, uint64_t stamp, uint64_t seed);
 /* Returns a MOVED error naming the group's leader, or CLUSTERDOWN if there is no leader or the command has no key. */
-const char *leader_text(nd_engine *e, const group *g, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, bool tls,
-                        char text[MOVED_BYTES]);
+const char *not_leader_error(nd_engine *e, const group *g, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                             bool tls, char text[MOVED_BYTES]);
 /* Queues a log entry that holds only the split command, behind the writes that the group has collected so far. */
-void batch_of_split(nd_engine *e, group *g, const nd_arg argv[2]);
+void batch_queue_split(nd_engine *e, group *g, const nd_arg argv[2]);
 /* Removes and returns the group's batches that are not yet proposed, oldest first. The caller must pass them to
- * batches_return or batches_gather_again. */
-batch *batches_take(group *g);
+ * batches_requeue_for_leader or batches_resubmit. */
+batch *batches_detach_unproposed(group *g);
 /* Requeues the commands of unproposed batches of writes, to be sent to the group's leader, and releases the batches. */
-void batches_return(nd_engine *e, group *g, batch *b);
+void batches_requeue_for_leader(nd_engine *e, group *g, batch *b);
 /* Resubmits the batches' commands to the groups that now own their vShards, and releases the batches. */
-void batches_gather_again(nd_engine *e, batch *b);
+void batches_resubmit(nd_engine *e, batch *b);
 /* Releases a batch whose commands have been answered or requeued. Its memory may be reused for another batch. */
-void batch_done(nd_engine *e, batch *b);
+void batch_recycle(nd_engine *e, batch *b);
 void refuse_batch(nd_engine *e, batch *b, const char *text);
 /* Handles a batch whose entry was overwritten by another leader. None of its commands ran, so they may be retried on
- * the new leader (forward_depose). */
-void depose_batch(nd_engine *e, batch *b);
+ * the new leader (forward_to_new_leader). */
+void retry_overwritten_batch(nd_engine *e, batch *b);
 
 /* Whether this worker may propose background deletes (expiry, eviction) in the vShard: the worker leads the group, the
  * group is not halted, and the vShard is neither locked by a transaction nor read-only as part of a mirror. */
-bool proposes_for(nd_engine *e, uint32_t vshard);
+bool may_propose_deletes(nd_engine *e, uint32_t vshard);
 /* Submits a background write that frees a limited number of storage pages of deleted collections, in one vShard (key
  * partition). Called after each commit. */
-void free_orphans(nd_engine *e);
+void submit_orphan_page_cleanup(nd_engine *e);
 
 void batches_free(nd_engine *e);
 
 /* Estimates how many bytes the command may add to a row beyond the size of its arguments. Returns 0 if that is
  * negligible (row_growth.c). */
-uint64_t row_growth(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
+uint64_t estimate_row_growth(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
 #endif

@@ -3,7 +3,7 @@
  *
  * Every write, expiry, flush and installed snapshot is reported here after its rows have changed, on leaders and
  * followers alike. A key may be reported without a change, but no change goes unreported. While nothing tracks keys, a
- * write costs one check of changes_followed. A new kind of tracker must therefore be added there, and to key_changed
+ * write costs one check of changes_are_tracked. A new kind of tracker must therefore be added there, and to key_changed
  * and vshard_changed.
  */
 #ifndef ND_CHANGES_H
@@ -17,7 +17,7 @@ typedef enum change {
     CHANGE_INSTALLED, /* a snapshot replaced the rows of a vShard */
 } change;
 
-bool changes_followed(const nd_engine *e);
+bool changes_are_tracked(const nd_engine *e);
 void key_changed(nd_engine *e, uint32_t vshard, const nd_arg *key, change how);
 void vshard_changed(nd_engine *e, uint32_t vshard, change how);
 /* The state of a command's keys before it runs. A write may leave some of its keys unchanged, such as SMOVE to a set
@@ -29,10 +29,12 @@ typedef struct unchanged {
     uint64_t rows[CHANGES_KEYS]; /* hash of each key's row; 0 if the key does not exist */
 } unchanged;
 
-void changes_look(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                  int64_t now_ms, unchanged *before);
+void changes_before_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                          int64_t now_ms, unchanged *before);
 /* Reports the keys that a write has changed to WATCH, blocked clients and the other key trackers. `before` is the keys'
- * state that changes_look recorded before the write. */
-void changes_of_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                      int64_t now_ms, const unchanged *before);
+ * state that changes_before_write recorded before the write. */
+void changes_report_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                          int64_t now_ms, const unchanged *before);
+/* Returns a number that changes with every write to the key, including those that WATCH ignores. */
+uint64_t changes_key_version(nd_engine *e, uint32_t vshard, const nd_arg *key);
 #endif

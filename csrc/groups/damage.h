@@ -22,23 +22,23 @@
 /* cffi:begin */
 #define ND_LEVEL_REPAIRS 8
 /* Fills `groups` with the groups halted by a damaged key, at most ND_GROUPS_MAX, and returns their number. */
-uint32_t nd_engine_damaged(nd_engine *e, uint32_t *groups);
+uint32_t nd_engine_damaged_groups(nd_engine *e, uint32_t *groups);
 /* cffi:end */
 
 /* Prepares the guard that detects damaged collections while the next command runs. */
-static inline nd_guard *damage_guard(nd_engine *e, bool writes, uint32_t level)
+static inline nd_guard *damage_prepare_guard(nd_engine *e, bool writes, uint32_t level)
 {
     e->guard = (nd_guard){.counts = !writes || level >= ND_LEVEL_REPAIRS,
                           .repairs = writes && e->entry_level,
-                          .changes = nd_store_changes(e->store)};
+                          .changes = nd_store_change_count(e->store)};
     return &e->guard;
 }
 
 /* Handles a damaged collection that the command ran into. `before` is the length of the reply before the command.
  * Returns true if the command must run again. */
-bool damage_found(nd_engine *e, nd_cmd *c, size_t before);
-void damage_resume(nd_engine *e, uint32_t vshard);
+bool damage_handle_corrupt_collection(nd_engine *e, nd_cmd *c, size_t before);
+void damage_resume_halted_group(nd_engine *e, uint32_t vshard);
 /* Whether a group that is halted by a damaged key still accepts the command. It accepts DEL, to remove a key that
  * cannot be repaired, and internal commands except those from the sidecar processes (search, SQL). */
-bool damage_admits(const nd_engine *e, const nd_cmdrow *row);
+bool damage_allows_command(const nd_engine *e, const nd_cmdrow *row);
 #endif

@@ -1,6 +1,7 @@
 /* deferred.c: see deferred.h. */
 #include "groups/deferred.h"
 
+#include "clients/progress.h"
 #include "groups/apply.h"
 #include "groups/batch.h"
 #include "groups/forward.h"
@@ -11,7 +12,7 @@ deferred_cmd *deferred_new(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, 
     const size_t n = args_bytes(argv, argc);
     if (e->gathered_bytes + n > 2 * e->cfg.gather_bytes_max) {
         e->m->overload_refusals++;
-        deliver_text(e, to, e->texts[ND_TEXT_OVERLOAD]);
+        deliver_error(e, to, e->texts[ND_TEXT_OVERLOAD]);
         return NULL;
     }
     deferred_cmd *k = malloc(sizeof *k + n);
@@ -31,19 +32,19 @@ void deferred_drop(nd_engine *e, deferred_cmd *k)
     free(k);
 }
 
-bool deferred_is_late(const nd_engine *e, const deferred_cmd *k)
+bool deferred_is_past_deadline(const nd_engine *e, const deferred_cmd *k)
 {
-    return (uint32_t)(e->now_us / 1000) - k->start_ms >= e->cfg.deadline_ms;
+    return timeout_has_elapsed(k->start_ms, (uint32_t)(e->now_us / 1000), e->cfg.deadline_ms);
 }
 
-void deferred_go_on(nd_engine *e, deferred_cmd *k)
+void deferred_resubmit_command(nd_engine *e, deferred_cmd *k)
 {
-    nd_arg *argv = args_take(k->args, k->argc);
-    group *g = shared_group(e, k->vshard);
-    if (!deferred_is_late(e, k) && g && !g->leads && k->to.src & SRC_REMOTE)
-        forward_depose(e, g, k->row, k->vshard, argv, k->argc, &k->to);
-    else if (!deferred_is_late(e, k))
-        submit(e, k->row, k->vshard, argv, k->argc, &k->to, origin_of(e, &k->to));
+    nd_arg *argv = args_decode(k->args, k->argc);
+    group *g = replicated_group_of(e, k->vshard);
+    if (!deferred_is_past_deadline(e, k) && g && !g->leads && k->to.src & SRC_REMOTE)
+        forward_to_new_leader(e, g, k->row, k->vshard, argv, k->argc, &k->to);
+    else if (!deferred_is_past_deadline(e, k))
+        submit(e, k->row, k->vshard, argv, k->argc, &k->to, find_client_origin(e, &k->to));
     free(argv);
     deferred_drop(e, k);
 }

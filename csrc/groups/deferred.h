@@ -11,6 +11,7 @@ typedef struct deferred_cmd {
     dest to;
     const nd_cmdrow *row;
     uint32_t vshard, argc, start_ms;
+    bool has_grace; /* its deadline is suspended (txn/slow_locks.h) */
     size_t n;
     uint8_t args[]; /* argc × {u32 length, bytes} */
 } deferred_cmd;
@@ -19,9 +20,9 @@ typedef struct deferred_cmd {
 deferred_cmd *deferred_new(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                            const dest *to);
 /* Whether the command's deadline has passed. The client's worker has then already replied with an error. */
-bool deferred_is_late(const nd_engine *e, const deferred_cmd *k);
+bool deferred_is_past_deadline(const nd_engine *e, const deferred_cmd *k);
 /* Resubmits the command, unless its deadline has passed, and frees it. A command from another node is returned to its
  * sender if this worker no longer leads the group. */
-void deferred_go_on(nd_engine *e, deferred_cmd *k);
+void deferred_resubmit_command(nd_engine *e, deferred_cmd *k);
 void deferred_drop(nd_engine *e, deferred_cmd *k);
 #endif

@@ -17,11 +17,11 @@ typedef struct entry_time {
 
 /* Sets the time that a batch of writes uses for key expiry, just before the batch is logged. By default this is the
  * entry's timestamp. If a different time is in force, a command that records it (nd.time) is inserted first. */
-void entry_time_begin(nd_engine *e, batch *b, uint64_t stamp);
+void entry_time_set_expiry_clock(nd_engine *e, batch *b, uint64_t stamp);
 /* Returns the time that a log entry created now with this timestamp would use for key expiry. */
 int64_t entry_time_next(const nd_engine *e, uint64_t stamp);
-int64_t entry_time_told(const nd_arg *ms); /* parses the argument of nd.time; returns 0 if it is invalid */
+int64_t entry_time_parse(const nd_arg *ms); /* parses the argument of nd.time; returns 0 if it is invalid */
 /* Advances the read timestamp to the time of the batch being applied, so that reads in this event-loop iteration do not
  * run at an earlier time than the batch's writes. */
-void reads_follow(nd_engine *e, const batch *b);
+void advance_read_stamp(nd_engine *e, const batch *b);
 #endif

@@ -26,50 +26,51 @@
 #define USES_FIRST 5 /* initial access count of a key, as in Redis */
 #define USES_FACTOR 10
 
-static uint64_t draw(evictor *x) { return nd_mix64(x->random += 0x9e3779b97f4a7c15u); }
+static uint64_t next_random(evictor *x) { return nd_mix64(x->random += 0x9e3779b97f4a7c15u); }
 
 /* ---- the workers' reports ---- */
 
-static uint64_t load(const uint64_t *word) { return __atomic_load_n(word, __ATOMIC_ACQUIRE); }
+static uint64_t load_shared_word(const uint64_t *word) { return __atomic_load_n(word, __ATOMIC_ACQUIRE); }
 
 /* An unchanged word is not written, so that it stays in the other cores' caches. */
-static void publish(uint64_t *word, uint64_t value)
+static void store_if_changed(uint64_t *word, uint64_t value)
 {
-    if (load(word) != value)
+    if (load_shared_word(word) != value)
         __atomic_store_n(word, value, __ATOMIC_RELEASE);
 }
 
-static nd_memory_report *report_of(const nd_engine *e, uint32_t worker)
+static nd_memory_report *memory_report_of(const nd_engine *e, uint32_t worker)
 {
-    return e->evictor->shm ? &nd_shm_proc(e->evictor->shm, worker + 1)->memory : &e->evictor->alone;
+    return e->evictor->shm ? &nd_shm_process_entry(e->evictor->shm, worker + 1)->memory : &e->evictor->alone;
 }
 
-static bool is_other(const nd_engine *e, uint32_t worker) { return e->evictor->shm && worker != e->cfg.self; }
+static bool is_other_worker(const nd_engine *e, uint32_t worker) { return e->evictor->shm && worker != e->cfg.self; }
 
-void nd_engine_evict_together(nd_engine *e, nd_shm *shm) { e->evictor->shm = shm; }
+void nd_engine_evict_attach_shm(nd_engine *e, nd_shm *shm) { e->evictor->shm = shm; }
 
 /* Reports this worker's size, and returns by how many bytes the node exceeds the limit, or 0. */
-static uint64_t excess(nd_engine *e)
+static uint64_t bytes_over_limit(nd_engine *e)
 {
     const evictor *x = e->evictor;
     const uint64_t own = nd_engine_evict_counted_bytes(e);
     uint64_t total = own > x->evicting ? own - x->evicting : 0;
-    publish(&report_of(e, e->cfg.self)->bytes, total);
+    store_if_changed(&memory_report_of(e, e->cfg.self)->bytes, total);
     for (uint32_t w = 0; w < e->cfg.workers; w++)
-        total += is_other(e, w) ? load(&report_of(e, w)->bytes) : 0;
+        total += is_other_worker(e, w) ? load_shared_word(&memory_report_of(e, w)->bytes) : 0;
     return total > x->bytes_max ? total - x->bytes_max : 0;
 }
 
 /* Returns the highest cutoff of the other workers: 0 if they have no candidates. Clears *is_known while one has yet to
  * report. A worker that does not report in time is left out, because it may hang. */
-static uint64_t cutoff_of_others(const nd_engine *e, bool *is_known)
+static uint64_t other_workers_score_cutoff(const nd_engine *e, bool *is_known)
 {
     uint64_t highest = 0;
     *is_known = true;
     for (uint32_t w = 0; w < e->cfg.workers; w++) {
-        if (!is_other(e, w))
+        if (!is_other_worker(e, w))
             continue;
-        const uint64_t sampled_us = load(&report_of(e, w)->sampled_us), cutoff = load(&report_of(e, w)->cutoff);
+        const uint64_t sampled_us = load_shared_word(&memory_report_of(e, w)->sampled_us),
+                       cutoff = load_shared_word(&memory_report_of(e, w)->cutoff);
         if (sampled_us && sampled_us + REPORT_US > e->now_us)
             highest = cutoff > highest ? cutoff : highest;
         else if (e->evictor->over_us + REPORT_US > e->now_us)
@@ -78,58 +79,58 @@ static uint64_t cutoff_of_others(const nd_engine *e, bool *is_known)
     return highest;
 }
 
-static void wake_others(nd_engine *e)
+static void wake_other_workers(nd_engine *e)
 {
     evictor *x = e->evictor;
     if (!e->rings || x->woke_us + RETRY_US > e->now_us)
         return;
     x->woke_us = e->now_us;
     for (uint32_t w = 0; w < e->cfg.workers; w++)
-        if (is_other(e, w) && nd_ringset_queued(e->rings, w + 1) == 0)
+        if (is_other_worker(e, w) && nd_ringset_queued_bytes(e->rings, w + 1) == 0)
             (void)nd_ringset_push(e->rings, w + 1, MSG_WAKE, 0, NULL, 0);
 }
 
 /* ---- access history ---- */
 
-static uint32_t kind_of(uint32_t policy) { return policy & ~(uint32_t)ND_EVICT_VOLATILE; }
-static uint32_t now_of(const nd_engine *e) { return (uint32_t)(e->now_us / TENTH_US) & TIME_MASK; }
+static uint32_t policy_without_volatile_flag(uint32_t policy) { return policy & ~(uint32_t)ND_EVICT_VOLATILE; }
+static uint32_t lfu_clock(const nd_engine *e) { return (uint32_t)(e->now_us / TENTH_US) & TIME_MASK; }
 /* Returns the time in ms, but never 0, which means "never accessed" in the access history. */
-static uint32_t now_ms_of(const nd_engine *e) { return (uint32_t)(e->now_us / 1000) | 1; }
+static uint32_t lru_clock(const nd_engine *e) { return (uint32_t)(e->now_us / 1000) | 1; }
 
 /* Returns a key's access count, minus one for each minute since its last access. */
-static uint32_t often(uint32_t use, uint32_t now)
+static uint32_t access_frequency(uint32_t use, uint32_t now)
 {
     uint32_t times = use >> TIME_BITS, minutes = ((now - use) & TIME_MASK) / MINUTE;
     return times > minutes ? times - minutes : 0;
 }
 
-void evict_key_used(nd_engine *e, const nd_arg *key)
+void evict_record_access(nd_engine *e, const nd_arg *key)
 {
     evictor *x = e->evictor;
-    const bool counts = kind_of(x->policy) == ND_EVICT_LFU;
-    const uint32_t now = counts ? now_of(e) : now_ms_of(e);
+    const bool counts = policy_without_volatile_flag(x->policy) == ND_EVICT_LFU;
+    const uint32_t now = counts ? lfu_clock(e) : lru_clock(e);
     uint32_t *use = &x->uses[nd_rowhash_key(key->ptr, key->len) & (x->uses_cap - 1)];
     if (!counts) {
         *use = now;
         return;
     }
-    uint32_t times = *use ? often(*use, now) : USES_FIRST;
+    uint32_t times = *use ? access_frequency(*use, now) : USES_FIRST;
     const uint32_t above = times > USES_FIRST ? times - USES_FIRST : 0;
-    times += times < 255 && draw(x) % (above * USES_FACTOR + 1) == 0;
+    times += times < 255 && next_random(x) % (above * USES_FACTOR + 1) == 0;
     *use = times << TIME_BITS | now;
 }
 
-void evict_used(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+void evict_record_command_access(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     if (row->flags & ND_CMD_INTERNAL)
         return;
-    for (uint32_t i = 0, k; (k = nd_cmdrow_key(row, argv, argc, i)) != 0; i++)
-        evict_key_used(e, &argv[k]);
+    for (uint32_t i = 0, k; (k = nd_cmdrow_nth_key_index(row, argv, argc, i)) != 0; i++)
+        evict_record_access(e, &argv[k]);
 }
 
 /* Grows the access history to about one entry per key. Each doubling duplicates the old table, so that every key still
  * finds its entry. */
-static void uses_grow(nd_engine *e)
+static void grow_access_history(nd_engine *e)
 {
     evictor *x = e->evictor;
     uint64_t rows = 0;
@@ -147,68 +148,72 @@ static void uses_grow(nd_engine *e)
     }
 }
 
-void nd_engine_evict(nd_engine *e, uint32_t policy, uint64_t bytes_max)
+void nd_engine_set_eviction(nd_engine *e, uint32_t policy, uint64_t bytes_max)
 {
     evictor *x = e->evictor;
-    const uint32_t kind = kind_of(policy);
+    const uint32_t kind = policy_without_volatile_flag(policy);
     const bool uses = bytes_max && (kind == ND_EVICT_LRU || kind == ND_EVICT_LFU);
-    if (x->uses && (!uses || kind != kind_of(x->policy))) { /* LRU and LFU encode the history differently */
+    if (x->uses &&
+        (!uses || kind != policy_without_volatile_flag(x->policy))) { /* LRU and LFU encode the history differently */
         free(x->uses);
         x->uses = NULL;
         x->uses_cap = 0;
     }
     if (policy != x->policy || !bytes_max) {
         x->again_us = x->over_us = 0;
-        publish(&report_of(e, e->cfg.self)->sampled_us, 0);
+        store_if_changed(&memory_report_of(e, e->cfg.self)->sampled_us, 0);
     }
     if (!bytes_max)
-        publish(&report_of(e, e->cfg.self)->bytes, 0);
+        store_if_changed(&memory_report_of(e, e->cfg.self)->bytes, 0);
     x->policy = policy;
     x->bytes_max = bytes_max;
     if (uses)
-        uses_grow(e);
+        grow_access_history(e);
 }
 
 /* ---- choosing ---- */
 
 typedef struct pass {            /* one round of deletes */
     uint64_t counts[ND_VSHARDS]; /* keys of each of this worker's vShards, from its first; 0 if it is led elsewhere */
-    uint64_t keys;               /* their sum */
+    uint64_t keys;               /* the sum of `counts` */
     uint64_t marks[MARKS / 64];  /* the deleted keys, which stay in the store until the log has their deletes */
     uint32_t deleted;
-    bool is_done; /* it has deleted as many keys as it may, or one of unknown size */
+    bool is_done; /* the pass has deleted as many keys as it may, or one of unknown size */
 } pass;
 
 typedef struct sample {
     nd_engine *e;
     const pass *pass;
-    uint32_t vshard, wanted; /* that is being scanned; how many more keys to take from it */
+    uint32_t vshard, wanted; /* the vShard being scanned; how many more keys to take from it */
     uint32_t n;
     evict_candidate found[SAMPLE];
 } sample;
 
-static uint64_t score_of(const sample *s, uint64_t hash, int64_t expire_ms)
+static uint64_t eviction_score(const sample *s, uint64_t hash, int64_t expire_ms)
 {
     const nd_engine *e = s->e;
     evictor *x = e->evictor;
-    const uint32_t kind = kind_of(x->policy);
+    const uint32_t kind = policy_without_volatile_flag(x->policy);
     if (kind == ND_EVICT_TTL)
         return UINT64_MAX - (uint64_t)expire_ms;
-    if (kind == ND_EVICT_RANDOM) /* the more keys a sampled one stands for, the higher: all keys have the same chance */
-        return UINT64_MAX - draw(x) / 2 / (s->pass->keys > SAMPLE ? s->pass->keys : SAMPLE);
+    if (kind == ND_EVICT_RANDOM) /* samples of larger vShards score higher, so all keys have the same chance */
+        return UINT64_MAX - next_random(x) / 2 / (s->pass->keys > SAMPLE ? s->pass->keys : SAMPLE);
     const uint32_t use = x->uses[hash & (x->uses_cap - 1)];
     if (use == 0)
         return UINT64_MAX;
     if (kind == ND_EVICT_LRU)
-        return INT64_MAX - (e->now_us / 1000 | 1) + (now_ms_of(e) - use);
-    const uint32_t now = now_of(e);
-    return ((uint64_t)(256 - often(use, now)) << 48) - e->now_us / TENTH_US + ((now - use) & TIME_MASK);
+        return INT64_MAX - (e->now_us / 1000 | 1) + (lru_clock(e) - use);
+    const uint32_t now = lfu_clock(e);
+    return ((uint64_t)(256 - access_frequency(use, now)) << 48) - e->now_us / TENTH_US + ((now - use) & TIME_MASK);
 }
 
 /* Whether the row is a collection stored in pages. Its size is known only after it has been deleted. */
-static bool has_pages(const nd_row *row) { return cmd_is_collection(row->type) && row->len && row->val[0] == ND_OWNER; }
+static bool is_paged_collection(const nd_row *row)
+{
+    return cmd_is_collection(row->type) && row->len && row->val[0] == ND_OWNER;
+}
 
-static bool is_taken(const sample *s, uint64_t hash)
+static bool is_already_chosen(const sample *s, uint64_t hash)
 {
     for (uint32_t i = 0; i < s->n; i++)
         if (s->found[i].hash == hash)
@@ -216,21 +221,21 @@ static bool is_taken(const sample *s, uint64_t hash)
     return s->pass->marks[hash % MARKS / 64] >> hash % 64 & 1;
 }
 
-static void take_row(void *ctx, const nd_arg *key, const nd_row *row)
+static void sample_row(void *ctx, const nd_arg *key, const nd_row *row)
 {
     sample *s = ctx;
     if (s->n == SAMPLE || s->wanted == 0 || row->type == ND_TYPE_GRAPH || nd_key_is_hidden(key) ||
-        owned_key(s->e, key) || ((s->e->evictor->policy & ND_EVICT_VOLATILE) && row->expire_ms == 0))
+        is_sql_owned_key(s->e, key) || ((s->e->evictor->policy & ND_EVICT_VOLATILE) && row->expire_ms == 0))
         return;
     const uint64_t hash = nd_rowhash_key(key->ptr, key->len);
-    if (is_taken(s, hash))
+    if (is_already_chosen(s, hash))
         return;
     evict_candidate *c = &s->found[s->n++];
-    *c = (evict_candidate){.score = score_of(s, hash, row->expire_ms),
+    *c = (evict_candidate){.score = eviction_score(s, hash, row->expire_ms),
                            .hash = hash,
                            .vshard = s->vshard,
                            .bytes = key->len + row->len,
-                           .has_pages = has_pages(row),
+                           .has_pages = is_paged_collection(row),
                            .len = key->len,
                            .key = malloc((size_t)key->len + 1)};
     ND_ASSERT(c->key);
@@ -239,28 +244,27 @@ static void take_row(void *ctx, const nd_arg *key, const nd_row *row)
 }
 
 /* Scans from a random position, and goes on at the start if that reaches the end too soon. */
-static void take_rows(sample *s, uint32_t vshard, uint32_t wanted)
+static void sample_vshard(sample *s, uint32_t vshard, uint32_t wanted)
 {
     nd_engine *e = s->e;
-    uint64_t cursor = draw(e->evictor) >> 21 << 21;
+    uint64_t cursor = next_random(e->evictor) >> 21 << 21;
     s->vshard = vshard;
     s->wanted = wanted;
     for (int part = 0; part < 2 && s->wanted && !e->fatal; part++) {
         const uint32_t rows = 4 * (wanted > SAMPLE_RUN ? wanted : SAMPLE_RUN);
-        const int rc = nd_store_scan(e->store, vshard, &cursor, rows, (int64_t)(e->stamp >> 16), take_row, s);
-        if (rc < 0)
-            e->fatal = rc;
+        const int rc = nd_store_scan(e->store, vshard, &cursor, rows, (int64_t)(e->stamp >> 16), sample_row, s);
+        store_failed(e, rc);
     }
 }
 
-static int by_score(const void *a, const void *b)
+static int compare_scores(const void *a, const void *b)
 {
     const evict_candidate *x = a, *y = b;
     return (x->score < y->score) - (x->score > y->score);
 }
 
 /* Returns how many of the positions below `end` lie in a run, if a run begins at each multiple of `stride`. */
-static uint64_t in_runs(uint64_t end, uint64_t stride)
+static uint64_t count_sampled_positions(uint64_t end, uint64_t stride)
 {
     return end / stride * SAMPLE_RUN + (end % stride < SAMPLE_RUN ? end % stride : SAMPLE_RUN);
 }
@@ -270,34 +274,35 @@ static uint64_t in_runs(uint64_t end, uint64_t stride)
 static void take_sample(sample *s)
 {
     nd_engine *e = s->e;
-    const uint32_t span = e->vshard_last - e->vshard_first + 1, start = (uint32_t)(draw(e->evictor) % span);
+    const uint32_t span = e->vshard_last - e->vshard_first + 1, start = (uint32_t)(next_random(e->evictor) % span);
     const uint64_t stride = s->pass->keys > SAMPLE ? s->pass->keys / (SAMPLE / SAMPLE_RUN) : SAMPLE_RUN;
-    const uint64_t offset = draw(e->evictor) % stride;
+    const uint64_t offset = next_random(e->evictor) % stride;
     for (uint64_t round = 0; round < SAMPLE_ROUNDS && round * SAMPLE_RUN < stride; round++) {
         uint64_t at = offset + round * SAMPLE_RUN;
         for (uint32_t i = 0; i < span && s->n < SAMPLE && !e->fatal; i++) {
             const uint32_t v = start + i < span ? start + i : start + i - span;
             const uint64_t end = at + s->pass->counts[v];
-            take_rows(s, e->vshard_first + v, (uint32_t)(in_runs(end, stride) - in_runs(at, stride)));
+            sample_vshard(s, e->vshard_first + v,
+                          (uint32_t)(count_sampled_positions(end, stride) - count_sampled_positions(at, stride)));
             at = end;
         }
     }
     /* Few keys may be evicted, and the runs may all have hit vShards that have none. */
     for (uint32_t i = 0; stride > SAMPLE_ROUNDS * SAMPLE_RUN && i < span && s->n < SAMPLE; i++)
-        take_rows(s, e->vshard_first + (start + i) % span, s->pass->counts[(start + i) % span] ? SAMPLE_RUN : 0);
-    qsort(s->found, s->n, sizeof *s->found, by_score);
+        sample_vshard(s, e->vshard_first + (start + i) % span, s->pass->counts[(start + i) % span] ? SAMPLE_RUN : 0);
+    qsort(s->found, s->n, sizeof *s->found, compare_scores);
 }
 
 /* ---- evicting ---- */
 
-/* Takes over the candidate's key. */
-static void delete(nd_engine *e, pass *p, const evict_candidate *c)
+/* Submits the delete of a candidate, and takes ownership of its key. */
+static void submit_eviction(nd_engine *e, pass *p, const evict_candidate *c)
 {
     evictor *x = e->evictor;
     const dest nowhere = {.conn = CONN_CALL, .src = SRC_LOCAL};
     /* Log a plain delete until all nodes know the eviction command: an older node would halt its replica on it. */
     const nd_cmdrow *row = e->evict_row->level <= e->level ? e->evict_row : e->delete_row;
-    const nd_arg argv[2] = {row_name(row), {c->key, c->len}};
+    const nd_arg argv[2] = {command_name_arg(row), {c->key, c->len}};
     submit_write(e, row, c->vshard, argv, 2, &nowhere, NULL);
     e->m->keys_evicted++;
     p->marks[c->hash % MARKS / 64] |= 1ull << c->hash % 64;
@@ -313,7 +318,7 @@ static void delete(nd_engine *e, pass *p, const evict_candidate *c)
 
 /* Whether the previous eviction pass has yet to free its memory: its last delete is not applied, or pages of deleted
  * collections remain. Returns false after WAIT_US in any case. */
-static bool is_waiting(nd_engine *e)
+static bool previous_pass_is_pending(nd_engine *e)
 {
     evictor *x = e->evictor;
     nd_row row;
@@ -321,8 +326,7 @@ static bool is_waiting(nd_engine *e)
         return false;
     const nd_arg key = {x->last, x->last_len};
     const int found = x->last ? nd_store_get(e->store, x->last_vshard, &key, INT64_MIN, false, &row) : 0;
-    if (found < 0)
-        e->fatal = found;
+    store_failed(e, found);
     return found == 1 || nd_store_orphans_next(e->store, 0) != ND_VSHARDS;
 }
 
@@ -334,13 +338,13 @@ static bool evict_sample(nd_engine *e, pass *p)
     bool is_known;
     take_sample(&s);
     const uint32_t best = (s.n + 3) / 4;
-    nd_memory_report *own = report_of(e, e->cfg.self);
-    publish(&own->cutoff, best ? s.found[best - 1].score : 0);
-    publish(&own->sampled_us, e->now_us);
-    const uint64_t cutoff = cutoff_of_others(e, &is_known);
+    nd_memory_report *own = memory_report_of(e, e->cfg.self);
+    store_if_changed(&own->cutoff, best ? s.found[best - 1].score : 0);
+    store_if_changed(&own->sampled_us, e->now_us);
+    const uint64_t cutoff = other_workers_score_cutoff(e, &is_known);
     uint32_t i = 0;
-    for (; is_known && i < best && s.found[i].score >= cutoff && !p->is_done && excess(e); i++)
-        delete(e, p, &s.found[i]);
+    for (; is_known && i < best && s.found[i].score >= cutoff && !p->is_done && bytes_over_limit(e); i++)
+        submit_eviction(e, p, &s.found[i]);
     const bool goes_on = i > 0 && s.n == SAMPLE; /* after a smaller sample, another would find the same few keys */
     for (; i < s.n; i++)
         free(s.found[i].key);
@@ -348,39 +352,40 @@ static bool evict_sample(nd_engine *e, pass *p)
 }
 
 /* Submits deletes until the node is within its limit, or the next keys to go are those of other workers. */
-static void evict(nd_engine *e)
+static void run_eviction_pass(nd_engine *e)
 {
     evictor *x = e->evictor;
     pass p = {0};
     for (uint32_t v = e->vshard_first; v <= e->vshard_last; v++) {
         const uint64_t count = nd_store_count(e->store, v);
-        if (count && proposes_for(e, v))
+        if (count && may_propose_deletes(e, v))
             p.keys += p.counts[v - e->vshard_first] = count;
     }
-    while (evict_sample(e, &p) && !p.is_done && !e->fatal && excess(e))
+    while (evict_sample(e, &p) && !p.is_done && !e->fatal && bytes_over_limit(e))
         continue;
     x->leads_keys = p.keys > 0;
-    const bool has_candidates = load(&report_of(e, e->cfg.self)->cutoff) != 0;
-    x->again_us = p.deleted ? 0 : e->now_us + (has_candidates ? RETRY_US : TENTH_US); /* a vain search is costly */
+    const bool has_candidates = load_shared_word(&memory_report_of(e, e->cfg.self)->cutoff) != 0;
+    /* Back off, because a fruitless search is costly. */
+    x->again_us = p.deleted ? 0 : e->now_us + (has_candidates ? RETRY_US : TENTH_US);
 }
 
-/* Evicts what is this worker's to evict. Returns true if writes must be refused, because no worker has a candidate. A
- * worker that leads no keys refuses nothing: eviction is then up to the leaders. */
-static bool is_stuck(nd_engine *e)
+/* Evicts this worker's share. Returns true if writes must be refused, because no worker has a candidate. A worker that
+ * leads no keys refuses nothing: eviction is then up to the leaders. */
+static bool evict_or_refuse_writes(nd_engine *e)
 {
     evictor *x = e->evictor;
     bool is_known;
     if (!x->evicting && e->now_us >= x->again_us && e->gathered_bytes <= e->cfg.gather_bytes_max)
-        evict(e);
-    const uint64_t cutoff = cutoff_of_others(e, &is_known);
-    if ((cutoff || !is_known) && excess(e))
-        wake_others(e);
-    if (x->evicting || cutoff || load(&report_of(e, e->cfg.self)->cutoff))
+        run_eviction_pass(e);
+    const uint64_t cutoff = other_workers_score_cutoff(e, &is_known);
+    if ((cutoff || !is_known) && bytes_over_limit(e))
+        wake_other_workers(e);
+    if (x->evicting || cutoff || load_shared_word(&memory_report_of(e, e->cfg.self)->cutoff))
         return false;
     return is_known ? x->leads_keys : e->refuse == ND_TEXT_OOM;
 }
 
-void nd_engine_evict_counts(nd_engine *e, uint32_t first, uint32_t last, bool counts)
+void nd_engine_evict_set_counted_vshards(nd_engine *e, uint32_t first, uint32_t last, bool counts)
 {
     evictor *x = e->evictor;
     uint16_t n = 0;
@@ -403,15 +408,15 @@ uint64_t nd_engine_evict_counted_bytes(nd_engine *e)
     return all > uncounted ? all - uncounted : 0;
 }
 
-void evict_look(nd_engine *e)
+void evict_enforce_limit(nd_engine *e)
 {
     evictor *x = e->evictor;
-    if (x->evicting && !is_waiting(e))
+    if (x->evicting && !previous_pass_is_pending(e))
         x->evicting = 0;
-    const bool is_over = x->bytes_max && excess(e);
+    const bool is_over = x->bytes_max && bytes_over_limit(e);
     if (!is_over || !x->over_us)
         x->over_us = is_over ? e->now_us : 0;
-    const bool refuses = is_over && (x->policy == ND_EVICT_NONE || is_stuck(e));
+    const bool refuses = is_over && (x->policy == ND_EVICT_NONE || evict_or_refuse_writes(e));
     if (refuses && e->refuse < 0)
         e->refuse = ND_TEXT_OOM;
     else if (!refuses && e->refuse == ND_TEXT_OOM)

@@ -21,11 +21,12 @@
 #define ND_EVICT_VOLATILE 8 /* flag: only keys with an expiry time may be evicted */
 /* Sets the eviction policy, and the limit for the bytes of the node's keys and values; 0 means no limit.
  * Call it regularly: it also grows the access history. */
-void nd_engine_evict(nd_engine *e, uint32_t policy, uint64_t bytes_max);
-/* Makes the node's other workers count. Until then this worker acts as if it were alone. `shm` is borrowed. */
-void nd_engine_evict_together(nd_engine *e, nd_shm *shm);
+void nd_engine_set_eviction(nd_engine *e, uint32_t policy, uint64_t bytes_max);
+/* Includes the node's other workers in the memory limit. Until then this worker acts as if it were alone. `shm` is
+ * borrowed. */
+void nd_engine_evict_attach_shm(nd_engine *e, nd_shm *shm);
 /* Sets whether the rows of vShards first..last count towards the memory limit. Initially all do. */
-void nd_engine_evict_counts(nd_engine *e, uint32_t first, uint32_t last, bool counts);
+void nd_engine_evict_set_counted_vshards(nd_engine *e, uint32_t first, uint32_t last, bool counts);
 uint64_t nd_engine_evict_counted_bytes(nd_engine *e);
 /* cffi:end */
 
@@ -33,7 +34,7 @@ typedef struct evict_candidate {
     uint64_t score; /* the highest is evicted first; comparable between workers and over time */
     uint64_t hash;
     uint32_t vshard, bytes, len;
-    bool has_pages; /* `bytes` leaves them out */
+    bool has_pages; /* the key has pages, which `bytes` does not include */
     uint8_t *key;
 } evict_candidate;
 
@@ -52,15 +53,16 @@ typedef struct evictor { /* one per worker */
     uint64_t again_us; /* earliest time of the next sample, after one that evicted nothing */
     uint64_t over_us;  /* since when the node is above the limit; 0 = it is not */
     uint64_t woke_us;  /* when this worker last woke the others */
-    bool leads_keys;   /* at the last sample, whether or not the policy allows evicting them */
-    nd_shm *shm;       /* NULL: the only report is `alone` */
+    bool leads_keys;   /* this worker led some keys at the last sample, evictable or not */
+    nd_shm *shm;       /* shared memory with the workers' reports; if NULL, only `alone` counts */
     nd_memory_report alone;
     uint16_t uncounted[ND_VSHARDS], uncounted_n; /* vShards exempt from the memory limit, unordered */
 } evictor;
 
 /* Record an access to one key, or to the keys of a client's command. Call only while `uses` is not NULL. */
-void evict_key_used(nd_engine *e, const nd_arg *key);
-void evict_used(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
-void evict_look(nd_engine *e); /* evicts keys or refuses writes if over the limit; called before and after each turn */
+void evict_record_access(nd_engine *e, const nd_arg *key);
+void evict_record_command_access(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
+void evict_enforce_limit(
+    nd_engine *e); /* evicts keys or refuses writes if over the limit; called before and after each turn */
 void evict_free(nd_engine *e);
 #endif

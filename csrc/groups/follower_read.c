@@ -29,58 +29,58 @@ void follower_read_free(nd_engine *e)
     free(e->follower_reads->clears);
 }
 
-void nd_engine_clears(nd_engine *e, uint32_t number) { e->follower_reads->clears[number] = true; }
+void nd_engine_suspend_follower_reads(nd_engine *e, uint32_t number) { e->follower_reads->clears[number] = true; }
 
 /* ---- the leader ---- */
 
-bool follower_read_take(nd_engine *e, const nd_cmdrow *row, const dest *to)
+bool follower_read_handle_request(nd_engine *e, const nd_cmdrow *row, const dest *to)
 {
     if (row != e->follower_reads->row)
         return false;
     bytes out = {0};
-    *bytes_room(&out, 1) = 'c';
+    *bytes_reserve(&out, 1) = 'c';
     out.len = 1;
     for (uint32_t i = 0; i < e->groups_n; i++) {
         const group *g = &e->groups[i];
-        if (!g->shared || g->halted || !is_leased(g))
+        if (!g->shared || g->halted || !holds_leader_lease(g))
             continue;
-        uint8_t *p = bytes_room(&out, ROW_BYTES);
+        uint8_t *p = bytes_reserve(&out, ROW_BYTES);
         put32(p, i);
         put64(p + 4, g->applied);
         put64(p + 12, e->stamp >> 16);
         out.len += ROW_BYTES;
     }
-    deliver(e, to, out.p, out.len);
+    deliver_reply(e, to, out.p, out.len);
     free(out.p);
     return true;
 }
 
 /* ---- the follower ---- */
 
-static void ask(nd_engine *e, group *g, uint64_t bound_us)
+static void request_applied_indexes(nd_engine *e, group *g, uint64_t bound_us)
 {
     follower_reads *all = e->follower_reads;
-    remote *leader = g->leader && g->leader != e->member ? remote_of(e, g->leader) : NULL;
+    remote *leader = g->leader && g->leader != e->member ? remote_find_or_add(e, g->leader) : NULL;
     if (!leader || !all->row || all->row->level > e->level || e->leaving)
         return;
-    follower_read_ask *last = &all->asks[leader - e->remotes];
+    follower_read_request *last = &all->asks[leader - e->remotes];
     const uint64_t now_us = nd_clock_us(), age_us = now_us - last->asked_us;
     if (last->asked_us && (age_us < bound_us / 4 || (last->open && age_us < ASK_AGAIN_US)))
         return;
-    *last = (follower_read_ask){.asked_us = now_us, .number = (uint16_t)(last->number + 1), .open = true};
+    *last = (follower_read_request){.asked_us = now_us, .number = (uint16_t)(last->number + 1), .open = true};
     const dest to = {.conn = CONN_CALL,
                      .gen = e->life,
                      .seq = call_seq(last->number, ASK_CLOSED, (uint32_t)(leader - e->remotes)),
                      .src = SRC_LOCAL,
                      .resp = 2,
                      .patient = true};
-    const nd_arg name = row_name(all->row);
-    forward_keep(e, g, all->row, g->first, &name, 1, &to);
+    const nd_arg name = command_name_arg(all->row);
+    forward_enqueue(e, g, all->row, g->first, &name, 1, &to);
 }
 
-void follower_read_told(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
+void follower_read_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
 {
-    follower_read_ask *asked = &e->follower_reads->asks[call_part(to)];
+    follower_read_request *asked = &e->follower_reads->asks[call_participant_index(to)];
     if (call_attempt(to) != asked->number)
         return; /* ignore the reply to an older request */
     asked->open = false;
@@ -90,18 +90,17 @@ void follower_read_told(nd_engine *e, const dest *to, const uint8_t *p, size_t n
         const uint32_t number = get32(p + at);
         const nd_closed_mark mark = {asked->asked_us, get64(p + at + 4), (int64_t)get64(p + at + 12)};
         if (number < e->groups_n)
-            nd_closed_note(&e->follower_reads->closed[number], e->groups[number].applied, &mark);
+            nd_closed_timestamp_add(&e->follower_reads->closed[number], e->groups[number].applied, &mark);
     }
 }
 
 /* ---- reads ---- */
 
-static bool is_locked(nd_engine *e, uint32_t vshard)
+static bool is_vshard_locked(nd_engine *e, uint32_t vshard)
 {
     nd_lock lock;
     int found = nd_lock_get(e->store, vshard, &lock);
-    if (found < 0)
-        e->fatal = found;
+    store_failed(e, found);
     return found < 0 || lock.open;
 }
 
@@ -110,33 +109,35 @@ bool follower_read_serve(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t 
 {
     const uint32_t number = (uint32_t)(g - e->groups);
     const uint64_t bound_us = to->stale * STALE_UNIT_MS * 1000ull;
-    if (!(row->flags & ND_CMD_READ) || (row->flags & ND_CMD_BLOCKS) || reads_group(row))
+    if (!(row->flags & ND_CMD_READ) || (row->flags & ND_CMD_BLOCKS) || reads_whole_group(row))
         return false;
-    ask(e, g, bound_us);
-    const nd_closed_mark *mark = nd_closed_reached(&e->follower_reads->closed[number], g->applied);
-    if (!mark || e->follower_reads->clears[number] || nd_clock_us() - mark->asked_us > bound_us || is_locked(e, vshard))
+    request_applied_indexes(e, g, bound_us);
+    const nd_closed_mark *mark = nd_closed_timestamp_latest_applied(&e->follower_reads->closed[number], g->applied);
+    if (!mark || e->follower_reads->clears[number] || nd_clock_us() - mark->asked_us > bound_us ||
+        is_vshard_locked(e, vshard))
         return false;
     const uint64_t asked_us = mark->asked_us;
     const int64_t now_ms = g->now_ms > mark->now_ms ? g->now_ms : mark->now_ms;
-    if (row != e->vsim_row || !vector_sets_ask(e, NULL, vshard, argv, argc, now_ms, to)) {
+    if (row != e->vsim_row || !vector_sets_query(e, NULL, vshard, argv, argc, now_ms, to)) {
         e->reply.len = 0;
         e->reply.resp = to->resp;
-        run(e, row, vshard, argv, argc, &(entry_time){(uint64_t)now_ms << 16, now_ms, read_seed(e)}, &e->reply);
+        run(e, row, vshard, argv, argc, &(entry_time){(uint64_t)now_ms << 16, now_ms, random_seed_for_read(e)},
+            &e->reply);
         /* Leave the read to the leader if this worker stalled beyond the staleness bound, or if the read needs data
          * from object storage, which the leader has to fetch. */
         if (nd_clock_us() - asked_us > bound_us || e->lacks)
             return false;
-        deliver(e, to, e->reply.buf, e->reply.len);
+        deliver_reply(e, to, e->reply.buf, e->reply.len);
     }
     e->m->commands_read++;
     e->m->commands_stale++;
-    count_command(e, vshard);
+    count_group_command(e, vshard);
     return true;
 }
 
 /* ---- connections ---- */
 
-static void set(nd_engine *e, conn *c, uint32_t ms)
+static void set_staleness(nd_engine *e, conn *c, uint32_t ms)
 {
     follower_reads *all = e->follower_reads;
     all->readers += (ms != 0) - (uint32_t)(c->stale_ms != 0);
@@ -145,21 +146,21 @@ static void set(nd_engine *e, conn *c, uint32_t ms)
         all->ms = all->readers > 1 && all->ms < ms ? all->ms : ms;
 }
 
-int nd_engine_conn_stale(nd_engine *e, uint32_t idx, uint32_t gen, uint32_t ms)
+int nd_engine_set_conn_staleness(nd_engine *e, uint32_t idx, uint32_t gen, uint32_t ms)
 {
     conn *c = conn_find(e, idx, gen);
     if (!c)
         return 0;
-    set(e, c, ms);
+    set_staleness(e, c, ms);
     follower_read_tick(e); /* ask for the leaders' applied indexes now, so that the first reads can run locally */
     return 1;
 }
 
-void follower_read_ended(nd_engine *e, conn *c) { set(e, c, 0); }
+void follower_read_on_close(nd_engine *e, conn *c) { set_staleness(e, c, 0); }
 
 void follower_read_tick(nd_engine *e)
 {
     for (uint32_t i = 0; i < e->groups_n && e->follower_reads->readers && e->shared_n; i++)
         if (e->groups[i].shared && !e->groups[i].leads)
-            ask(e, &e->groups[i], e->follower_reads->ms * 1000ull);
+            request_applied_indexes(e, &e->groups[i], e->follower_reads->ms * 1000ull);
 }

@@ -15,22 +15,22 @@
 /* cffi:begin */
 /* Sets the maximum staleness of the connection's reads; 0 disables follower reads. Returns 1, or 0 if the connection is
  * gone. */
-int nd_engine_conn_stale(nd_engine *e, uint32_t conn, uint32_t gen, uint32_t ms);
+int nd_engine_set_conn_staleness(nd_engine *e, uint32_t conn, uint32_t gen, uint32_t ms);
 /* Stops follower reads on the group until a snapshot is installed, because the replica's rows are about to be
  * deleted. */
-void nd_engine_clears(nd_engine *e, uint32_t group);
+void nd_engine_suspend_follower_reads(nd_engine *e, uint32_t group);
 /* cffi:end */
 
-typedef struct follower_read_ask { /* the latest request for a leader's applied indexes (nd.closed) */
+typedef struct follower_read_request { /* the latest request for a leader's applied indexes (nd.closed) */
     uint64_t asked_us;
     uint16_t number;
     bool open;
-} follower_read_ask;
+} follower_read_request;
 
 typedef struct follower_reads { /* one per worker */
     nd_closed *closed;          /* by group: the time up to which the replica is known to be complete */
     bool *clears;               /* by group: the replica's rows are being deleted, so it serves no reads */
-    follower_read_ask asks[REMOTES_MAX];
+    follower_read_request asks[REMOTES_MAX];
     uint32_t readers; /* number of connections that accept stale reads */
     uint32_t ms;      /* the lowest staleness bound of the connections that accept stale reads */
     const nd_cmdrow *row;
@@ -38,7 +38,7 @@ typedef struct follower_reads { /* one per worker */
 
 void follower_read_init(nd_engine *e);
 void follower_read_free(nd_engine *e);
-void follower_read_ended(nd_engine *e, conn *c);
+void follower_read_on_close(nd_engine *e, conn *c);
 void follower_read_tick(nd_engine *e); /* asks the leaders for their applied indexes; called about every 100 ms */
 
 /* Tries to serve a read from this follower's replica. Returns false if the command must go to the leader. */
@@ -46,8 +46,8 @@ bool follower_read_serve(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t 
                          uint32_t argc, const dest *to);
 /* Replies to a follower's nd.closed request with the applied index of each group that this worker leads. Returns false
  * for any other command. */
-bool follower_read_take(nd_engine *e, const nd_cmdrow *row, const dest *to);
+bool follower_read_handle_request(nd_engine *e, const nd_cmdrow *row, const dest *to);
 /* Handles a leader's reply that lists its groups' applied indexes. A local replica that reaches the listed index has
  * all writes up to the time of the request. */
-void follower_read_told(nd_engine *e, const dest *to, const uint8_t *p, size_t n);
+void follower_read_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t n);
 #endif

@@ -13,8 +13,10 @@
 #include <errno.h>
 
 #include "channels/pubsub.h"
+#include "clients/progress.h"
 #include "clients/turn_time.h"
 #include "groups/apply.h"
+#include "groups/disk_damage.h"
 #include "groups/parking.h"
 #include "groups/split.h"
 #include "groups/txn_hooks.h"
@@ -37,7 +39,7 @@ enum outcome {
 
 static void put_reply(remote *r, const dest *to, uint32_t outcome, const uint8_t *p, size_t n)
 {
-    uint8_t *q = mail_item(&r->replies, REPLY_PREFIX + n);
+    uint8_t *q = outgoing_reserve(&r->replies, REPLY_PREFIX + n);
     put32(q, to->conn);
     put32(q + 4, to->seq);
     put32(q + 8, outcome);
@@ -46,7 +48,7 @@ static void put_reply(remote *r, const dest *to, uint32_t outcome, const uint8_t
 }
 
 /* Queues a reply for the worker that forwarded the command, in several parts if necessary. */
-static void reply(nd_engine *e, const dest *to, uint32_t outcome, const uint8_t *p, size_t n)
+static void queue_reply(nd_engine *e, const dest *to, uint32_t outcome, const uint8_t *p, size_t n)
 {
     static const char too_large[] =
         "-ERR this reply exceeds 17 MiB: ask for fewer elements at a time, or connect to the key's leader\r\n";
@@ -61,13 +63,13 @@ static void reply(nd_engine *e, const dest *to, uint32_t outcome, const uint8_t 
         put_reply(r, to, outcome, p, n);
 }
 
-void forward_refuse(nd_engine *e, const dest *to) { reply(e, to, NOT_LEADER, (const uint8_t *)"", 0); }
+void forward_reply_not_leader(nd_engine *e, const dest *to) { queue_reply(e, to, NOT_LEADER, (const uint8_t *)"", 0); }
 
 /* ---- the sending worker ---- */
 
-static void send_one(nd_engine *e, group *g, remote *r, forward_cmd *k)
+static void send_command(nd_engine *e, group *g, remote *r, forward_cmd *k)
 {
-    uint8_t *q = mail_item(&r->commands, COMMAND_PREFIX + 4 + k->n);
+    uint8_t *q = outgoing_reserve(&r->commands, COMMAND_PREFIX + 4 + k->n);
     put32(q, k->id);
     put32(q + 4, k->vshard | g->narrowed << 16);
     put64(q + 8, g->term);
@@ -81,7 +83,7 @@ static void send_one(nd_engine *e, group *g, remote *r, forward_cmd *k)
     e->m->commands_forwarded++;
 }
 
-static forward_cmd *take_off(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k)
+static forward_cmd *dequeue_command(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k)
 {
     if (before)
         before->next = k->next;
@@ -99,40 +101,40 @@ static forward_cmd *take_off(nd_engine *e, group *g, forward_cmd *before, forwar
     return k;
 }
 
-static void take_here(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                      const dest *to, origin *from)
+static void submit_locally(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                           const dest *to, origin *from)
 {
     const uint64_t busy_ns = e->busy_ns;
     if (row->flags & ND_CMD_TXN)
-        txn_or_part(e, row, vshard, argv, argc, to);
+        dispatch_txn_request(e, row, vshard, argv, argc, to);
     else
-        submit_led(e, row, vshard, argv, argc, to, from);
+        submit_as_leader(e, row, vshard, argv, argc, to, from);
     e->remote_ns += e->busy_ns - busy_ns;
 }
 
 /* Submits the queued commands locally, oldest first, now that this worker leads the group. */
-static void run_here(nd_engine *e, group *g)
+static void submit_queued_locally(nd_engine *e, group *g)
 {
-    while (g->away.first && is_leased(g) && !e->fatal && !turn_time_exceeds(e, e->remote_ns)) {
+    while (g->away.first && holds_leader_lease(g) && !e->fatal && !turn_time_exceeds_budget(e, e->remote_ns)) {
         e->went_on = true;
-        forward_cmd *k = take_off(e, g, NULL, g->away.first);
-        nd_arg *argv = args_take(k->args, k->argc);
-        take_here(e, k->row, k->vshard, argv, k->argc, &k->to, origin_of(e, &k->to));
+        forward_cmd *k = dequeue_command(e, g, NULL, g->away.first);
+        nd_arg *argv = args_decode(k->args, k->argc);
+        submit_locally(e, k->row, k->vshard, argv, k->argc, &k->to, find_client_origin(e, &k->to));
         free(argv);
         free(k);
     }
 }
 
 /* Rejects the unsent commands that came from other nodes, so that their senders look for the leader again. */
-static void give_back(nd_engine *e, group *g)
+static void reject_forwarded(nd_engine *e, group *g)
 {
     forward_cmd *before = NULL, *next;
     g->away.guests = false;
     for (forward_cmd *k = g->away.first; k; k = next) {
         next = k->next;
         if (k->to.src & SRC_REMOTE && !k->sent) {
-            take_off(e, g, before, k);
-            forward_refuse(e, &k->to);
+            dequeue_command(e, g, before, k);
+            forward_reply_not_leader(e, &k->to);
             free(k);
         } else {
             g->away.guests |= (k->to.src & SRC_REMOTE) != 0;
@@ -143,10 +145,10 @@ static void give_back(nd_engine *e, group *g)
 
 /* Returns the member to send the group's commands to: its leader, or a member that may be able to relay them. Returns
  * NULL if there is none at present. */
-static remote *way_to_leader(nd_engine *e, const group *g)
+static remote *next_hop(nd_engine *e, const group *g)
 {
     uint32_t now_ms = (uint32_t)(e->now_us / 1000);
-    remote *leader = g->leader ? remote_of(e, g->leader) : NULL;
+    remote *leader = g->leader ? remote_find_or_add(e, g->leader) : NULL;
     if (g->term <= g->away.refused)
         return NULL;
     if (leader && leader->up)
@@ -155,37 +157,52 @@ static remote *way_to_leader(nd_engine *e, const group *g)
         return NULL; /* most likely no leader has been elected yet */
     for (uint32_t i = 0; i < e->remotes_n; i++) {
         remote *r = &e->remotes[(now_ms / ASK_OTHERS_MS + i) % e->remotes_n];
-        if (r->up && remote_has(r, g->first))
+        if (r->up && remote_owns_vshard(r, g->first))
             return r;
     }
     return NULL;
 }
 
-static void drop_outdated(nd_engine *e, group *g, forward_cmd *k)
+static void refuse_command_outdated_by_split(nd_engine *e, group *g, forward_cmd *k)
 {
     forward_cmd *before = NULL;
     for (forward_cmd *x = g->away.first; x != k; x = x->next)
         before = x;
-    take_off(e, g, before, k);
-    split_refuse(e, g, &k->to);
+    dequeue_command(e, g, before, k);
+    split_refuse_outdated_command(e, g, &k->to);
     free(k);
 }
 
-void forward_look(nd_engine *e, group *g)
+/* Whether new commands must wait for the replies to those sent before a split or a change of leader. After a split,
+ * they need not wait for transactions that the same coordinator has reported as progressing, which may take minutes. */
+static bool awaits_earlier_replies(const nd_engine *e, const group *g)
+{
+    const away *a = &g->away;
+    if (!a->sent || (a->term == g->term && a->leader == g->leader))
+        return false;
+    if (a->term != 0 || a->leader != g->leader)
+        return true;
+    for (const forward_cmd *k = a->first; k; k = k->next)
+        if (k->sent && !(k->renewed && k->row == e->spread_row))
+            return true;
+    return false;
+}
+
+void forward_dispatch(nd_engine *e, group *g)
 {
     away *a = &g->away;
     if (a->guests && !g->leads)
-        give_back(e, g);
-    if (!a->first || (a->sent && (a->term != g->term || a->leader != g->leader)))
-        return; /* commands in flight to an earlier leader must be resolved first */
+        reject_forwarded(e, g);
+    if (!a->first || awaits_earlier_replies(e, g))
+        return;
     if (g->open || g->sealed)
         return; /* unproposed writes may be older than the queued commands, so they must go to the log first */
     if (g->leads) {
         if (!a->declined)
-            run_here(e, g);
+            submit_queued_locally(e, g);
         return;
     }
-    remote *r = a->unsent ? way_to_leader(e, g) : NULL;
+    remote *r = a->unsent ? next_hop(e, g) : NULL;
     if (!r || (a->sent && a->member != r->member))
         return;
     a->term = g->term;
@@ -193,30 +210,30 @@ void forward_look(nd_engine *e, group *g)
     a->member = r->member;
     for (forward_cmd *k = a->unsent, *next; k; k = next) {
         next = k->next;
-        if (!k->sent && split_outdates(g, k->row, &k->to))
-            drop_outdated(e, g, k);
+        if (!k->sent && split_outdates_command(g, k->row, &k->to))
+            refuse_command_outdated_by_split(e, g, k);
         else if (!k->sent)
-            send_one(e, g, r, k);
+            send_command(e, g, r, k);
     }
     a->unsent = NULL;
 }
 
-void forward_next_turn(nd_engine *e)
+void forward_reset_time_budget(nd_engine *e)
 {
-    const bool was_spent = turn_time_exceeds(e, e->remote_ns);
+    const bool was_spent = turn_time_exceeds_budget(e, e->remote_ns);
     e->remote_ns = 0;
     for (uint32_t i = 0; was_spent && i < e->groups_n; i++)
-        forward_look(e, &e->groups[(e->m->turns + i) % e->groups_n]);
+        forward_dispatch(e, &e->groups[(e->m->turns + i) % e->groups_n]);
 }
 
 /* Returns a copy of the command for the queue. If memory is short, replies with an overload error and returns NULL. */
-static forward_cmd *kept(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                         const dest *to)
+static forward_cmd *copy_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                                 const dest *to)
 {
     const size_t n = args_bytes(argv, argc);
     if (e->gathered_bytes + n > 2 * e->cfg.gather_bytes_max) {
         e->m->overload_refusals++;
-        deliver_text(e, to, e->texts[ND_TEXT_OVERLOAD]);
+        deliver_error(e, to, e->texts[ND_TEXT_OVERLOAD]);
         return NULL;
     }
     forward_cmd *k = malloc(sizeof *k + n);
@@ -234,7 +251,7 @@ static forward_cmd *kept(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, co
     return k;
 }
 
-static void append(away *a, forward_cmd *k)
+static void append_to_queue(away *a, forward_cmd *k)
 {
     if (a->last)
         a->last->next = k;
@@ -243,22 +260,22 @@ static void append(away *a, forward_cmd *k)
     a->last = k;
 }
 
-void forward_keep(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                  const dest *to)
+void forward_enqueue(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                     const dest *to)
 {
-    forward_cmd *k = kept(e, row, vshard, argv, argc, to);
+    forward_cmd *k = copy_command(e, row, vshard, argv, argc, to);
     if (!k)
         return;
-    append(&g->away, k);
+    append_to_queue(&g->away, k);
     if (!g->away.unsent)
         g->away.unsent = k;
     g->away.guests |= (to->src & SRC_REMOTE) != 0;
-    forward_look(e, g);
+    forward_dispatch(e, g);
 }
 
-void forward_split(nd_engine *e, group *parent, group *child)
+void forward_on_group_split(nd_engine *e, group *parent, group *child)
 {
-    give_back(e, parent);
+    reject_forwarded(e, parent);
     forward_cmd *k = parent->away.first, *next;
     /* Reset both forwarding queues. Their term becomes 0, which no leader has, so neither queue sends more commands
      * until those in flight have their replies. */
@@ -267,7 +284,7 @@ void forward_split(nd_engine *e, group *parent, group *child)
         away *a = &vshard_group(e, k->vshard)->away;
         next = k->next;
         k->next = NULL;
-        append(a, k);
+        append_to_queue(a, k);
         a->unsent = a->first;
         a->sent += k->sent;
         a->guests |= (k->to.src & SRC_REMOTE) != 0;
@@ -281,7 +298,7 @@ static bool is_same_client(const dest *a, const dest *b)
 
 /* Whether a later command of the same client has been sent and may have run, and either of the two is a write. A retry
  * of k would then reorder them visibly. */
-static bool is_overtaken(const forward_cmd *k)
+static bool retry_would_reorder(const forward_cmd *k)
 {
     for (const forward_cmd *later = k->next; later; later = later->next)
         if (later->sent && is_same_client(&later->to, &k->to) && ((k->row->flags | later->row->flags) & ND_CMD_WRITE))
@@ -289,26 +306,26 @@ static bool is_overtaken(const forward_cmd *k)
     return false;
 }
 
-static void depose_guest(nd_engine *e, const dest *to)
+static void reply_leadership_lost(nd_engine *e, const dest *to)
 {
     e->reply.len = 0;
     nd_reply_error(&e->reply, e->texts[ND_TEXT_DEPOSED]);
-    reply(e, to, LEADS_NO_MORE, e->reply.buf, e->reply.len);
+    queue_reply(e, to, LEADS_NO_MORE, e->reply.buf, e->reply.len);
 }
 
-void forward_depose(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                    const dest *to)
+void forward_to_new_leader(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                           uint32_t argc, const dest *to)
 {
-    const origin *from = origin_of(e, to);
+    const origin *from = find_client_origin(e, to);
     if (to->src & SRC_REMOTE)
-        depose_guest(e, to);
+        reply_leadership_lost(e, to);
     else if (to->patient && !(from && from->pending))
-        forward_keep(e, g, row, vshard, argv, argc, to);
+        forward_enqueue(e, g, row, vshard, argv, argc, to);
     else
-        deliver_text(e, to, e->texts[ND_TEXT_DEPOSED]);
+        deliver_error(e, to, e->texts[ND_TEXT_DEPOSED]);
 }
 
-void forward_return(nd_engine *e, group *g, const batch *b, const char *text)
+void forward_requeue_batch(nd_engine *e, group *g, const batch *b, const char *text)
 {
     forward_cmd *before = g->away.returned, *rest = before ? before->next : g->away.first;
     bool in_order = g->away.sent == 0;
@@ -317,16 +334,16 @@ void forward_return(nd_engine *e, group *g, const batch *b, const char *text)
         const bytes *from = o->read ? &b->reads : &b->entry;
         size_t at = o->offset + 4;
         uint32_t argc = decode_args(e, from->p, from->len, &at);
-        settle(e, o);
+        release_pending_op(e, o);
         if (o->to.src & SRC_REMOTE) {
-            forward_refuse(e, &o->to);
+            forward_reply_not_leader(e, &o->to);
             continue;
         }
         forward_cmd *k = NULL;
         if (in_order && o->to.patient)
-            k = kept(e, o->row, o->vshard, e->argv, argc, &o->to);
+            k = copy_command(e, o->row, o->vshard, e->argv, argc, &o->to);
         else
-            deliver_text(e, &o->to, text);
+            deliver_error(e, &o->to, text);
         if (!k)
             continue;
         k->next = rest;
@@ -342,17 +359,17 @@ void forward_return(nd_engine *e, group *g, const batch *b, const char *text)
     g->away.unsent = g->away.first;
 }
 
-static void take_answer(nd_engine *e, const forward_cmd *k, remote *from, const uint8_t *p, size_t n)
+static void deliver_forwarded_reply(nd_engine *e, const forward_cmd *k, remote *from, const uint8_t *p, size_t n)
 {
     if (from->begun.len) {
         bytes_add(&from->begun, p, n);
-        deliver(e, &k->to, from->begun.p, from->begun.len);
+        deliver_reply(e, &k->to, from->begun.p, from->begun.len);
     } else {
-        deliver(e, &k->to, p, n);
+        deliver_reply(e, &k->to, p, n);
     }
 }
 
-static bool take_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n, size_t *at)
+static bool handle_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n, size_t *at)
 {
     const uint8_t *q = p + *at;
     if (n - *at < REPLY_PREFIX || n - *at - REPLY_PREFIX < get32(q + 12) || get32(q + 4) >= ND_VSHARDS)
@@ -367,106 +384,130 @@ static bool take_reply(nd_engine *e, remote *from, const uint8_t *p, size_t n, s
     for (; k && (k->id != get32(q) || !k->sent); k = k->next)
         before = k;
     if (!k) { /* the client has already received an error, for example at its deadline */
-        remote_forget(from);
+        remote_drop_partial_reply(from);
         return true;
     }
     uint32_t outcome = get32(q + 8);
-    if (k->to.src & SRC_REMOTE && outcome != ANSWERED) { /* this worker only relayed the command */
-        take_off(e, g, before, k);
-        reply(e, &k->to, outcome, q + REPLY_PREFIX, get32(q + 12));
+    if (outcome == ANSWERED && !from->begun.len && is_progress_notice(q + REPLY_PREFIX, get32(q + 12))) {
+        k->start_ms = (uint32_t)progress_start_ms(e, q[REPLY_PREFIX]);
+        k->renewed = true;
+        progress_send(e, &k->to, q[REPLY_PREFIX]);
+    } else if (k->to.src & SRC_REMOTE && outcome != ANSWERED) { /* this worker only relayed the command */
+        dequeue_command(e, g, before, k);
+        queue_reply(e, &k->to, outcome, q + REPLY_PREFIX, get32(q + 12));
         free(k);
-    } else if (outcome == NOT_LEADER || (outcome == LEADS_NO_MORE && !is_overtaken(k))) {
+    } else if (outcome == NOT_LEADER || (outcome == LEADS_NO_MORE && !retry_would_reorder(k))) {
         k->sent = false;
         g->away.sent--;
         g->away.unsent = g->away.first;
         g->away.refused = g->away.term;
     } else {
-        take_off(e, g, before, k);
-        take_answer(e, k, from, q + REPLY_PREFIX, get32(q + 12));
+        dequeue_command(e, g, before, k);
+        deliver_forwarded_reply(e, k, from, q + REPLY_PREFIX, get32(q + 12));
         free(k);
     }
-    remote_forget(from);
+    remote_drop_partial_reply(from);
     if (g->away.sent == 0)
-        forward_look(e, g);
+        forward_dispatch(e, g);
     return true;
 }
 
-static void end(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k, const char *text)
+static void fail_command(nd_engine *e, group *g, forward_cmd *before, forward_cmd *k, const char *text)
 {
-    take_off(e, g, before, k);
-    deliver_text(e, &k->to, text);
+    dequeue_command(e, g, before, k);
+    deliver_error(e, &k->to, text);
     free(k);
 }
 
-void forward_expire(nd_engine *e, uint32_t now_ms)
+/* Returns the first command that has waited for wait_ms, or NULL, and sets *before to its predecessor. */
+static forward_cmd *first_overdue_command(const group *g, uint32_t now_ms, uint32_t wait_ms, forward_cmd **before)
+{
+    forward_cmd *k = g->away.first;
+    for (*before = NULL; k && k->renewed && !timeout_has_elapsed(k->start_ms, now_ms, wait_ms); k = k->next)
+        *before = k;
+    return k && timeout_has_elapsed(k->start_ms, now_ms, wait_ms) ? k : NULL;
+}
+
+static void end_timeout_grace_period(const group *g, uint32_t now_ms)
+{
+    for (forward_cmd *k = g->away.first; k && k->renewed; k = k->next)
+        if (!timeout_has_elapsed(k->start_ms, now_ms, 0))
+            k->start_ms = now_ms;
+}
+
+void forward_time_out_commands(nd_engine *e, uint32_t now_ms)
 {
     /* Fail waiting commands a little before the client's own worker would time them out. */
     uint32_t wait_ms = e->cfg.deadline_ms - e->cfg.deadline_ms / 8;
     for (uint32_t i = 0; i < e->groups_n && e->shared_n; i++) {
         group *g = &e->groups[i];
-        while (g->away.first && now_ms - g->away.first->start_ms >= wait_ms) {
-            forward_cmd *k = g->away.first;
+        if (g->away.term != g->term) /* the new leader's commands wait for those that were sent to the old one */
+            end_timeout_grace_period(g, now_ms);
+        for (forward_cmd *before, *k; (k = first_overdue_command(g, now_ms, wait_ms, &before));) {
             uint32_t kind = !k->sent                       ? ND_TEXT_CLUSTERDOWN
                             : k->row->flags & ND_CMD_WRITE ? ND_TEXT_UNKNOWN
                                                            : ND_TEXT_DEADLINE;
-            end(e, g, NULL, k, kind == ND_TEXT_CLUSTERDOWN && g->halted ? g->halted : e->texts[kind]);
+            fail_command(e, g, before, k, kind == ND_TEXT_CLUSTERDOWN ? group_down_text(e, g) : e->texts[kind]);
         }
         g->away.refused = 0; /* retry a leader that refused: after a failed handover it keeps its term */
         g->away.declined = false;
-        forward_look(e, g);
+        forward_dispatch(e, g);
     }
 }
 
 /* ---- the receiving worker: the leader or a relay ---- */
 
-void forward_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t n) { reply(e, to, ANSWERED, p, n); }
+void forward_reply_to_sender(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
+{
+    queue_reply(e, to, ANSWERED, p, n);
+}
 
 /* Relays a command to the leader, which the sender cannot reach. Returns false if this worker cannot reach the leader
  * either, or if the command could overtake others in this worker's forwarding queue. */
-static bool pass_on(nd_engine *e, group *g, const remote *from, const nd_cmdrow *row, uint32_t vshard,
-                    const nd_arg *argv, uint32_t argc, const dest *to)
+static bool relay_to_leader(nd_engine *e, group *g, const remote *from, const nd_cmdrow *row, uint32_t vshard,
+                            const nd_arg *argv, uint32_t argc, const dest *to)
 {
     away *a = &g->away;
-    remote *leader = g->leader ? remote_of(e, g->leader) : NULL;
+    remote *leader = g->leader ? remote_find_or_add(e, g->leader) : NULL;
     bool waits = a->unsent || (a->sent && (a->term != g->term || a->member != g->leader));
     if (!leader || !leader->up || leader == from || waits)
         return false;
-    forward_cmd *k = kept(e, row, vshard, argv, argc, to);
+    forward_cmd *k = copy_command(e, row, vshard, argv, argc, to);
     if (!k)
         return true;
-    append(a, k);
+    append_to_queue(a, k);
     a->guests = true;
     a->term = g->term;
     a->leader = a->member = g->leader;
-    send_one(e, g, leader, k);
+    send_command(e, g, leader, k);
     return true;
 }
 
 _Static_assert(COMMAND_PREFIX == PARKING_NOTE_BYTES, "a parked command keeps its prefix");
 
 /* Runs, relays or rejects a command from another node. `prefix` is the command's header in the message. */
-static void serve_guest(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                        const dest *sender, const uint8_t *prefix)
+static void serve_forwarded(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                            const dest *sender, const uint8_t *prefix)
 {
     dest to = *sender;
     remote *r = &e->remotes[to.src & ~SRC_REMOTE];
     if (r->origin.gen != to.gen)
         return; /* the connection broke during a wait for the disk, so the sender has failed or retried the command */
-    group *g = shared_group(e, vshard);
+    group *g = replicated_group_of(e, vshard);
     bool same_term = g && g->term == get64(prefix + 8) && g->narrowed == get16(prefix + 6);
     if (same_term && row->flags & ND_CMD_GROUP_ALL)
         to.end = (uint16_t)(g->last + 1);
-    if (same_term && !g->leads && prefix[19] && pass_on(e, g, r, row, vshard, argv, argc, &to))
+    if (same_term && !g->leads && prefix[19] && relay_to_leader(e, g, r, row, vshard, argv, argc, &to))
         return;
     if (!same_term || !g->leads)
-        forward_refuse(e, &to);
-    else if (g->away.first || !g->lease_us || turn_time_exceeds(e, e->remote_ns))
-        forward_keep(e, g, row, vshard, argv, argc, &to);
+        forward_reply_not_leader(e, &to);
+    else if (g->away.first || !g->lease_us || turn_time_exceeds_budget(e, e->remote_ns))
+        forward_enqueue(e, g, row, vshard, argv, argc, &to);
     else
-        take_here(e, row, vshard, argv, argc, &to, &r->origin);
+        submit_locally(e, row, vshard, argv, argc, &to, &r->origin);
 }
 
-static bool take_command(nd_engine *e, uint32_t number, const uint8_t *p, size_t n, size_t *at)
+static bool handle_command(nd_engine *e, uint32_t number, const uint8_t *p, size_t n, size_t *at)
 {
     const uint8_t *q = p + *at;
     if (n - *at < COMMAND_PREFIX)
@@ -481,65 +522,65 @@ static bool take_command(nd_engine *e, uint32_t number, const uint8_t *p, size_t
         .conn = get32(q), .gen = r->origin.gen, .seq = vshard, .src = (uint16_t)(SRC_REMOTE | number), .resp = q[18]};
     /* This worker does not own the vShard: the sender has not yet learned that this node's worker count changed. */
     if (vshard < e->vshard_first || vshard > e->vshard_last) {
-        forward_refuse(e, &to);
+        forward_reply_not_leader(e, &to);
         return true;
     }
     nd_arg asked[5], *argv = e->argv;
     if (row->flags & ND_CMD_TXN && argc <= 5) /* copy the arguments: validating the transaction overwrites e->argv */
         argv = memcpy(asked, argv, argc * sizeof *argv);
-    if (row->flags & ND_CMD_TXN && !txn_is_whole(e, row, vshard, argv, argc))
+    if (row->flags & ND_CMD_TXN && !txn_is_well_formed(e, row, vshard, argv, argc))
         return false;
     e->m->commands_served_for_peers++;
-    if (!parking_holds(e, row, vshard, argv, argc, &to, serve_guest, q))
-        serve_guest(e, row, vshard, argv, argc, &to, q);
+    if (!parking_delays_command(e, row, vshard, argv, argc, &to, serve_forwarded, q))
+        serve_forwarded(e, row, vshard, argv, argc, &to, q);
     return true;
 }
 
 /* ---- messages ---- */
 
-int nd_engine_went_on(nd_engine *e)
+int nd_engine_forwarding_resumed(nd_engine *e)
 {
     bool did = e->went_on;
     e->went_on = false;
     return did;
 }
 
-int nd_engine_remote_take(nd_engine *e, uint32_t member, uint32_t kind, const uint8_t *p, uint64_t n, uint64_t now_us,
-                          uint64_t stamp)
+int nd_engine_remote_receive(nd_engine *e, uint32_t member, uint32_t kind, const uint8_t *p, uint64_t n,
+                             uint64_t now_us, uint64_t stamp)
 {
     e->now_us = now_us;
-    see_stamp(e, stamp);
+    set_read_stamp(e, stamp);
     if (kind == ND_REMOTE_MESSAGES)
-        return pubsub_hear(e, member, p, n) ? 0 : -EBADMSG;
-    remote *r = remote_of(e, member);
+        return pubsub_receive_remote(e, member, p, n) ? 0 : -EBADMSG;
+    remote *r = remote_find_or_add(e, member);
     bool good = r && (kind == ND_REMOTE_COMMANDS || kind == ND_REMOTE_REPLIES);
     for (size_t at = 0; good && at < n && !e->fatal;)
-        good = kind == ND_REMOTE_REPLIES ? take_reply(e, r, p, n, &at)
-                                         : take_command(e, (uint32_t)(r - e->remotes), p, n, &at);
-    coordinator_look(e);
-    return good ? (e->open_groups.n || txns_wait(e) ? ND_TURN_PROPOSE : 0) : -EBADMSG;
+        good = kind == ND_REMOTE_REPLIES ? handle_reply(e, r, p, n, &at)
+                                         : handle_command(e, (uint32_t)(r - e->remotes), p, n, &at);
+    coordinator_advance(e);
+    return good ? (e->open_groups.n || txns_are_queued(e) ? ND_TURN_PROPOSE : 0) : -EBADMSG;
 }
 
 /* Fails or requeues the commands in flight on a peer connection that broke. A write may or may not have run, and gets
  * UNKNOWN. A read is retried, unless a later write of its client has been sent. */
-static void lose(nd_engine *e, group *g)
+static void fail_in_flight(nd_engine *e, group *g)
 {
     forward_cmd *before = NULL, *next;
     for (forward_cmd *k = g->away.first; k; k = next) {
         next = k->next;
         if (k->sent && (k->row->flags & ND_CMD_WRITE)) {
-            end(e, g, before, k, e->texts[ND_TEXT_UNKNOWN]);
+            fail_command(e, g, before, k, e->texts[ND_TEXT_UNKNOWN]);
             continue;
         }
         /* Return a relayed command to its sender, because only that node knows the client's later commands. */
         if (k->sent && k->to.src & SRC_REMOTE) {
-            take_off(e, g, before, k);
-            depose_guest(e, &k->to);
+            dequeue_command(e, g, before, k);
+            reply_leadership_lost(e, &k->to);
             free(k);
             continue;
         }
-        if (k->sent && is_overtaken(k)) {
-            end(e, g, before, k, e->texts[ND_TEXT_DEPOSED]);
+        if (k->sent && retry_would_reorder(k)) {
+            fail_command(e, g, before, k, e->texts[ND_TEXT_DEPOSED]);
             continue;
         }
         g->away.sent -= k->sent;
@@ -549,34 +590,34 @@ static void lose(nd_engine *e, group *g)
     g->away.unsent = g->away.first;
 }
 
-void nd_engine_remote_range(nd_engine *e, uint32_t member, uint32_t first, uint32_t end)
+void nd_engine_set_remote_vshards(nd_engine *e, uint32_t member, uint32_t first, uint32_t end)
 {
-    remote *r = remote_of(e, member);
+    remote *r = remote_find_or_add(e, member);
     if (!r || (r->first == first && r->end == end))
         return;
     r->first = first;
     r->end = end;
     if (r->up)
-        nd_engine_listeners_up(e, member, 1);
+        nd_engine_pubsub_link_changed(e, member, 1);
 }
 
-void nd_engine_remote_up(nd_engine *e, uint32_t member, uint32_t up)
+void nd_engine_set_remote_connected(nd_engine *e, uint32_t member, uint32_t up)
 {
-    remote *r = remote_of(e, member);
+    remote *r = remote_find_or_add(e, member);
     if (!r)
         return;
     r->up = up != 0;
     if (!up) {
-        remote_forget(r);
-        mail_drop(&r->commands);
-        mail_drop(&r->replies);
-        mail_drop(&r->messages);
+        remote_drop_partial_reply(r);
+        outgoing_clear(&r->commands);
+        outgoing_clear(&r->replies);
+        outgoing_clear(&r->messages);
     }
     for (uint32_t i = 0; i < e->groups_n; i++) {
         group *g = &e->groups[i];
         if (!up && g->away.member == member)
-            lose(e, g);
-        forward_look(e, g);
+            fail_in_flight(e, g);
+        forward_dispatch(e, g);
     }
 }
 
@@ -584,5 +625,5 @@ void forward_free(nd_engine *e)
 {
     for (uint32_t i = 0; i < e->groups_n; i++)
         while (e->groups[i].away.first)
-            free(take_off(e, &e->groups[i], NULL, e->groups[i].away.first));
+            free(dequeue_command(e, &e->groups[i], NULL, e->groups[i].away.first));
 }

@@ -18,17 +18,17 @@
 
 /* cffi:begin */
 /* Records that the remote worker `member` owns the vShards from `first` up to `end`. The default is all vShards. */
-void nd_engine_remote_range(nd_engine *e, uint32_t member, uint32_t first, uint32_t end);
+void nd_engine_set_remote_vshards(nd_engine *e, uint32_t member, uint32_t first, uint32_t end);
 /* Records that the connection to the remote worker is up (1) or down (0). Messages are sent only while it is up. */
-void nd_engine_remote_up(nd_engine *e, uint32_t member, uint32_t up);
+void nd_engine_set_remote_connected(nd_engine *e, uint32_t member, uint32_t up);
 /* Handles a message of commands, replies or pub/sub items from the remote worker; reads run at the timestamp `stamp`.
  * Returns ND_TURN_PROPOSE if writes wait to be proposed, and 0 if none do. Returns -EBADMSG if the message is
  * malformed, in which case the items before the bad one were handled. The caller must flush afterwards. */
-int nd_engine_remote_take(nd_engine *e, uint32_t member, uint32_t kind, const uint8_t *p, uint64_t n, uint64_t now_us,
-                          uint64_t stamp);
+int nd_engine_remote_receive(nd_engine *e, uint32_t member, uint32_t kind, const uint8_t *p, uint64_t n,
+                             uint64_t now_us, uint64_t stamp);
 /* Returns 1 if commands that were waiting for a leader have resumed since the last call, so that the event loop must
  * run another iteration. */
-int nd_engine_went_on(nd_engine *e);
+int nd_engine_forwarding_resumed(nd_engine *e);
 /* cffi:end */
 
 typedef struct forward_cmd {
@@ -37,32 +37,33 @@ typedef struct forward_cmd {
     const nd_cmdrow *row;
     uint32_t id, vshard, argc, start_ms;
     bool sent;
+    bool renewed; /* a progress notice has advanced start_ms, so later commands may expire first */
     size_t n;
     uint8_t args[]; /* argc × {u32 length, bytes} */
 } forward_cmd;
 
-void forward_keep(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                  const dest *to);
+void forward_enqueue(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                     const dest *to);
 /* Requeues, for the next leader, the commands of a batch of writes that the Raft log refused during a leader change.
  * They keep their arrival order in the group's forwarding queue. Commands from other nodes go back to their senders,
- * and any that cannot be requeued get the error `text`. The caller must call forward_look afterwards. */
-void forward_return(nd_engine *e, group *g, const batch *b, const char *text);
+ * and any that cannot be requeued get the error `text`. The caller must call forward_dispatch afterwards. */
+void forward_requeue_batch(nd_engine *e, group *g, const batch *b, const char *text);
 /* Queues for the group's new leader a command that did not run because leadership changed. The client gets an error
  * instead if it follows redirects itself, or if it has later writes pending, which may already have run. A command from
  * another node goes back to its sender. */
-void forward_depose(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                    const dest *to);
+void forward_to_new_leader(nd_engine *e, group *g, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                           uint32_t argc, const dest *to);
 /* Resets the time budget that commands from other nodes share in each event-loop iteration (clients/turn_time.h), and
  * resumes the commands that were queued because it was used up. */
-void forward_next_turn(nd_engine *e);
+void forward_reset_time_budget(nd_engine *e);
 /* Sends the group's queued commands to its leader, or runs them here, if that has become possible. */
-void forward_look(nd_engine *e, group *g);
+void forward_dispatch(nd_engine *e, group *g);
 /* Replies NOT_LEADER to the node that forwarded a command, which means that the command did not run. */
-void forward_refuse(nd_engine *e, const dest *to);
+void forward_reply_not_leader(nd_engine *e, const dest *to);
 /* Divides the parent group's queued commands between the parent and the new child group after a split. Unsent commands
  * from other nodes are rejected. Neither group sends anything more until its commands in flight have their replies. */
-void forward_split(nd_engine *e, group *parent, group *child);
-void forward_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t n);
-void forward_expire(nd_engine *e, uint32_t now_ms);
+void forward_on_group_split(nd_engine *e, group *parent, group *child);
+void forward_reply_to_sender(nd_engine *e, const dest *to, const uint8_t *p, size_t n);
+void forward_time_out_commands(nd_engine *e, uint32_t now_ms);
 void forward_free(nd_engine *e);
 #endif

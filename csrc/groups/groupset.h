@@ -8,17 +8,20 @@ typedef struct group_set {
     uint64_t bits[ND_GROUPS_MAX / 64];
 } group_set;
 
-static inline void groups_add(group_set *s, uint32_t group) { s->bits[group / 64] |= 1ull << (group % 64); }
+static inline void group_set_add(group_set *s, uint32_t group) { s->bits[group / 64] |= 1ull << (group % 64); }
 
-static inline bool groups_have(const group_set *s, uint32_t group) { return s->bits[group / 64] >> (group % 64) & 1; }
+static inline bool group_set_contains(const group_set *s, uint32_t group)
+{
+    return s->bits[group / 64] >> (group % 64) & 1;
+}
 
-static inline void groups_join(group_set *s, const group_set *more)
+static inline void group_set_add_all(group_set *s, const group_set *more)
 {
     for (uint32_t i = 0; i < ND_GROUPS_MAX / 64; i++)
         s->bits[i] |= more->bits[i];
 }
 
-static inline bool groups_meet(const group_set *a, const group_set *b)
+static inline bool group_sets_overlap(const group_set *a, const group_set *b)
 {
     uint64_t common = 0;
     for (uint32_t i = 0; i < ND_GROUPS_MAX / 64; i++)

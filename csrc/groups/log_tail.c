@@ -12,40 +12,40 @@
 
 #define PART_HEADER 8 /* header of each encoded log entry: u32 payload length, u32 entry kind */
 
-static log_tail_entry *slot_of(log_tail *t, uint64_t index)
+static log_tail_entry *ring_slot_of_index(log_tail *t, uint64_t index)
 {
     return &t->v[(t->head + (uint32_t)(index - t->first)) & (t->cap - 1)];
 }
 
 log_tail_entry *log_tail_at(log_tail *t, uint64_t index)
 {
-    return t->n && index >= t->first && index < t->first + t->n ? slot_of(t, index) : NULL;
+    return t->n && index >= t->first && index < t->first + t->n ? ring_slot_of_index(t, index) : NULL;
 }
 
-static void drop(nd_engine *e, log_tail_entry *x)
+static void free_entry(nd_engine *e, log_tail_entry *x)
 {
     e->tail_bytes -= x->len;
     if (!x->own)
         free(x->p);
 }
 
-static void cut_from(nd_engine *e, log_tail *t, uint64_t index)
+static void truncate_from(nd_engine *e, log_tail *t, uint64_t index)
 {
     while (t->n && t->first + t->n > index) {
-        drop(e, slot_of(t, t->first + t->n - 1));
+        free_entry(e, ring_slot_of_index(t, t->first + t->n - 1));
         t->n--;
     }
 }
 
 static void drop_oldest(nd_engine *e, log_tail *t)
 {
-    drop(e, slot_of(t, t->first));
+    free_entry(e, ring_slot_of_index(t, t->first));
     t->head = (t->head + 1) & (t->cap - 1);
     t->first++;
     t->n--;
 }
 
-static void grow(log_tail *t)
+static void grow_ring(log_tail *t)
 {
     uint32_t cap = t->cap ? t->cap * 2 : 16;
     log_tail_entry *v = malloc(cap * sizeof *v);
@@ -58,28 +58,29 @@ static void grow(log_tail *t)
     t->head = 0;
 }
 
-static void add(nd_engine *e, group *g, uint64_t index, log_tail_entry x)
+static void append_entry(nd_engine *e, group *g, uint64_t index, log_tail_entry x)
 {
     log_tail *t = &g->tail;
-    cut_from(e, t, index);
+    truncate_from(e, t, index);
     ND_ASSERT(t->n == 0 || index == t->first + t->n);
     if (t->n == 0)
         t->first = index;
     if (t->n == t->cap)
-        grow(t);
+        grow_ring(t);
     t->n++;
-    *slot_of(t, index) = x;
+    *ring_slot_of_index(t, index) = x;
     e->tail_bytes += x.len;
-    while (e->tail_bytes > ND_TAIL_BYTES_MAX && t->n > 1 && t->first <= g->applied && !slot_of(t, t->first)->own)
+    while (e->tail_bytes > ND_TAIL_BYTES_MAX && t->n > 1 && t->first <= g->applied &&
+           !ring_slot_of_index(t, t->first)->own)
         drop_oldest(e, t);
 }
 
-void log_tail_add_own(nd_engine *e, group *g, batch *b)
+void log_tail_add_proposed(nd_engine *e, group *g, batch *b)
 {
-    add(e, g, b->index, (log_tail_entry){b->term, b->entry.p, b, (uint32_t)b->entry.len, ND_WAL_DATA});
+    append_entry(e, g, b->index, (log_tail_entry){b->term, b->entry.p, b, (uint32_t)b->entry.len, ND_WAL_DATA});
 }
 
-void log_tail_take_over(nd_engine *e, group *g, batch *b)
+void log_tail_adopt_buffer(nd_engine *e, group *g, batch *b)
 {
     log_tail_entry *x = log_tail_at(&g->tail, b->index);
     if (!x || x->own != b)
@@ -91,12 +92,12 @@ void log_tail_take_over(nd_engine *e, group *g, batch *b)
 
 void log_tail_free(nd_engine *e, group *g)
 {
-    cut_from(e, &g->tail, 0);
+    truncate_from(e, &g->tail, 0);
     free(g->tail.v);
     g->tail = (log_tail){0};
 }
 
-void nd_engine_share(nd_engine *e, uint32_t number, uint32_t shared)
+void nd_engine_set_replicated(nd_engine *e, uint32_t number, uint32_t shared)
 {
     ND_ASSERT(number < e->groups_n);
     group *g = &e->groups[number];
@@ -106,15 +107,16 @@ void nd_engine_share(nd_engine *e, uint32_t number, uint32_t shared)
     e->shared_n += shared ? 1 : -1u;
     if (!shared)
         log_tail_free(e, g);
-    locks_shared(e, number);
+    locks_on_replication_change(e, number);
 }
 
-void nd_engine_serve(nd_engine *e, uint32_t number, uint32_t leads, uint64_t lease_us, uint64_t term, uint32_t leader)
+void nd_engine_set_role(nd_engine *e, uint32_t number, uint32_t leads, uint64_t lease_us, uint64_t term,
+                        uint32_t leader)
 {
     ND_ASSERT(number < e->groups_n);
     group *g = &e->groups[number];
     if (g->leader != leader) /* client-side caches may have missed invalidations during the leader change */
-        tracking_lost(e);
+        tracking_on_missed_changes(e);
     g->leads = leads != 0;
     *(g->splitting ? &g->paused_lease_us : &g->lease_us) = lease_us;
     g->leader = leader;
@@ -122,27 +124,27 @@ void nd_engine_serve(nd_engine *e, uint32_t number, uint32_t leads, uint64_t lea
     g->term = term;
     e->m->groups[number].term = term;
     g->away.declined = false;
-    locks_led(e, number);
+    locks_on_leader_change(e, number);
     if (number == 0)
-        coordinator_led(e);
-    forward_look(e, g);
+        coordinator_on_leader_change(e);
+    forward_dispatch(e, g);
 }
 
-void nd_engine_keep(nd_engine *e, uint32_t number, uint64_t index, uint64_t term, uint32_t kind, const uint8_t *p,
-                    uint32_t len)
+void nd_engine_cache_entry(nd_engine *e, uint32_t number, uint64_t index, uint64_t term, uint32_t kind,
+                           const uint8_t *p, uint32_t len)
 {
     group *g = &e->groups[number];
     uint8_t *copy = malloc(len ? len : 1);
     ND_ASSERT(g->shared && copy);
     memcpy(copy, p, len);
-    add(e, g, index, (log_tail_entry){term, copy, NULL, len, kind});
+    append_entry(e, g, index, (log_tail_entry){term, copy, NULL, len, kind});
     if (kind == ND_WAL_DATA && len >= ENTRY_HEADER && get64(p + 8) > e->newest)
         e->newest = get64(p + 8); /* if this replica becomes leader, its timestamps must exceed this entry's */
     if (__builtin_expect(e->probes, 0))
-        parking_fetch_entry(e, number, index);
+        parking_prefetch_for_log_entry(e, number, index);
 }
 
-uint64_t nd_engine_kept_from(nd_engine *e, uint32_t number)
+uint64_t nd_engine_first_cached_index(nd_engine *e, uint32_t number)
 {
     const log_tail *t = &e->groups[number].tail;
     return t->n ? t->first : 0;
@@ -155,15 +157,15 @@ uint64_t nd_engine_entries_bytes(nd_engine *e, uint32_t number, uint64_t first, 
         return 0;
     uint64_t total = 0;
     for (uint64_t index = first; index <= last; index++)
-        total += PART_HEADER + slot_of(t, index)->len;
+        total += PART_HEADER + ring_slot_of_index(t, index)->len;
     return total;
 }
 
-void nd_engine_entries(nd_engine *e, uint32_t number, uint64_t first, uint64_t last, uint8_t *out)
+void nd_engine_copy_cached_entries(nd_engine *e, uint32_t number, uint64_t first, uint64_t last, uint8_t *out)
 {
     log_tail *t = &e->groups[number].tail;
     for (uint64_t index = first; index <= last; index++) {
-        const log_tail_entry *x = slot_of(t, index);
+        const log_tail_entry *x = ring_slot_of_index(t, index);
         put32(out, x->len);
         put32(out + 4, x->kind);
         memcpy(out + PART_HEADER, x->p, x->len);
@@ -171,7 +173,7 @@ void nd_engine_entries(nd_engine *e, uint32_t number, uint64_t first, uint64_t l
     }
 }
 
-uint64_t nd_tail_parts(const nd_wal_rec *recs, uint32_t n, uint8_t *out)
+uint64_t nd_encode_log_entries(const nd_wal_rec *recs, uint32_t n, uint8_t *out)
 {
     uint64_t total = 0;
     for (uint32_t i = 0; i < n; i++) {
@@ -185,9 +187,8 @@ uint64_t nd_tail_parts(const nd_wal_rec *recs, uint32_t n, uint8_t *out)
     return total;
 }
 
-void nd_engine_installed(nd_engine *e, uint32_t number, uint64_t index, uint64_t term)
+void log_tail_discard_up_to(nd_engine *e, group *g, uint64_t index)
 {
-    group *g = &e->groups[number];
     while (g->flying && g->flying->index <= index) {
         batch *b = g->flying;
         g->flying = b->next;
@@ -195,6 +196,13 @@ void nd_engine_installed(nd_engine *e, uint32_t number, uint64_t index, uint64_t
     }
     while (g->tail.n && g->tail.first <= index)
         drop_oldest(e, &g->tail);
+}
+
+void nd_engine_snapshot_installed(nd_engine *e, uint32_t number, uint64_t index, uint64_t term)
+{
+    group *g = &e->groups[number];
+    log_tail_discard_up_to(e, g, index);
+    g->stopped_at = 0;
     g->applied = index;
     g->applied_term = term;
     e->follower_reads->clears[number] = false;

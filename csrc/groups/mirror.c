@@ -9,20 +9,21 @@
 #include "commands/state.h"
 #include "groups/apply.h"
 #include "groups/changes.h"
+#include "groups/disk_damage.h"
 #include "groups/txn_hooks.h"
 #include "store/rowhash.h"
 
 #define RECORD_HEAD 42
 #define IN_SLICE 0x80000000u
 
-bool nd_engine_is_closed(nd_engine *e, uint32_t number)
+bool nd_engine_is_up_to_date(nd_engine *e, uint32_t number)
 {
     const group *g = &e->groups[number];
-    return g->mine && !g->halted && (!g->shared || is_leased(g));
+    return g->mine && !g->halted && (!g->shared || holds_leader_lease(g));
 }
 
-int nd_page_peek(nd_store *s, uint32_t vshard, const uint8_t *name, uint32_t name_len, const uint8_t **val,
-                 uint32_t *len, uint64_t *hash)
+int nd_store_peek_page(nd_store *s, uint32_t vshard, const uint8_t *name, uint32_t name_len, const uint8_t **val,
+                       uint32_t *len, uint64_t *hash)
 {
     nd_row page;
     const int found = nd_store_find(s, vshard, ND_TYPE_PAGE, &(nd_arg){name, name_len}, &(nd_spot){0}, &page);
@@ -34,6 +35,8 @@ int nd_page_peek(nd_store *s, uint32_t vshard, const uint8_t *name, uint32_t nam
     return found;
 }
 
+bool nd_has_orphan_pages(nd_store *s, uint32_t vshard) { return nd_store_orphans_next(s, vshard) == vshard; }
+
 static bool is_word(const nd_arg *arg, const char *word)
 {
     return arg->len == strlen(word) && memcmp(arg->ptr, word, arg->len) == 0;
@@ -43,9 +46,9 @@ static bool is_word(const nd_arg *arg, const char *word)
  * from its source: the definitions of functions, indexes and tables. A mirror keeps its own other documents. */
 static bool is_mirrored_document(const nd_arg *number) { return is_word(number, "3") || is_word(number, "4"); }
 
-const char *fence_refusal(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv)
+const char *fence_error_for_command(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv)
 {
-    if (e->in_record || row->flags & ND_CMD_TXN || is_of_mirror(e, row) || row == e->place_row)
+    if (e->in_record || row->flags & ND_CMD_TXN || is_mirror_command(e, row) || row == e->place_row)
         return NULL;
     if (row->fn == cmd_nd_state_get)
         return NULL;
@@ -53,16 +56,21 @@ const char *fence_refusal(const nd_engine *e, const nd_cmdrow *row, uint32_t vsh
         return is_mirrored_document(&argv[1]) ? FENCE_READONLY : NULL;
     if (row->flags & ND_CMD_WRITE)
         return row == e->time_row || row == e->split_row || row->fn == cmd_nd_resume ? NULL : FENCE_READONLY;
-    return row->flags & ND_CMD_READ && nd_store_fence(e->store, vshard) == ND_FENCE_LOADING ? FENCE_LOADING : NULL;
+    return row->flags & ND_CMD_READ && nd_store_fence_state(e->store, vshard) == ND_FENCE_LOADING ? FENCE_LOADING
+                                                                                                  : NULL;
 }
 
-bool fence_stops(nd_engine *e, int fence, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, nd_reply *reply)
+bool fence_rejects_command(nd_engine *e, int fence, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                           uint32_t argc, nd_reply *reply)
 {
+    if (!(row->flags & (ND_CMD_READ | ND_CMD_WRITE)) || (fence == ND_STORE_DAMAGED && reads_whole_group(row)))
+        return false;
     if (fence < 0) {
-        e->fatal = e->fatal ? e->fatal : fence;
+        store_failed(e, fence);
+        disk_damage_replace_reply(e, row, vshard, argv, argc, fence, reply, reply->len);
         return true;
     }
-    const char *error = fence_refusal(e, row, vshard, argv);
+    const char *error = fence_error_for_command(e, row, vshard, argv);
     if (error) {
         e->lacks = LACKS_NOTHING;
         nd_reply_error(reply, error);
@@ -72,7 +80,7 @@ bool fence_stops(nd_engine *e, int fence, const nd_cmdrow *row, uint32_t vshard,
 
 /* Decodes the command of the record at `at` into e->argv. Returns its row of the command table, or NULL if the record
  * is malformed or cannot run here. */
-static const nd_cmdrow *record_command(nd_engine *e, const nd_arg *records, size_t at, uint32_t *argc)
+static const nd_cmdrow *decode_record_command(nd_engine *e, const nd_arg *records, size_t at, uint32_t *argc)
 {
     const uint8_t *p = records->ptr + at;
     const size_t left = records->len - at, size = left >= RECORD_HEAD ? get32(p) : 0;
@@ -82,22 +90,22 @@ static const nd_cmdrow *record_command(nd_engine *e, const nd_arg *records, size
     size_t end = RECORD_HEAD + 4;
     uint32_t begin;
     *argc = decode_args(e, p, size, &end);
-    if (!row || !row->fn || !*argc || end != size || row->flags & ND_CMD_TXN || is_of_mirror(e, row))
+    if (!row || !row->fn || !*argc || end != size || row->flags & ND_CMD_TXN || is_mirror_command(e, row))
         return NULL;
-    const nd_cmdrow *inner = nd_cmdtab_inner(e->tab, row, e->argv, *argc, &begin);
+    const nd_cmdrow *inner = nd_cmdtab_unwrap_once(e->tab, row, e->argv, *argc, &begin);
     return inner && inner->fn && nd_cmdrow_arity_fits(inner, *argc - begin) ? row : NULL;
 }
 
-static bool records_are_whole(nd_engine *e, const nd_arg *records)
+static bool records_are_well_formed(nd_engine *e, const nd_arg *records)
 {
     uint32_t argc;
     for (size_t at = 0; at < records->len; at += get32(records->ptr + at))
-        if (!record_command(e, records, at, &argc))
+        if (!decode_record_command(e, records, at, &argc))
             return false;
     return true;
 }
 
-static void run_records(nd_engine *e, uint32_t vshard, const nd_arg *records, bool discard)
+static void run_mirrored_commands(nd_engine *e, uint32_t vshard, const nd_arg *records, bool discard)
 {
     const uint32_t level = e->entry_level;
     group *g = vshard_group(e, vshard);
@@ -108,7 +116,7 @@ static void run_records(nd_engine *e, uint32_t vshard, const nd_arg *records, bo
     for (size_t at = 0; at < records->len && !e->fatal; at += get32(records->ptr + at)) {
         const uint8_t *p = records->ptr + at;
         uint32_t argc;
-        const nd_cmdrow *row = record_command(e, records, at, &argc);
+        const nd_cmdrow *row = decode_record_command(e, records, at, &argc);
         const uint32_t number = get32(p + 36);
         const uint64_t stamp = get64(p + 12), seed = get64(p + 28);
         if (!(row->flags & ND_CMD_WRITE))
@@ -118,7 +126,7 @@ static void run_records(nd_engine *e, uint32_t vshard, const nd_arg *records, bo
         e->command = number;
         e->entry_level = get16(p + 40);
         unheard.len = 0;
-        txn_write(e, row, vshard, e->argv, argc, &when, &unheard);
+        txn_apply_write(e, row, vshard, e->argv, argc, &when, &unheard);
         /* Advance the group's clock past the source cluster's. Collection pages are named by timestamp, so a mirror
          * that is later promoted to accept writes must not reuse the source's timestamps. */
         g->stamp = stamp > g->stamp ? stamp : g->stamp;
@@ -131,7 +139,7 @@ static void run_records(nd_engine *e, uint32_t vshard, const nd_arg *records, bo
 
 /* Appends to `all` the source cluster's commands that earlier log entries stored ahead in the internal rows "staged/N",
  * and deletes those rows. */
-static void take_staged(nd_engine *e, uint32_t vshard, uint32_t staged, bytes *all)
+static void consume_staged_records(nd_engine *e, uint32_t vshard, uint32_t staged, bytes *all)
 {
     int rc = 1;
     for (uint32_t i = 0; i < staged && rc == 1; i++) {
@@ -144,22 +152,21 @@ static void take_staged(nd_engine *e, uint32_t vshard, uint32_t staged, bytes *a
             rc = nd_store_page_del(e->store, vshard, &name);
         }
     }
-    if (rc < 0)
-        e->fatal = rc;
+    store_failed(e, rc);
 }
 
-static void records_apply(nd_engine *e, uint32_t vshard, const nd_arg *argv, nd_reply *reply)
+static void apply_mirrored_records(nd_engine *e, uint32_t vshard, const nd_arg *argv, nd_reply *reply)
 {
     nd_arg records = argv[3]; /* copied, because argv may be e->argv, which decoding overwrites */
     const uint32_t staged = argv[2].len == 4 ? get32(argv[2].ptr) : 0;
     bytes all = {0};
     if (staged) {
-        take_staged(e, vshard, staged, &all);
+        consume_staged_records(e, vshard, staged, &all);
         bytes_add(&all, records.ptr, records.len);
         records = bytes_view(&all);
     }
-    if (records_are_whole(e, &records)) {
-        run_records(e, vshard, &records, reply->discard);
+    if (records_are_well_formed(e, &records)) {
+        run_mirrored_commands(e, vshard, &records, reply->discard);
         nd_reply_int(reply, 1);
     } else {
         nd_reply_error(reply, "ERR a record of the source cannot be run by this version");
@@ -173,9 +180,10 @@ static void records_apply(nd_engine *e, uint32_t vshard, const nd_arg *argv, nd_
  * take   gives a fenced vShard this token.
  * load   refuses reads too; `ready` admits them again, and `open` lifts the fence. These three need the fence's token.
  * The reply is 1 if it was done, else 0. */
-static void fence_apply(nd_engine *e, uint32_t vshard, uint64_t token, bool holds, const nd_arg *how, nd_reply *reply)
+static void apply_write_fence_change(nd_engine *e, uint32_t vshard, uint64_t token, bool holds, const nd_arg *how,
+                                     nd_reply *reply)
 {
-    const int before = nd_store_fence(e->store, vshard);
+    const int before = nd_store_fence_state(e->store, vshard);
     int after = -1;
     if (before == ND_FENCE_OPEN)
         after = is_word(how, "close") ? ND_FENCE_CLOSED : -1;
@@ -188,10 +196,9 @@ static void fence_apply(nd_engine *e, uint32_t vshard, uint64_t token, bool hold
     else if (holds && is_word(how, "open"))
         after = ND_FENCE_OPEN;
     const int rc = after < 0 ? 0 : nd_store_fence_set(e->store, vshard, after, token);
-    if (rc < 0)
-        e->fatal = rc;
+    store_failed(e, rc);
     if (after >= 0 && after != before) {
-        locks_note_change(e, vshard);
+        locks_bump_change_counters(e, vshard);
         if (before == ND_FENCE_LOADING || after == ND_FENCE_LOADING)
             vshard_changed(e, vshard, CHANGE_INSTALLED);
     }
@@ -206,11 +213,11 @@ void mirror_apply(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_
     const uint64_t token = argv[1].len == 8 ? get64(argv[1].ptr) : 0;
     const int rc = nd_store_fence_token(e->store, vshard, &held);
     if (rc < 0)
-        e->fatal = rc;
+        fence_rejects_command(e, rc, row, vshard, argv, 1, reply); /* the arguments name no client key */
     else if (row == e->fence_row)
-        fence_apply(e, vshard, token, held == token, &argv[2], reply);
+        apply_write_fence_change(e, vshard, token, held == token, &argv[2], reply);
     else if (held == token)
-        records_apply(e, vshard, argv, reply);
+        apply_mirrored_records(e, vshard, argv, reply);
     else
         nd_reply_int(reply, 0);
 }

@@ -28,11 +28,13 @@
 /* cffi:begin */
 /* Whether this worker has applied every write acknowledged so far for the group: the group is not halted, and is either
  * unreplicated or led here with a valid lease. */
-bool nd_engine_is_closed(nd_engine *e, uint32_t group);
+bool nd_engine_is_up_to_date(nd_engine *e, uint32_t group);
 /* Looks up a page (an internal row) by name in a vShard that this worker owns. Returns 1 if found, 0 if absent, or
  * -errno. The value is valid until the next call to the store. *hash is the page's contribution to nd_store_hash. */
-int nd_page_peek(nd_store *s, uint32_t vshard, const uint8_t *name, uint32_t name_len, const uint8_t **val,
-                 uint32_t *len, uint64_t *hash);
+int nd_store_peek_page(nd_store *s, uint32_t vshard, const uint8_t *name, uint32_t name_len, const uint8_t **val,
+                       uint32_t *len, uint64_t *hash);
+/* Whether the vShard has pages of deleted collections that are not freed yet. */
+bool nd_has_orphan_pages(nd_store *s, uint32_t vshard);
 /* cffi:end */
 
 #define FENCE_READONLY "READONLY You can't write against a read only replica: this cluster is a mirror."
@@ -40,18 +42,22 @@ int nd_page_peek(nd_store *s, uint32_t vshard, const uint8_t *name, uint32_t nam
 
 /* Returns the error for a command on a fenced vShard (read-only or loading, on a mirror), or NULL if the command may
  * run. */
-const char *fence_refusal(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv);
-/* Like fence_refusal, but first checks whether the vShard is fenced at all. */
-static inline const char *fence_check(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv)
+const char *fence_error_for_command(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv);
+/* Like fence_error_for_command, but first checks whether the vShard is fenced at all. */
+static inline const char *error_if_vshard_fenced(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard,
+                                                 const nd_arg *argv)
 {
-    return __builtin_expect(nd_store_fence(e->store, vshard) > 0, 0) ? fence_refusal(e, row, vshard, argv) : NULL;
+    return __builtin_expect(nd_store_fence_state(e->store, vshard) > 0, 0)
+               ? fence_error_for_command(e, row, vshard, argv)
+               : NULL;
 }
 
 /* Writes READONLY or LOADING to the reply and returns true if the mirror's write fence forbids the command. `fence` is
- * the result of nd_store_fence; a negative one is fatal. */
-bool fence_stops(nd_engine *e, int fence, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, nd_reply *reply);
+ * the result of nd_store_fence_state; a negative one is fatal. */
+bool fence_rejects_command(nd_engine *e, int fence, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                           uint32_t argc, nd_reply *reply);
 
-static inline bool is_of_mirror(const nd_engine *e, const nd_cmdrow *row)
+static inline bool is_mirror_command(const nd_engine *e, const nd_cmdrow *row)
 {
     return row == e->mirror_row || row == e->fence_row;
 }

@@ -13,6 +13,9 @@
 #define ROUNDS_MAX 256       /* most disk fetches that one command waits for */
 #define PROBES_NS 200000000u /* total time that one command may spend finding the rows to fetch */
 #define ROWS_PER_TURN 128    /* most fetched rows that one event-loop iteration loads into memory */
+#define LOOK_AHEAD_COMMANDS 64
+#define LOOK_AHEAD_NS 2000000 /* CPU time for probing later pipelined commands */
+#define LOOK_AHEAD_ROUNDS 6   /* enough to fetch a key and descend its tree */
 
 /* A client, command or log entry that waits for rows from disk. A command whose rows are in memory may also wait, to
  * stay behind an earlier queued command. */
@@ -20,7 +23,7 @@ struct parked {
     enum { PARKED_CLIENT, PARKED_COMMAND, PARKED_ENTRY } kind;
     parked *next, **link; /* link: address of the pointer to this node in the list parking.others, for unlinking */
     dest to;
-    bool own; /* a background write, such as expiry, that no client waits for (parking_submit_own) */
+    bool own; /* a background write, such as expiry, that no client waits for (parking_submit_background) */
     fetch_progress progress;
     deferred_cmd *command;
     parking_resume *resume;
@@ -36,7 +39,7 @@ int parking_init(nd_engine *e)
     return fd < 0 || epoll_ctl(e->epoll_fd, EPOLL_CTL_ADD, fd, &event) == 0 ? 0 : -errno;
 }
 
-static void free_all(parked *k)
+static void free_parked_list(parked *k)
 {
     for (parked *next; k; k = next) {
         next = k->next;
@@ -48,9 +51,9 @@ static void free_all(parked *k)
 void parking_free(nd_engine *e)
 {
     if (e->parking->first || e->parking->others)
-        nd_store_fetch_disown(e->store);
-    free_all(e->parking->first);
-    free_all(e->parking->others);
+        nd_store_detach_fetch_requests(e->store);
+    free_parked_list(e->parking->first);
+    free_parked_list(e->parking->others);
     nd_reply_free(&e->parking->prober.reply);
 }
 
@@ -64,7 +67,7 @@ static parked *parked_new(const parked *like)
     return k;
 }
 
-static void others_add(parking *all, parked *k)
+static void link_waiter(parking *all, parked *k)
 {
     k->next = all->others;
     k->link = &all->others;
@@ -73,7 +76,7 @@ static void others_add(parking *all, parked *k)
     all->others = k;
 }
 
-static void others_drop(parked *k)
+static void drop_waiter(parked *k)
 {
     *k->link = k->next;
     if (k->next)
@@ -83,10 +86,10 @@ static void others_drop(parked *k)
 
 /* ---- probing a command for rows that are only on disk ---- */
 
-static bool probe_begin(nd_engine *e, fetch_progress *progress, probe *p)
+static bool begin_collecting_disk_reads(nd_engine *e, fetch_progress *progress, probe *p)
 {
     *p = (probe){.e = e, .state = &e->parking->prober, .progress = progress};
-    if (progress->rounds >= ROUNDS_MAX || progress->spent_ns >= PROBES_NS || !nd_store_defer_begin(e->store))
+    if (progress->rounds >= ROUNDS_MAX || progress->spent_ns >= PROBES_NS || !nd_store_begin_deferring_reads(e->store))
         return false;
     if (progress->rounds == 0) /* fix the timestamp, so that all trial runs of a command make the same random choices */
         progress->stamp = e->stamp > e->newest ? e->stamp : e->newest;
@@ -96,17 +99,17 @@ static bool probe_begin(nd_engine *e, fetch_progress *progress, probe *p)
 
 /* Ends the check of which rows a command needs. If some rows or pages are only on disk, starts to fetch them and
  * returns true. */
-static bool probe_end(const probe *p, parked *owner)
+static bool start_collected_disk_reads(const probe *p, parked *owner)
 {
     fetch_progress *progress = p->progress;
-    progress->waits = nd_store_defer_end(p->e->store, owner);
+    progress->waits = nd_store_fetch_deferred_reads(p->e->store, owner);
     progress->rounds += progress->waits;
     if (progress->began_ns)
         progress->spent_ns += nd_clock_ns(CLOCK_MONOTONIC) - progress->began_ns;
     return progress->waits;
 }
 
-static void count_parked(nd_engine *e, bool first_time)
+static void increment_parked_metrics(nd_engine *e, bool first_time)
 {
     e->m->commands_parked += first_time;
     e->m->commands_parked_now++;
@@ -114,9 +117,9 @@ static void count_parked(nd_engine *e, bool first_time)
 
 /* ---- clients that wait for the disk ---- */
 
-bool parking_begin(nd_engine *e, origin *from, const dest *to, probe *p)
+bool parking_begin_disk_probe(nd_engine *e, origin *from, const dest *to, probe *p)
 {
-    if (!probe_begin(e, &from->fetch, p)) {
+    if (!begin_collecting_disk_reads(e, &from->fetch, p)) {
         from->fetch = (fetch_progress){0};
         return false;
     }
@@ -124,19 +127,37 @@ bool parking_begin(nd_engine *e, origin *from, const dest *to, probe *p)
     return true;
 }
 
-bool parking_looks_ahead(const probe *p) { return p->progress->rounds == 0 && nd_store_deferred(p->e->store); }
+bool parking_should_prefetch(const probe *p)
+{
+    return p->progress->rounds < LOOK_AHEAD_ROUNDS && nd_store_deferred_read_count(p->e->store);
+}
 
-bool parking_end(const probe *p, const dest *to)
+bool parking_spend_lookahead_budget(look_ahead_budget *budget)
+{
+    const uint64_t now_ns = nd_clock_ns(CLOCK_THREAD_CPUTIME_ID);
+    if (budget->commands++ == 0)
+        budget->began_ns = now_ns;
+    return budget->commands <= LOOK_AHEAD_COMMANDS && now_ns - budget->began_ns < LOOK_AHEAD_NS;
+}
+
+void parking_probe_pipelined_command(const probe *p, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+{
+    probe later = *p;
+    later.ahead = true;
+    probe_command(&later, row, ND_VSHARD_NONE, argv, argc);
+}
+
+bool parking_end_disk_probe(const probe *p, const dest *to)
 {
     nd_engine *e = p->e;
-    parked *k = nd_store_deferred(e->store) ? parked_new(&(parked){.kind = PARKED_CLIENT, .to = *to}) : NULL;
-    if (!probe_end(p, k)) {
+    parked *k = nd_store_deferred_read_count(e->store) ? parked_new(&(parked){.kind = PARKED_CLIENT, .to = *to}) : NULL;
+    if (!start_collected_disk_reads(p, k)) {
         *p->progress = (fetch_progress){0};
         free(k);
         return false;
     }
-    others_add(e->parking, k);
-    count_parked(e, p->progress->rounds == 1);
+    link_waiter(e->parking, k);
+    increment_parked_metrics(e, p->progress->rounds == 1);
     e->pending++;
     return true;
 }
@@ -144,8 +165,8 @@ bool parking_end(const probe *p, const dest *to)
 static void resume_client(nd_engine *e, parked *k)
 {
     const dest to = k->to;
-    origin *from = origin_of(e, &to);
-    others_drop(k);
+    origin *from = find_client_origin(e, &to);
+    drop_waiter(k);
     e->m->commands_parked_now--;
     e->pending--;
     if (!from)
@@ -161,45 +182,46 @@ static void resume_client(nd_engine *e, parked *k)
 
 /* Returns the range of vShards on which the command must keep its order with other queued commands. The range is empty
  * for a read of a whole group. */
-static void vshards_of(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, uint32_t *first, uint32_t *end)
+static void ordered_vshard_range(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, uint32_t *first,
+                                 uint32_t *end)
 {
     const group *g = vshard_group(e, vshard);
     const bool all = (row->flags & ND_CMD_GROUP_ALL) != 0;
     *first = all ? g->first : vshard;
-    *end = reads_group(row) ? *first : all ? g->last + 1 : vshard + 1;
+    *end = reads_whole_group(row) ? *first : all ? g->last + 1 : vshard + 1;
 }
 
-static void set_add(const nd_engine *e, parked_set *set, const nd_cmdrow *row, uint32_t vshard)
+static void block_vshards(const nd_engine *e, parked_set *set, const nd_cmdrow *row, uint32_t vshard)
 {
     uint32_t v, end;
-    for (vshards_of(e, row, vshard, &v, &end); v < end; v++)
+    for (ordered_vshard_range(e, row, vshard, &v, &end); v < end; v++)
         set->vshards[v / 64] |= 1ull << v % 64;
     if (row->flags & ND_CMD_WRITE)
-        groups_add(&set->written, group_number(e, vshard));
+        group_set_add(&set->written, group_number_of_vshard(e, vshard));
 }
 
-static bool set_holds(const nd_engine *e, const parked_set *set, const nd_cmdrow *row, uint32_t vshard)
+static bool is_blocked_by_queue(const nd_engine *e, const parked_set *set, const nd_cmdrow *row, uint32_t vshard)
 {
     uint32_t v, end;
-    for (vshards_of(e, row, vshard, &v, &end); v < end; v++)
+    for (ordered_vshard_range(e, row, vshard, &v, &end); v < end; v++)
         if (set->vshards[v / 64] >> v % 64 & 1)
             return true;
-    return (row->flags & ND_CMD_WRITE) && groups_have(&set->written, group_number(e, vshard));
+    return (row->flags & ND_CMD_WRITE) && group_set_contains(&set->written, group_number_of_vshard(e, vshard));
 }
 
 /* Queues the command and returns true if it needs rows from disk, or if `follows` says that it must wait for an earlier
  * command. `like` is the template for its queue entry. */
-static bool enqueue(nd_engine *e, const parked *like, bool follows, const nd_cmdrow *row, uint32_t vshard,
-                    const nd_arg *argv, uint32_t argc)
+static bool park_command_if_needed(nd_engine *e, const parked *like, bool follows, const nd_cmdrow *row,
+                                   uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
     parking *all = e->parking;
     fetch_progress progress = {0};
     probe p;
-    const bool probed = e->probes && probe_begin(e, &progress, &p);
+    const bool probed = e->probes && begin_collecting_disk_reads(e, &progress, &p);
     if (probed)
         probe_command(&p, row, vshard, argv, argc);
-    parked *k = follows || (probed && nd_store_deferred(e->store)) ? parked_new(like) : NULL;
-    if (!(probed && probe_end(&p, k)) && !follows) {
+    parked *k = follows || (probed && nd_store_deferred_read_count(e->store)) ? parked_new(like) : NULL;
+    if (!(probed && start_collected_disk_reads(&p, k)) && !follows) {
         free(k);
         return false;
     }
@@ -207,41 +229,41 @@ static bool enqueue(nd_engine *e, const parked *like, bool follows, const nd_cmd
     *(all->first ? &all->last->next : &all->first) = k;
     all->last = k;
     if (!k->own)
-        set_add(e, &all->held, row, vshard);
-    count_parked(e, true);
+        block_vshards(e, &all->held, row, vshard);
+    increment_parked_metrics(e, true);
     k->command = deferred_new(e, row, vshard, argv, argc, &k->to); /* NULL if refused for lack of memory */
     all->own += k->own;
     all->frees += k->own && k->command && row == e->free_row;
     return true;
 }
 
-bool parking_queues(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                    const dest *to, parking_resume *resume, const uint8_t *note)
+bool parking_queue_if_needed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                             const dest *to, parking_resume *resume, const uint8_t *note)
 {
     parked like = {.kind = PARKED_COMMAND, .to = *to, .resume = resume};
     if (note)
         memcpy(like.note, note, sizeof like.note);
-    const bool follows = e->parking->first && set_holds(e, &e->parking->held, row, vshard);
-    return enqueue(e, &like, follows, row, vshard, argv, argc);
+    const bool follows = e->parking->first && is_blocked_by_queue(e, &e->parking->held, row, vshard);
+    return park_command_if_needed(e, &like, follows, row, vshard, argv, argc);
 }
 
-void parking_submit_own(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
+void parking_submit_background(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
     const parked like = {.kind = PARKED_COMMAND, .own = true, .to = {.conn = CONN_CALL, .src = SRC_LOCAL}};
-    if (!enqueue(e, &like, false, row, vshard, argv, argc))
+    if (!park_command_if_needed(e, &like, false, row, vshard, argv, argc))
         submit_write(e, row, vshard, argv, argc, &like.to, NULL);
 }
 
-static void probe_again(nd_engine *e, parked *k)
+static void reprobe_parked_command(nd_engine *e, parked *k)
 {
     const deferred_cmd *c = k->command;
     probe p;
     k->progress.waits = false;
-    if (!c || deferred_is_late(e, c) || !probe_begin(e, &k->progress, &p))
+    if (!c || deferred_is_past_deadline(e, c) || !begin_collecting_disk_reads(e, &k->progress, &p))
         return;
-    nd_arg *argv = args_take(c->args, c->argc);
+    nd_arg *argv = args_decode(c->args, c->argc);
     probe_command(&p, c->row, c->vshard, argv, c->argc);
-    probe_end(&p, k);
+    start_collected_disk_reads(&p, k);
     free(argv);
 }
 
@@ -252,15 +274,15 @@ static void resume_command(nd_engine *e, parked *k)
     e->parking->own -= k->own;
     e->parking->frees -= k->own && c && c->row == e->free_row;
     if (c && (k->own || k->resume)) {
-        nd_arg *argv = args_take(c->args, c->argc);
-        if (k->own && proposes_for(e, c->vshard))
+        nd_arg *argv = args_decode(c->args, c->argc);
+        if (k->own && may_propose_deletes(e, c->vshard))
             submit_write(e, c->row, c->vshard, argv, c->argc, &c->to, NULL);
-        else if (!k->own && !deferred_is_late(e, c))
+        else if (!k->own && !deferred_is_past_deadline(e, c))
             k->resume(e, c->row, c->vshard, argv, c->argc, &c->to, k->note);
         free(argv);
         deferred_drop(e, c);
     } else if (c) {
-        deferred_go_on(e, c);
+        deferred_resubmit_command(e, c);
     }
     free(k);
 }
@@ -273,9 +295,9 @@ static void resume_queue(nd_engine *e)
     parked *before = NULL;
     for (parked *k; !e->fatal && (k = before ? before->next : all->first);) {
         const deferred_cmd *c = k->own ? NULL : k->command;
-        if (k->progress.waits || (c && set_holds(e, &held, c->row, c->vshard))) {
+        if (k->progress.waits || (c && is_blocked_by_queue(e, &held, c->row, c->vshard))) {
             if (c)
-                set_add(e, &held, c->row, c->vshard);
+                block_vshards(e, &held, c->row, c->vshard);
             before = k;
             continue;
         }
@@ -291,43 +313,43 @@ static void resume_queue(nd_engine *e)
 
 /* Starts to fetch the rows that a log entry needs, unless the entry is applied or no longer cached. Returns true if a
  * fetch started. */
-static bool probe_entry(nd_engine *e, parked *k)
+static bool prefetch_log_entry_rows(nd_engine *e, parked *k)
 {
     group *g = &e->groups[k->group];
     const log_tail_entry *x = k->index > g->applied ? log_tail_at(&g->tail, k->index) : NULL;
     probe p;
     if (!x || x->kind != ND_WAL_DATA || x->len < ENTRY_HEADER || get16(x->p) > ND_APPLY_LEVEL ||
-        !probe_begin(e, &k->progress, &p))
+        !begin_collecting_disk_reads(e, &k->progress, &p))
         return false;
     p.follows = true;
     k->progress.stamp = get64(x->p + 8);
     probe_commands(&p, &(nd_arg){x->p + ENTRY_HEADER, x->len - ENTRY_HEADER});
-    return probe_end(&p, k);
+    return start_collected_disk_reads(&p, k);
 }
 
-void parking_fetch_entry(nd_engine *e, uint32_t number, uint64_t index)
+void parking_prefetch_for_log_entry(nd_engine *e, uint32_t number, uint64_t index)
 {
     parked *k = parked_new(&(parked){.kind = PARKED_ENTRY, .group = number, .index = index});
-    if (probe_entry(e, k))
-        others_add(e->parking, k);
+    if (prefetch_log_entry_rows(e, k))
+        link_waiter(e->parking, k);
     else
         free(k);
 }
 
 /* ---- finished fetches ---- */
 
-void parking_look(nd_engine *e)
+void parking_resume_fetched(nd_engine *e)
 {
     uint32_t rows_left = ROWS_PER_TURN;
     bool queued = false;
-    for (parked *k; (k = nd_store_fetched(e->store, &rows_left));) {
+    for (parked *k; (k = nd_store_next_completed_fetch(e->store, &rows_left));) {
         queued |= k->kind == PARKED_COMMAND;
         if (k->kind == PARKED_CLIENT)
             resume_client(e, k);
         else if (k->kind == PARKED_COMMAND)
-            probe_again(e, k);
-        else if (!probe_entry(e, k))
-            others_drop(k);
+            reprobe_parked_command(e, k);
+        else if (!prefetch_log_entry_rows(e, k))
+            drop_waiter(k);
     }
     if (queued)
         resume_queue(e);

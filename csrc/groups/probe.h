@@ -27,7 +27,7 @@ typedef struct prober { /* one per worker */
 } prober;
 
 /* The state of one probe: a check of which rows a command needs from disk. Use it only while the store records disk
- * reads instead of doing them (nd_store_defer_begin to nd_store_defer_end). `progress` is kept between probes of the
+ * reads instead of doing them (nd_store_begin_deferring_reads to nd_store_fetch_deferred_reads). `progress` is kept between probes of the
  * same command. */
 typedef struct probe {
     nd_engine *e;
@@ -35,6 +35,7 @@ typedef struct probe {
     fetch_progress *progress;
     bool follows; /* set when a follower checks a replicated log entry; groups led elsewhere are then not skipped */
     bool stale;   /* the client may read from followers */
+    bool ahead;   /* the command is further back in a pipeline, so it gets few probes */
 } probe;
 
 /* Lists the rows that a command needs from disk, including those of the commands and keys nested in an internal
@@ -42,7 +43,7 @@ typedef struct probe {
 void probe_command(const probe *p, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
 /* Lists the rows needed from disk by commands encoded as in a log entry (batch.c). Stops at malformed bytes. */
 void probe_commands(const probe *p, const nd_arg *commands);
-/* Lists the rows needed from disk for a transaction's watched keys, encoded as in txn_ask.watches. */
+/* Lists the rows needed from disk for a transaction's watched keys, encoded as in txn_request.watches. */
 void probe_watches(const probe *p, const nd_arg *watches);
 /* Lists the rows needed from disk for the keys that a script in database `db` declares. */
 void probe_declared_keys(const probe *p, uint32_t db, const nd_arg *keys, uint32_t n);

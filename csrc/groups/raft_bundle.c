@@ -22,7 +22,8 @@ static nd_fast_path_msg message_at(const uint8_t *body, uint32_t i)
 
 /* ---- sending ---- */
 
-uint32_t nd_raft_bundle_fit(nd_engine *e, const nd_fast_path_msg *msgs, uint32_t n, uint64_t bytes_max, uint64_t *bytes)
+uint32_t nd_raft_bundle_count_fitting(nd_engine *e, const nd_fast_path_msg *msgs, uint32_t n, uint64_t bytes_max,
+                                      uint64_t *bytes)
 {
     uint32_t fit = 0;
     *bytes = BODY_HEADER;
@@ -45,7 +46,7 @@ void nd_raft_bundle_write(nd_engine *e, const nd_fast_path_msg *msgs, uint32_t n
     for (uint32_t i = 0; i < n; i++) {
         if (!msgs[i].entries)
             continue;
-        nd_engine_entries(e, msgs[i].group, msgs[i].prev + 1, msgs[i].last, out);
+        nd_engine_copy_cached_entries(e, msgs[i].group, msgs[i].prev + 1, msgs[i].last, out);
         out += nd_engine_entries_bytes(e, msgs[i].group, msgs[i].prev + 1, msgs[i].last);
     }
 }
@@ -76,19 +77,19 @@ int64_t nd_raft_bundle_check(const uint8_t *body, uint64_t len, uint32_t *entrie
     return at == len ? (int64_t)n : -EBADMSG;
 }
 
-uint32_t nd_raft_bundle_unheld(const nd_fast_path *s, const uint8_t *body, uint32_t *groups)
+uint32_t nd_raft_bundle_slow_path_groups(const nd_fast_path *s, const uint8_t *body, uint32_t *groups)
 {
     uint32_t n = get32(body), found = 0;
     for (uint32_t i = 0; i < n && found < ND_GROUPS_MAX; i++) {
         uint32_t group = message_at(body, i).group;
-        if (!nd_fast_path_look(s, group))
+        if (!nd_fast_path_get_state(s, group))
             groups[found++] = group;
     }
     return found;
 }
 
-uint32_t nd_raft_bundle_take(nd_engine *e, nd_fast_path *s, uint32_t peer, const uint8_t *body, uint64_t turn,
-                             uint64_t now_us, nd_wal_rec *recs, uint32_t *recs_n, uint32_t *left)
+uint32_t nd_raft_bundle_process(nd_engine *e, nd_fast_path *s, uint32_t peer, const uint8_t *body, uint64_t turn,
+                                uint64_t now_us, nd_wal_rec *recs, uint32_t *recs_n, uint32_t *left)
 {
     uint32_t n = get32(body), left_n = 0, most = 0;
     const uint8_t *part = body + BODY_HEADER + n * MESSAGE;
@@ -114,12 +115,12 @@ uint32_t nd_raft_bundle_take(nd_engine *e, nd_fast_path *s, uint32_t peer, const
                                   .len = sizes[k]};
             part += PART_HEADER + sizes[k];
         }
-        if (!commands || !nd_fast_path_take(s, &m, sizes, turn, now_us)) {
+        if (!commands || !nd_fast_path_handle_message(s, &m, sizes, turn, now_us)) {
             left[left_n++] = i;
             continue;
         }
         for (uint32_t k = 0; k < m.entries; k++)
-            nd_engine_keep(e, m.group, own[k].index, m.term, ND_WAL_DATA, own[k].data, own[k].len);
+            nd_engine_cache_entry(e, m.group, own[k].index, m.term, ND_WAL_DATA, own[k].data, own[k].len);
         *recs_n += m.entries;
     }
     free(sizes);

@@ -11,7 +11,7 @@
 #define SMALL_BYTES 65536 /* smaller growth is ignored, so that most writes at an offset need no row lookup */
 
 /* Parses a decimal offset with an optional leading "#". Returns 0 for anything else, which the command will reject. */
-static uint64_t position(const nd_arg *arg)
+static uint64_t parse_offset(const nd_arg *arg)
 {
     uint64_t value = 0;
     for (uint32_t i = arg->len > 0 && arg->ptr[0] == '#'; i < arg->len; i++) {
@@ -23,19 +23,19 @@ static uint64_t position(const nd_arg *arg)
 }
 
 /* Returns the highest byte offset at which the command may write into its first key's value. */
-static uint64_t reach(const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+static uint64_t highest_written_offset(const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     if (strcmp(row->name, "setrange") == 0)
-        return position(&argv[2]) + argv[3].len;
+        return parse_offset(&argv[2]) + argv[3].len;
     uint64_t bits = 0;
     for (uint32_t i = 2; i < argc; i++) {
-        uint64_t at = position(&argv[i]) * (argv[i].len && argv[i].ptr[0] == '#' ? 64 : 1);
+        uint64_t at = parse_offset(&argv[i]) * (argv[i].len && argv[i].ptr[0] == '#' ? 64 : 1);
         bits = at > bits ? at : bits;
     }
     return bits / 8;
 }
 
-static uint64_t length(nd_engine *e, uint32_t vshard, const nd_arg *key)
+static uint64_t stored_length(nd_engine *e, uint32_t vshard, const nd_arg *key)
 {
     nd_row value = {0};
     return nd_store_get(e->store, vshard, key, (int64_t)(e->stamp >> 16), false, &value) == 1 ? value.len : 0;
@@ -43,7 +43,7 @@ static uint64_t length(nd_engine *e, uint32_t vshard, const nd_arg *key)
 
 /* Estimates the growth of a JSON document of `now` bytes if the path may match many values, and otherwise returns 0.
  * The document has at most now / 2 values, and each match may grow by the size of the arguments. */
-static uint64_t many_places(uint64_t now, const nd_arg *argv, uint32_t argc)
+static uint64_t estimate_json_wildcard_growth(uint64_t now, const nd_arg *argv, uint32_t argc)
 {
     uint64_t more = 0;
     bool many = false;
@@ -56,26 +56,26 @@ static uint64_t many_places(uint64_t now, const nd_arg *argv, uint32_t argc)
     return many ? now / 2 * more : 0;
 }
 
-uint64_t row_growth(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
+uint64_t estimate_row_growth(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
     uint32_t begin = 0;
-    const nd_cmdrow *inner = nd_cmdtab_inner(e->tab, row, argv, argc, &begin);
+    const nd_cmdrow *inner = nd_cmdtab_unwrap_once(e->tab, row, argv, argc, &begin);
     if (!inner || !(inner->flags & ND_CMD_GROWS) || !nd_cmdrow_arity_fits(inner, argc - begin))
         return 0;
     argv += begin;
     argc -= begin;
     uint64_t most = 0;
     if (strncmp(inner->name, "json.", 5) == 0) {
-        most = many_places(length(e, vshard, &argv[1]), argv, argc);
+        most = estimate_json_wildcard_growth(stored_length(e, vshard, &argv[1]), argv, argc);
         /* Next branch: a command that combines keys (BITOP) creates a value as long as the longest of theirs. */
     } else if (inner->key_first != inner->key_last) {
-        uint32_t k = nd_cmdrow_key(inner, argv, argc, 0);
-        for (uint32_t n = 0; k; k = nd_cmdrow_key(inner, argv, argc, ++n)) {
-            uint64_t size = length(e, vshard, &argv[k]);
+        uint32_t k = nd_cmdrow_nth_key_index(inner, argv, argc, 0);
+        for (uint32_t n = 0; k; k = nd_cmdrow_nth_key_index(inner, argv, argc, ++n)) {
+            uint64_t size = stored_length(e, vshard, &argv[k]);
             most = size > most ? size : most;
         }
-    } else if ((most = reach(inner, argv, argc)) > SMALL_BYTES) {
-        uint64_t now = length(e, vshard, &argv[inner->key_first]);
+    } else if ((most = highest_written_offset(inner, argv, argc)) > SMALL_BYTES) {
+        uint64_t now = stored_length(e, vshard, &argv[inner->key_first]);
         most = most > now ? most - now : 0;
     }
     return most < SMALL_BYTES ? 0 : most < ND_VALUE_BYTES_MAX ? most : ND_VALUE_BYTES_MAX;

@@ -11,11 +11,11 @@
 
 #define SPLIT_BYTES 4
 
-static uint32_t number_of(const nd_engine *e, const group *g) { return (uint32_t)(g - e->groups); }
+static uint32_t group_index(const nd_engine *e, const group *g) { return (uint32_t)(g - e->groups); }
 
 /* Whether splitting off the group `child` at vShard `first` is consistent with the known groups: either `child` is new
  * and no group starts at `first`, or `child` already starts there. */
-static bool is_possible(const nd_engine *e, uint32_t child, uint32_t first)
+static bool is_consistent_split(const nd_engine *e, uint32_t child, uint32_t first)
 {
     if (child < e->cfg.groups || child >= ND_GROUPS_MAX || first < e->vshard_first || first > e->vshard_last)
         return false;
@@ -26,30 +26,30 @@ static bool is_possible(const nd_engine *e, uint32_t child, uint32_t first)
 
 int nd_engine_split_propose(nd_engine *e, uint32_t child, uint32_t first)
 {
-    if (!is_possible(e, child, first) || e->groups[child].mine || e->level < e->split_row->level)
+    if (!is_consistent_split(e, child, first) || e->groups[child].mine || e->level < e->split_row->level)
         return 0;
     group *g = vshard_group(e, first);
-    if (g->splitting || g->halted || g->damaged || (g->shared && !is_leased(g)))
+    if (g->splitting || g->halted || g->damaged || (g->shared && !holds_leader_lease(g)))
         return 0;
     if (g->away.first && e->locked_n)
         return 0; /* a split requeues commands that wait for locks, which would put them behind newer queued commands */
     uint8_t numbers[SPLIT_BYTES];
     put16(numbers, (uint16_t)child);
     put16(numbers + 2, (uint16_t)first);
-    batch_of_split(e, g, (nd_arg[]){row_name(e->split_row), {numbers, sizeof numbers}});
+    batch_queue_split(e, g, (nd_arg[]){command_name_arg(e->split_row), {numbers, sizeof numbers}});
     g->splitting = true;
     if (g->shared) {
         g->paused_lease_us = g->lease_us;
         g->lease_us = 0;
         /* First move the commands that wait for locks into the group's queue, to keep the arrival order. */
-        locks_let_go(e, g); /* they are older than the commands that wait from now on */
+        locks_forward_waiting(e, g); /* they are older than the commands that wait from now on */
     }
     return 1;
 }
 
 int nd_engine_splitting(nd_engine *e, uint32_t number) { return e->groups[number].splitting; }
 
-void split_ended(nd_engine *e, group *g)
+void resume_group_after_split(nd_engine *e, group *g)
 {
     g->splitting = false;
     if (!g->shared)
@@ -57,24 +57,24 @@ void split_ended(nd_engine *e, group *g)
     g->lease_us = g->paused_lease_us;
     g->paused_lease_us = 0;
     e->went_on = true;
-    locks_led(e, number_of(e, g));
+    locks_on_leader_change(e, group_index(e, g));
     if (g == e->groups)
-        coordinator_led(e);
+        coordinator_on_leader_change(e);
 }
 
-void split_refuse(nd_engine *e, const group *g, const dest *to)
+void split_refuse_outdated_command(nd_engine *e, const group *g, const dest *to)
 {
     char text[24];
     snprintf(text, sizeof text, "SPLIT %u", g->last + 1);
     if (to->src & SRC_REMOTE)
-        forward_refuse(e, to);
+        forward_reply_not_leader(e, to);
     else
-        deliver_text(e, to, text);
+        deliver_error(e, to, text);
 }
 
 /* ---- routing ---- */
 
-static void set_range(const nd_engine *e, group *g, uint32_t first, uint32_t last)
+static void set_vshard_range(const nd_engine *e, group *g, uint32_t first, uint32_t last)
 {
     g->first = first;
     g->last = last;
@@ -82,16 +82,16 @@ static void set_range(const nd_engine *e, group *g, uint32_t first, uint32_t las
 }
 
 /* Routes the vShards from `first` on to the child, and moves the commands that are waiting for them. */
-static void reroute(nd_engine *e, uint32_t number, uint32_t first)
+static void route_to_child(nd_engine *e, uint32_t number, uint32_t first)
 {
     group *parent = vshard_group(e, first), *child = &e->groups[number];
     if (child->mine)
         return;
-    batch *gathered = batches_take(parent);
+    batch *gathered = batches_detach_unproposed(parent);
     if (parent->shared)
-        batches_return(e, parent, gathered);
-    set_range(e, child, first, parent->last);
-    set_range(e, parent, parent->first, first - 1);
+        batches_requeue_for_leader(e, parent, gathered);
+    set_vshard_range(e, child, first, parent->last);
+    set_vshard_range(e, parent, parent->first, first - 1);
     child->mine = true;
     child->rows_end = first;
     for (uint32_t v = child->first; v <= child->last; v++)
@@ -99,32 +99,32 @@ static void reroute(nd_engine *e, uint32_t number, uint32_t first)
     e->groups_n = number < e->groups_n ? e->groups_n : number + 1;
     e->m->groups[number].start = first;
     e->m->groups[number].held = 1;
-    nd_engine_share(e, number, parent->shared);
-    locks_split(e, number_of(e, parent), number);
-    txns_split(e, number_of(e, parent), number);
+    nd_engine_set_replicated(e, number, parent->shared);
+    locks_on_group_split(e, group_index(e, parent), number);
+    txns_on_group_split(e, group_index(e, parent), number);
     if (parent->shared)
-        forward_split(e, parent, child);
+        forward_on_group_split(e, parent, child);
     else
-        batches_gather_again(e, gathered);
-    blocking_changed_all(e);
+        batches_resubmit(e, gathered);
+    blocking_on_all_keys_changed(e);
 }
 
-int nd_engine_split_route(nd_engine *e, uint32_t child, uint32_t first)
+int nd_engine_split_update_routes(nd_engine *e, uint32_t child, uint32_t first)
 {
-    if (!is_possible(e, child, first))
+    if (!is_consistent_split(e, child, first))
         return 0;
     group *parent = vshard_group(e, first);
     if (!e->groups[child].mine && (!parent->shared || parent->leads || parent->flying))
         return 0;
-    reroute(e, child, first);
-    forward_look(e, parent);
+    route_to_child(e, child, first);
+    forward_dispatch(e, parent);
     return 1;
 }
 
 /* ---- rows ---- */
 
 /* Returns the group whose replica holds the vShard's rows here. */
-static group *holder_of(const nd_engine *e, uint32_t vshard)
+static group *group_holding_rows(const nd_engine *e, uint32_t vshard)
 {
     group *g = vshard_group(e, vshard);
     while (g->rows_end == g->first)
@@ -134,19 +134,19 @@ static group *holder_of(const nd_engine *e, uint32_t vshard)
 
 /* Hands the rows of the child's vShards from the parent group to the child group. The rows reflect the parent's log up
  * to `applied`. */
-static void hand_rows(nd_engine *e, group *parent, uint32_t number, uint64_t applied)
+static void transfer_rows_to_child(nd_engine *e, group *parent, uint32_t number, uint64_t applied)
 {
     group *child = &e->groups[number];
     child->rows_end = parent->rows_end;
     parent->rows_end = child->first;
     for (uint32_t v = child->first; v < child->rows_end; v++)
-        nd_store_regroup(e->store, v, number, applied);
+        nd_store_set_vshard_group(e->store, v, number, applied);
 }
 
-void nd_engine_split_narrow(nd_engine *e, uint32_t child, uint32_t first)
+void nd_engine_split_transfer_vshards(nd_engine *e, uint32_t child, uint32_t first)
 {
-    ND_ASSERT(is_possible(e, child, first));
-    group *parent = holder_of(e, first);
+    ND_ASSERT(is_consistent_split(e, child, first));
+    group *parent = group_holding_rows(e, first);
     ND_ASSERT(parent->first < first);
     /* Fail the pending proposals of an earlier term with UNKNOWN. Any that commit are applied from the log cache. */
     while (parent->flying) {
@@ -154,8 +154,8 @@ void nd_engine_split_narrow(nd_engine *e, uint32_t child, uint32_t first)
         parent->flying = b->next;
         refuse_batch(e, b, e->texts[ND_TEXT_UNKNOWN]);
     }
-    reroute(e, child, first);
-    hand_rows(e, parent, child, parent->applied);
+    route_to_child(e, child, first);
+    transfer_rows_to_child(e, parent, child, parent->applied);
     memset(parent->hashes, 0, sizeof parent->hashes);
 }
 
@@ -163,24 +163,24 @@ bool split_apply(nd_engine *e, group *g, const uint8_t *entry, size_t len, uint6
 {
     const uint32_t number = get16(entry + len - SPLIT_BYTES), first = get16(entry + len - 2);
     const bool beyond = first > e->vshard_last && first < ND_VSHARDS; /* the child is on another worker of this node */
-    if (!(beyond || is_possible(e, number, first)) || first <= g->first)
+    if (!(beyond || is_consistent_split(e, number, first)) || first <= g->first)
         return false;
     memset(g->hashes, 0, sizeof g->hashes); /* drop the hashes for replica comparison: they cover the old range */
     if (first >= g->rows_end)
         return true; /* this replica has already given up the child's vShards */
-    reroute(e, number, first);
-    hand_rows(e, g, number, index);
+    route_to_child(e, number, first);
+    transfer_rows_to_child(e, g, number, index);
     group *child = &e->groups[number];
     child->applied = index;
     child->applied_term = term;
     child->stamp = g->stamp;
     child->now_ms = g->now_ms;
-    const nd_split done = {number_of(e, g), number, first, index, term};
+    const nd_split done = {group_index(e, g), number, first, index, term};
     bytes_add(&e->splits, &done, sizeof done);
     return true;
 }
 
-int nd_engine_split_next(nd_engine *e, nd_split *out)
+int nd_engine_next_applied_split(nd_engine *e, nd_split *out)
 {
     if (!e->splits.len)
         return 0;
@@ -190,7 +190,7 @@ int nd_engine_split_next(nd_engine *e, nd_split *out)
     return 1;
 }
 
-void nd_engine_rows_range(nd_engine *e, uint32_t number, uint32_t *first, uint32_t *end)
+void nd_engine_stored_vshard_range(nd_engine *e, uint32_t number, uint32_t *first, uint32_t *end)
 {
     *first = e->groups[number].first;
     *end = e->groups[number].rows_end;

@@ -28,28 +28,28 @@ int nd_engine_split_propose(nd_engine *e, uint32_t child, uint32_t first);
 int nd_engine_splitting(nd_engine *e, uint32_t group);
 /* Returns 1 and the oldest split that was applied here and not yet reported, or 0 if there is none. The new child group
  * already owns its rows. */
-int nd_engine_split_next(nd_engine *e, nd_split *out);
+int nd_engine_next_applied_split(nd_engine *e, nd_split *out);
 /* Updates the routing for a split that another member has applied. Returns 0 and does nothing while this worker leads
  * the parent group or has proposals in flight for it; the caller should retry later. */
-int nd_engine_split_route(nd_engine *e, uint32_t child, uint32_t first);
+int nd_engine_split_update_routes(nd_engine *e, uint32_t child, uint32_t first);
 /* Moves vShard `first` and all higher ones from the parent group's local replica to the child group, without applying
  * the split's log entry. The child starts with no entries applied, and the parent's later entries skip these
  * vShards. */
-void nd_engine_split_narrow(nd_engine *e, uint32_t child, uint32_t first);
+void nd_engine_split_transfer_vshards(nd_engine *e, uint32_t child, uint32_t first);
 /* Returns the range of vShards whose rows the group's replica holds here. *first equals *end if it holds none. */
-void nd_engine_rows_range(nd_engine *e, uint32_t group, uint32_t *first, uint32_t *end);
+void nd_engine_stored_vshard_range(nd_engine *e, uint32_t group, uint32_t *first, uint32_t *end);
 int nd_engine_has_rows(nd_engine *e, uint32_t group); /* returns 1 if the group's local replica has any rows */
 /* cffi:end */
 
-static inline bool entry_splits(const uint8_t *entry) { return get16(entry + 2) & ND_ENTRY_SPLITS; }
+static inline bool is_split_entry(const uint8_t *entry) { return get16(entry + 2) & ND_ENTRY_SPLITS; }
 
-/* Applies a log entry that splits the group (entry_splits). Returns false, with nothing done, if it is malformed. */
+/* Applies a log entry that splits the group (is_split_entry). Returns false, with nothing done, if it is malformed. */
 bool split_apply(nd_engine *e, group *g, const uint8_t *entry, size_t len, uint64_t index, uint64_t term);
 /* Lets the group accept commands again, after the log entry of its proposed split was applied or discarded. */
-void split_ended(nd_engine *e, group *g);
+void resume_group_after_split(nd_engine *e, group *g);
 
 /* Whether a whole-group command, such as FLUSHALL, expects vShards that a split has taken from the group. */
-static inline bool split_outdates(const group *g, const nd_cmdrow *row, const dest *to)
+static inline bool split_outdates_command(const group *g, const nd_cmdrow *row, const dest *to)
 {
     return (row->flags & ND_CMD_GROUP_ALL) && to->end > g->last + 1;
 }
@@ -57,5 +57,5 @@ static inline bool split_outdates(const group *g, const nd_cmdrow *row, const de
 /* Rejects, without running it, a whole-group command (such as FLUSHALL) that was addressed to the group's range from
  * before a split. The reply is "-SPLIT end", where `end` is the first vShard after the group's new range. A forwarded
  * command is returned to its sender instead. */
-void split_refuse(nd_engine *e, const group *g, const dest *to);
+void split_refuse_outdated_command(nd_engine *e, const group *g, const dest *to);
 #endif

@@ -3,7 +3,7 @@
 
 #include "base/hash.h"
 
-static nd_state_hash now(nd_engine *e, const group *g)
+static nd_state_hash current_state_hash(nd_engine *e, const group *g)
 {
     nd_state_hash found = {.index = g->applied};
     for (uint32_t v = g->first; v < g->rows_end; v++)
@@ -11,10 +11,10 @@ static nd_state_hash now(nd_engine *e, const group *g)
     return found;
 }
 
-void statehash_keep(nd_engine *e, group *g)
+void state_hash_record_if_due(nd_engine *e, group *g)
 {
     if (__builtin_expect(g->applied % ND_HASH_EVERY == 0, 0))
-        g->hashes[g->applied / ND_HASH_EVERY % ND_HASH_MARKS] = now(e, g);
+        g->hashes[g->applied / ND_HASH_EVERY % ND_HASH_MARKS] = current_state_hash(e, g);
 }
 
 uint32_t nd_engine_state_hashes(nd_engine *e, uint32_t number, nd_state_hash *out)
@@ -24,7 +24,7 @@ uint32_t nd_engine_state_hashes(nd_engine *e, uint32_t number, nd_state_hash *ou
     uint32_t n = 0;
     if (!g->mine || !g->shared)
         return 0;
-    out[n++] = now(e, g);
+    out[n++] = current_state_hash(e, g);
     for (uint32_t i = 0; i < ND_HASH_MARKS; i++)
         if (g->hashes[i].index)
             out[n++] = g->hashes[i];

@@ -15,5 +15,5 @@ uint32_t nd_engine_state_hashes(nd_engine *e, uint32_t group, nd_state_hash *out
 /* cffi:end */
 
 /* Saves the hash of the group's rows every ND_HASH_EVERY entries. Called after each applied entry. */
-void statehash_keep(nd_engine *e, group *g);
+void state_hash_record_if_due(nd_engine *e, group *g);
 #endif

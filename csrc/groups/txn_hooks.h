@@ -13,74 +13,77 @@ struct txn;
 
 /* ---- transactions within one worker: txn/txn.h ---- */
 
-bool txns_wait(const nd_engine *e); /* whether transactions are queued for the next log append */
+bool txns_are_queued(const nd_engine *e); /* whether transactions are queued for the next log append */
 /* Whether a transaction waits for the group's writes in flight to finish. The group's other writes must then wait
  * too. */
-bool txns_hold(const nd_engine *e, uint32_t group);
+bool txns_block_group(const nd_engine *e, uint32_t group);
 /* Whether a request from another node is well formed. The request is an encoded transaction, a list of keys to watch, a
  * script, or a message of the distributed transaction protocol (coordinator.h). */
-bool txn_is_whole(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
+bool txn_is_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
 /* Handles a request from any worker, including this one, to run a transaction or a script, or to watch keys. */
-void txn_take(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, const dest *to);
+void txn_handle_request(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, const dest *to);
 /* Adds queued transactions to the next log append, filling e->recs and e->rec_batches from index 0. Returns the number
  * of records, and adds the size of their commands to *total. `alone` means that no group is replicated. */
-uint32_t txns_seal(nd_engine *e, uint64_t stamp, uint64_t seed, bool alone, size_t *total);
+uint32_t txns_add_to_log_append(nd_engine *e, uint64_t stamp, uint64_t seed, bool alone, size_t *total);
 /* Call after a group splits: queued transactions that need the parent may now need the child too. */
-void txns_split(nd_engine *e, uint32_t parent, uint32_t child);
-void txns_apply(nd_engine *e, struct batch *b);                    /* runs a committed log entry's transactions */
-void txns_refuse(nd_engine *e, struct batch *b, const char *text); /* fails the batch's transactions with this error */
+void txns_on_group_split(nd_engine *e, uint32_t parent, uint32_t child);
+void txns_apply(nd_engine *e, struct batch *b); /* runs a committed log entry's transactions */
+void txns_refuse_all_in_batch(nd_engine *e, struct batch *b,
+                              const char *text); /* fails the batch's transactions with this error */
 /* Forwards the transactions of a log entry that was refused or overwritten to the group's new leader. Transactions that
  * cannot be forwarded get an error. */
-void txns_return(nd_engine *e, struct batch *b);
+void txns_forward_to_new_leader(nd_engine *e, struct batch *b);
 /* Applies a write to one vShard, for a log entry or a transaction, and reports the changed keys (changes.h). */
-void txn_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-               const entry_time *when, nd_reply *reply);
-void txns_drop(struct txn *first); /* frees a batch's transactions without replying */
+void txn_apply_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                     const entry_time *when, nd_reply *reply);
+void txn_list_free(struct txn *first); /* frees a batch's transactions without replying */
 
 /* ---- locks: txn/locks.h ---- */
 
 /* Loads the group's transaction locks if this worker now leads the group, or forgets them. Call when the leader or term
  * may have changed. */
-void locks_led(nd_engine *e, uint32_t group);
+void locks_on_leader_change(nd_engine *e, uint32_t group);
 /* Updates the state of the group's transaction locks. Call when the group starts or stops being replicated. */
-void locks_shared(nd_engine *e, uint32_t group);
+void locks_on_replication_change(nd_engine *e, uint32_t group);
 /* Moves the commands that wait for the group's transaction locks to the queue of commands that wait for its leader.
  * Call only while the group cannot run commands: they are resubmitted, and must end up in that queue. */
-void locks_let_go(nd_engine *e, const group *g);
+void locks_forward_waiting(nd_engine *e, const group *g);
 /* Call after a split has moved vShards, with their locks, from the parent group to the child. */
-void locks_split(nd_engine *e, uint32_t parent, uint32_t child);
+void locks_on_group_split(nd_engine *e, uint32_t parent, uint32_t child);
 /* Returns the vShard whose lock the command must wait for, or ND_VSHARD_NONE. Call only while e->locked_n is not 0. */
-uint32_t locks_bar(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard);
-/* Whether a command that locks_bar stops may run all the same: it only reads keys that the lock's transaction does not
- * write, and its client has nothing in the lock's queue. `to` is NULL if the client has no other command under way. */
-bool locks_let_read(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                    const dest *to);
+uint32_t locks_blocking_vshard(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard);
+/* Whether a command that locks_blocking_vshard stops may run all the same: its keys do not conflict with those of the
+ * lock, and its client has nothing in the lock's queue. `to` is NULL if the client has no other command under way. */
+bool locks_allow_command(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                         const dest *to);
 /* Whether the terms of a lock request, its second argument, say that the transaction needs space. */
-static inline bool lock_needs_space(const nd_arg *terms) { return terms->len % 2; }
+static inline bool lock_request_needs_storage(const nd_arg *terms) { return terms->len % 2; }
 /* Queues a command until locked_vshard is unlocked, or replies with an error if it cannot be queued. */
-void locks_keep(nd_engine *e, uint32_t locked_vshard, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                uint32_t argc, const dest *to);
+void locks_enqueue(nd_engine *e, uint32_t locked_vshard, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                   uint32_t argc, const dest *to);
 /* Handles a distributed transaction's request from any worker: nd.claim (lock a vShard), nd.slice (write to it and
  * unlock) or nd.glance (optimistic read). Returns false for any other command. */
-bool locks_take(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to);
+bool locks_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                          const dest *to);
 /* Increments the vShard's change counters when its write fence on a mirror changes, so that optimistic reads and cached
  * copies notice the change. */
-void locks_note_change(nd_engine *e, uint32_t vshard);
+void locks_bump_change_counters(nd_engine *e, uint32_t vshard);
 
 /* ---- the coordinator: txn/coordinator.h ---- */
 
 /* Handles a request to the transaction coordinator: to run a distributed transaction (nd.spread), to report its outcome
  * (nd.fate), or to log one of the coordinator's own records. Returns false for any other command. */
-bool coordinator_take(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                      const dest *to);
+bool coordinator_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                                const dest *to);
 /* Whether the command is a distributed transaction request that only the leader of the vShard's group may handle. */
-bool coordinator_goes_on(const nd_engine *e, const nd_cmdrow *row);
-void coordinator_led(nd_engine *e);  /* call when the leader or term of group 0, which coordinates, may have changed */
-void coordinator_look(nd_engine *e); /* advances distributed transactions; call after commands and after commits */
+bool coordinator_needs_leader(const nd_engine *e, const nd_cmdrow *row);
+void coordinator_on_leader_change(
+    nd_engine *e); /* call when the leader or term of group 0, which coordinates, may have changed */
+void coordinator_advance(nd_engine *e); /* advances distributed transactions; call after commands and after commits */
 
 /* An internal request, which a worker sends on its own behalf, is identified by dest.seq: 16 bits for the attempt, 5
  * for the kind of request, and the low 11 (this mask) for the participant or member. Replies go to
- * coordinator_answer. */
+ * coordinator_on_reply. */
 #define PART_MASK 2047u
 
 /* Kinds of internal request that a worker sends on its own behalf. They start at 16, because lower values are the steps
@@ -92,8 +95,9 @@ enum {
     ASK_COORDINATOR,
     ASK_EPOCH,
     ASK_OUTCOME,
-    ASK_SCRIPTS,
+    ASK_PAGES,
     ASK_CLOSED,
+    ASK_TRANSFER,
     ASK_BATCH
 };
 
@@ -103,5 +107,5 @@ static inline uint32_t call_seq(uint32_t attempt, uint32_t kind, uint32_t part)
 }
 static inline uint32_t call_attempt(const dest *to) { return to->seq >> 16; }
 static inline uint32_t call_kind(const dest *to) { return to->seq >> 11 & 31; }
-static inline uint32_t call_part(const dest *to) { return to->seq & PART_MASK; }
+static inline uint32_t call_participant_index(const dest *to) { return to->seq & PART_MASK; }
 #endif

@@ -37,11 +37,11 @@ typedef struct watch_table {
  * valid in this one. */
 void watch_init(watch_table *t, uint64_t first);
 void watch_free(watch_table *t);
-uint64_t watch_mark(watch_table *t, uint32_t vshard, const nd_arg *key);
-bool watch_holds(const watch_table *t, uint32_t vshard, const nd_arg *key, uint64_t mark);
-void watch_changed(watch_table *t, const nd_arg *key);
+uint64_t watch_current_version(watch_table *t, uint32_t vshard, const nd_arg *key);
+bool watch_is_unchanged(const watch_table *t, uint32_t vshard, const nd_arg *key, uint64_t mark);
+void watch_on_key_change(watch_table *t, const nd_arg *key);
 /* Invalidates the WATCH versions of all watched prefixes of the key. */
 void watch_prefixes_changed(watch_table *t, uint32_t vshard, const nd_arg *key);
-void watch_flushed(watch_table *t, uint32_t vshard); /* invalidates the vShard's watches on prefixes */
-void watch_void(watch_table *t, uint32_t vshard);    /* invalidates all watches in the vShard */
+void watch_on_vshard_flush(watch_table *t, uint32_t vshard);   /* invalidates the vShard's watches on prefixes */
+void watch_invalidate_vshard(watch_table *t, uint32_t vshard); /* invalidates all watches in the vShard */
 #endif

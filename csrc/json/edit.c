@@ -36,10 +36,10 @@ uint32_t json_depth(const uint8_t *v)
     return most + 1;
 }
 
-/* ---- in order ---- */
+/* ---- sorting ---- */
 
-/* By place; at the end of a value what is inserted into it comes before what is inserted behind it. */
-static int by_place(const void *a, const void *b)
+/* Orders edits by offset. At the end of a value, an insertion into it precedes an insertion after it. */
+static int compare_edit_offsets(const void *a, const void *b)
 {
     const json_edit *x = a, *y = b;
     if (x->at != y->at)
@@ -47,15 +47,15 @@ static int by_place(const void *a, const void *b)
     return (x->in < y->in) - (x->in > y->in);
 }
 
-static bool is_within(const json_edit *e, const json_edit *gone)
+static bool is_inside_removed_value(const json_edit *e, const json_edit *gone)
 {
     if (gone->cut == 0)
-        return e->cut == 0 && e->in == gone->in && e->at == gone->at; /* the same once more */
+        return e->cut == 0 && e->in == gone->in && e->at == gone->at; /* a duplicate */
     uint32_t at = e->cut ? e->at : e->in;
     return at >= gone->at && at < gone->at + gone->cut;
 }
 
-bool json_edits_settle(json_edits *e, const uint8_t *doc, char error[JSON_ERROR_CHARS])
+bool json_edits_normalize(json_edits *e, const uint8_t *doc, char error[JSON_ERROR_CHARS])
 {
     uint32_t n = 0;
     if (e->n > JSON_EDITS_MAX) {
@@ -64,13 +64,13 @@ bool json_edits_settle(json_edits *e, const uint8_t *doc, char error[JSON_ERROR_
         return false;
     }
     int64_t size = json_size(doc);
-    bool sorted = true; /* as most paths find them */
+    bool sorted = true; /* most paths produce edits in order */
     for (uint32_t i = 1; i < e->n && sorted; i++)
-        sorted = by_place(&e->v[i - 1], &e->v[i]) <= 0;
+        sorted = compare_edit_offsets(&e->v[i - 1], &e->v[i]) <= 0;
     if (!sorted)
-        qsort(e->v, e->n, sizeof *e->v, by_place);
+        qsort(e->v, e->n, sizeof *e->v, compare_edit_offsets);
     for (uint32_t i = 0; i < e->n; i++) {
-        if (n && is_within(&e->v[i], &e->v[n - 1]))
+        if (n && is_inside_removed_value(&e->v[i], &e->v[n - 1]))
             continue;
         e->v[n++] = e->v[i];
         size += (int64_t)e->v[i].add - e->v[i].cut;
@@ -81,9 +81,10 @@ bool json_edits_settle(json_edits *e, const uint8_t *doc, char error[JSON_ERROR_
     return size <= JSON_BYTES_MAX;
 }
 
-/* ---- one ---- */
+/* ---- a single edit ---- */
 
-uint32_t json_edit_around(const json_edit *e, const uint8_t *doc, uint32_t around[JSON_DEPTH_MAX], uint32_t *at)
+uint32_t json_containers_around_edit(const json_edit *e, const uint8_t *doc, uint32_t around[JSON_DEPTH_MAX],
+                                     uint32_t *at)
 {
     const uint32_t target = e->cut ? e->at : e->in;
     uint32_t n = 0, in = 0;
@@ -109,75 +110,78 @@ uint32_t json_edit_around(const json_edit *e, const uint8_t *doc, uint32_t aroun
     return n;
 }
 
-/* ---- several ---- */
+/* ---- several edits ---- */
 
-typedef struct maker {
+typedef struct rewriter {
     const json_edits *all;
     const json_edit *next, *end;
     const uint8_t *doc;
     json_bytes *out;
-    uint32_t depth; /* arrays and objects around what is made */
+    uint32_t depth; /* current nesting depth */
     bool too_deep;
-} maker;
+} rewriter;
 
-static void copy(maker *m, uint32_t from, uint32_t to) { json_add(m->out, m->doc + from, to - from); }
-
-static void insert(maker *m)
+static void copy_unchanged(rewriter *m, uint32_t from, uint32_t to)
 {
-    json_add(m->out, m->all->bytes.p + m->next->from, m->next->add);
+    json_add_raw_bytes(m->out, m->doc + from, to - from);
+}
+
+static void write_new_value(rewriter *m)
+{
+    json_add_raw_bytes(m->out, m->all->bytes.p + m->next->from, m->next->add);
     m->too_deep |= m->next->add && m->depth + m->all->depth > JSON_DEPTH_MAX;
     m->next++;
 }
 
-/* The next edit is somewhere in the value from `at` to `end`, not the whole of it. */
-static bool is_in(const maker *m, uint32_t at, uint32_t end)
+/* Whether the next edit is strictly inside the value from `at` to `end`. */
+static bool next_edit_is_inside(const rewriter *m, uint32_t at, uint32_t end)
 {
     const json_edit *e = m->next;
     return e < m->end && (e->cut ? e->at > at && e->at < end : e->in >= at && e->in < end);
 }
 
-static void make(maker *m, uint32_t in)
+static void rewrite_container(rewriter *m, uint32_t in)
 {
     const bool object = m->doc[in] == JSON_OBJECT;
     const uint32_t end = in + json_size(m->doc + in);
-    size_t begun = json_begin(m->out, m->doc[in]);
+    size_t begun = json_begin_container(m->out, m->doc[in]);
     m->depth++;
     for (uint32_t p = in + JSON_HEAD;;) {
         while (m->next < m->end && !m->next->cut && m->next->in == in && m->next->at == p)
-            insert(m);
+            write_new_value(m);
         if (p == end)
             break;
         if (m->next == m->end) {
-            copy(m, p, end);
+            copy_unchanged(m, p, end);
             break;
         }
         uint32_t value = object ? p + json_size(m->doc + p) : p, behind = value + json_size(m->doc + value);
         if (m->next->cut && m->next->at == value) {
             if (!m->next->removes)
-                copy(m, p, value);
-            behind = value + m->next->cut; /* several elements may go at once */
-            insert(m);
-        } else if (is_in(m, value, behind)) {
-            copy(m, p, value);
-            make(m, value);
+                copy_unchanged(m, p, value);
+            behind = value + m->next->cut; /* one edit may remove several elements */
+            write_new_value(m);
+        } else if (next_edit_is_inside(m, value, behind)) {
+            copy_unchanged(m, p, value);
+            rewrite_container(m, value);
         } else {
-            copy(m, p, behind);
+            copy_unchanged(m, p, behind);
         }
         p = behind;
     }
-    json_end(m->out, begun);
+    json_end_container(m->out, begun);
     m->depth--;
 }
 
-bool json_edits_make(const json_edits *e, const uint8_t *doc, json_bytes *out)
+bool json_edits_apply(const json_edits *e, const uint8_t *doc, json_bytes *out)
 {
-    maker m = {.all = e, .next = e->v, .end = e->v + e->n, .doc = doc, .out = out};
-    json_room(out, json_size(doc));
+    rewriter m = {.all = e, .next = e->v, .end = e->v + e->n, .doc = doc, .out = out};
+    json_reserve(out, json_size(doc));
     if (e->n && e->v[0].cut && e->v[0].at == 0)
-        insert(&m);
+        write_new_value(&m);
     else if (e->n)
-        make(&m, 0);
+        rewrite_container(&m, 0);
     else
-        json_add(out, doc, json_size(doc));
+        json_add_raw_bytes(out, doc, json_size(doc));
     return !m.too_deep;
 }

@@ -1,26 +1,26 @@
-/* edit.h: changes of a document, which are gathered first and then made: a single one in place, several in one pass.
+/* edit.h: edits of a document, which are collected and then applied: a single one in place, several in one pass.
  *
- * All places are offsets in the document as it was. A change within a value that is replaced or removed is left out.
+ * All positions are offsets in the original document. An edit inside a replaced or removed value is dropped.
  */
 #ifndef ND_EDIT_H
 #define ND_EDIT_H
 #include "json/json.h"
 
 typedef struct json_edit {
-    uint32_t at;        /* a value, or where something is inserted */
-    uint32_t cut;       /* bytes of what goes; 0 = it is an insertion */
-    uint32_t in;        /* the array or object that it is inserted into */
+    uint32_t at;        /* offset of a value, or of an insertion */
+    uint32_t cut;       /* bytes to remove; 0 for an insertion */
+    uint32_t in;        /* offset of the array or object that gets the insertion */
     uint32_t from, add; /* the new value, in `bytes` */
-    bool removes;       /* a member goes with its name */
+    bool removes;       /* an object member's name is removed too */
 } json_edit;
 
-#define JSON_EDITS_MAX 250000 /* made at once: others wait meanwhile */
+#define JSON_EDITS_MAX 250000 /* most edits at once, since they block other clients */
 
 typedef struct json_edits {
     json_edit *v;
     uint32_t n, cap;
     json_bytes bytes;
-    uint32_t depth; /* of the deepest value that comes */
+    uint32_t depth; /* depth of the deepest new value */
 } json_edits;
 
 static inline void json_edits_free(json_edits *e)
@@ -30,18 +30,19 @@ static inline void json_edits_free(json_edits *e)
 }
 
 void json_edit_add(json_edits *e, json_edit one);
-/* The value at `at` gives way to what is in e->bytes from `from` on. */
+/* Replaces the value at `at` with the contents of e->bytes from `from` on. */
 void json_edit_replace(json_edits *e, const uint8_t *doc, uint32_t at, uint32_t from);
 void json_edit_remove(json_edits *e, const uint8_t *doc, uint32_t at);
-/* How deep arrays and objects are within each other; 0 = it is neither. */
+/* Returns the nesting depth of a value; 0 for a scalar. */
 uint32_t json_depth(const uint8_t *v);
 
-/* Put them in order, and drop those within others and repeated ones. False: they are too many, or the document would be too large, as
- * error says. */
-bool json_edits_settle(json_edits *e, const uint8_t *doc, char error[JSON_ERROR_CHARS]);
-/* The arrays and objects around the place of an edit, from the outermost on: how many. *at = where its cut begins, which is the
- * member's name if that goes too. */
-uint32_t json_edit_around(const json_edit *e, const uint8_t *doc, uint32_t around[JSON_DEPTH_MAX], uint32_t *at);
-/* The document with all of them, which were settled. False: arrays and objects would be too deep within each other. */
-bool json_edits_make(const json_edits *e, const uint8_t *doc, json_bytes *out);
+/* Sorts the edits, and drops nested and repeated ones. Returns false, with `error` set, if there are too many or the
+ * document would be too large. */
+bool json_edits_normalize(json_edits *e, const uint8_t *doc, char error[JSON_ERROR_CHARS]);
+/* Lists the containers around an edit, outermost first, and returns their number. *at is the start of the cut, which is
+ * the member's name if that is removed too. */
+uint32_t json_containers_around_edit(const json_edit *e, const uint8_t *doc, uint32_t around[JSON_DEPTH_MAX],
+                                     uint32_t *at);
+/* Writes the document with all normalized edits applied. Returns false if it would be nested too deeply. */
+bool json_edits_apply(const json_edits *e, const uint8_t *doc, json_bytes *out);
 #endif

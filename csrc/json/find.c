@@ -1,21 +1,20 @@
-/* find.c: goes the steps of paths (path.h). */
+/* find.c: evaluates paths (path.h). */
 #include "json/path_impl.h"
 
-/* The cost that a path may have in a document, in values that are passed: many times what any sensible path needs, and a moment's
- * work. */
+/* The work limit of a path, in values visited: far more than any sensible path needs, but still brief. */
 #define WORK_MIN 2000000
 #define WORK_PER_BYTE 2
-#define WORK_PER_PLACE 2   /* that is remembered */
-#define WORK_PER_TERM 4    /* of a filter */
-#define WORK_PER_PATTERN 8 /* for each unit of regex.h's */
+#define WORK_PER_PLACE 2   /* cost of recording a match */
+#define WORK_PER_TERM 4    /* cost of a filter term */
+#define WORK_PER_PATTERN 8 /* cost of one unit of work in regex.h */
 
 typedef struct walk {
     const json_path *path;
     const uint8_t *doc;
-    int64_t work; /* left */
+    int64_t work; /* remaining budget */
 } walk;
 
-static void add(json_found *f, uint32_t at)
+static void add_match(json_found *f, uint32_t at)
 {
     if (f->n == f->cap) {
         f->cap = f->cap ? 2 * f->cap : 8;
@@ -27,13 +26,13 @@ static void add(json_found *f, uint32_t at)
 
 /* ---- one step ---- */
 
-static uint32_t element(walk *w, uint32_t in, int64_t index)
+static uint32_t find_element(walk *w, uint32_t in, int64_t index)
 {
     const uint8_t *v = w->doc + in, *end = v + json_size(v);
     if (*v != JSON_ARRAY)
         return NONE;
     if (index < 0) {
-        uint32_t n = json_count(v);
+        uint32_t n = json_count_children(v);
         w->work -= n;
         index += n;
         if (index < 0)
@@ -45,7 +44,7 @@ static uint32_t element(walk *w, uint32_t in, int64_t index)
     return p < end ? (uint32_t)(p - w->doc) : NONE;
 }
 
-static uint32_t named(walk *w, uint32_t in, const nd_arg *name)
+static uint32_t find_member(walk *w, uint32_t in, const nd_arg *name)
 {
     const uint8_t *v = w->doc + in, *end = v + json_size(v);
     if (*v != JSON_OBJECT)
@@ -59,113 +58,114 @@ static uint32_t named(walk *w, uint32_t in, const nd_arg *name)
     return NONE;
 }
 
-static uint32_t child(walk *w, uint32_t in, const item *which)
+static uint32_t find_child(walk *w, uint32_t in, const item *which)
 {
-    return which->name.ptr ? named(w, in, &which->name) : element(w, in, which->index);
+    return which->name.ptr ? find_member(w, in, &which->name) : find_element(w, in, which->index);
 }
 
-static bool holds(walk *w, uint32_t t, uint32_t at);
+static bool filter_term_is_true(walk *w, uint32_t t, uint32_t at);
 
-static void all_children(walk *w, const step *s, uint32_t in, json_found *out)
+static void select_all_children(walk *w, const step *s, uint32_t in, json_found *out)
 {
     const uint8_t *v = w->doc + in, *end = v + json_size(v);
     for (const uint8_t *p = v + JSON_HEAD; p < end && w->work > 0; p += json_size(p)) {
         p += *v == JSON_OBJECT ? json_size(p) : 0;
         uint32_t at = (uint32_t)(p - w->doc);
         w->work--;
-        if (s->what == STEP_ALL || holds(w, s->first, at)) {
+        if (s->what == STEP_ALL || filter_term_is_true(w, s->first, at)) {
             w->work -= WORK_PER_PLACE;
-            add(out, at);
+            add_match(out, at);
         }
     }
 }
 
-static void sliced(walk *w, const step *s, uint32_t in, json_found *out)
+static void select_slice(walk *w, const step *s, uint32_t in, json_found *out)
 {
     const uint8_t *v = w->doc + in;
     if (*v != JSON_ARRAY || s->by == 0)
         return;
-    int64_t n = json_count(v), first = s->by > 0 ? 0 : n - 1, behind = s->by > 0 ? n : -1;
+    int64_t n = json_count_children(v), first = s->by > 0 ? 0 : n - 1, behind = s->by > 0 ? n : -1;
     int64_t from = s->has_from ? s->from : first, to = s->has_to ? s->to : behind;
     from += s->has_from && from < 0 ? n : 0;
     to += s->has_to && to < 0 ? n : 0;
     from = s->by > 0 ? (from < 0 ? 0 : from) : (from >= n ? n - 1 : from);
     to = s->by > 0 ? (to > n ? n : to) : (to < -1 ? -1 : to);
     json_found all = {0};
-    all_children(w, &(step){.what = STEP_ALL}, in, &all);
+    select_all_children(w, &(step){.what = STEP_ALL}, in, &all);
     if (all.n == n)
         for (int64_t i = from; s->by > 0 ? i < to : i > to; i += s->by)
-            add(out, all.at[i]);
+            add_match(out, all.at[i]);
     json_found_free(&all);
 }
 
-static void take(walk *w, const step *s, uint32_t in, json_found *out)
+static void apply_step(walk *w, const step *s, uint32_t in, json_found *out)
 {
     if (!json_is_container(w->doc + in))
         return;
     if (s->what == STEP_SLICE)
-        sliced(w, s, in, out);
+        select_slice(w, s, in, out);
     else if (s->what != STEP_ITEMS)
-        all_children(w, s, in, out);
+        select_all_children(w, s, in, out);
     for (uint32_t i = 0; s->what == STEP_ITEMS && i < s->n && w->work > 0; i++) {
-        uint32_t at = child(w, in, &w->path->items[s->first + i]);
+        uint32_t at = find_child(w, in, &w->path->items[s->first + i]);
         if (at != NONE)
-            add(out, at);
+            add_match(out, at);
     }
 }
 
-/* From the value itself, and then from all below it. */
-static void take_deep(walk *w, const step *s, uint32_t in, json_found *out)
+/* Applies the step to the value, and then to all its descendants. */
+static void apply_step_recursively(walk *w, const step *s, uint32_t in, json_found *out)
 {
     const uint8_t *v = w->doc + in, *end = v + json_size(v);
-    take(w, s, in, out);
+    apply_step(w, s, in, out);
     for (const uint8_t *p = v + JSON_HEAD; p < end && w->work > 0; p += json_size(p)) {
         p += *v == JSON_OBJECT ? json_size(p) : 0;
         w->work--;
         if (json_is_container(p))
-            take_deep(w, s, (uint32_t)(p - w->doc), out);
+            apply_step_recursively(w, s, (uint32_t)(p - w->doc), out);
     }
 }
 
 /* ---- a path ---- */
 
-/* As far as each step leads to one value at most; NONE: it leads nowhere. *first = the step that may lead to several, or NONE. */
-static uint32_t go_straight(walk *w, uint32_t *first, uint32_t at)
+/* Follows steps while each has at most one match. Returns the value reached, or NONE. *first becomes the first step
+ * that may have several, or NONE. */
+static uint32_t follow_single_steps(walk *w, uint32_t *first, uint32_t at)
 {
     for (; *first != NONE && at != NONE; *first = w->path->steps[*first].next) {
         const step *s = &w->path->steps[*first];
-        if (!leads_to_one(s))
+        if (!has_at_most_one_match(s))
             break;
-        at = child(w, at, &w->path->items[s->first]);
+        at = find_child(w, at, &w->path->items[s->first]);
     }
     return at;
 }
 
-static void go(walk *w, uint32_t first, uint32_t at, json_found *out)
+static void evaluate_path(walk *w, uint32_t first, uint32_t at, json_found *out)
 {
     json_found now = {0}, next = {0};
-    at = go_straight(w, &first, at);
+    at = follow_single_steps(w, &first, at);
     if (at == NONE)
         return;
     if (first == NONE) {
-        add(out, at);
+        add_match(out, at);
         return;
     }
-    add(&now, at);
+    add_match(&now, at);
     for (; first != NONE && w->work > 0; first = w->path->steps[first].next) {
         const step *s = &w->path->steps[first];
         next.n = 0;
         for (uint32_t i = 0; i < now.n && w->work > 0; i++)
             if (s->deep && json_is_container(w->doc + now.at[i]))
-                take_deep(w, s, now.at[i], &next);
+                apply_step_recursively(w, s, now.at[i], &next);
             else
-                take(w, s, now.at[i], &next);
+                apply_step(w, s, now.at[i], &next);
         json_found other = now;
         now = next;
         next = other;
     }
     for (uint32_t i = 0; i < now.n; i++)
-        add(out, now.at[i]);
+        add_match(out, now.at[i]);
     json_found_free(&now);
     json_found_free(&next);
 }
@@ -174,7 +174,7 @@ bool json_find(const json_path *p, const uint8_t *doc, json_found *found)
 {
     walk w = {.path = p, .doc = doc, .work = WORK_MIN + (int64_t)WORK_PER_BYTE * json_size(doc)};
     found->n = 0;
-    go(&w, p->first, 0, found);
+    evaluate_path(&w, p->first, 0, found);
     return w.work > 0 && found->n <= JSON_FOUND_MAX;
 }
 
@@ -185,7 +185,7 @@ json_new json_find_parent(const json_path *p, const uint8_t *doc, nd_arg *name, 
     *in = 0;
     for (; first != NONE; first = p->steps[first].next) {
         const step *s = &p->steps[first];
-        if (!leads_to_one(s))
+        if (!has_at_most_one_match(s))
             return JSON_NEW_NO;
         const item *which = &p->items[s->first];
         if (s->next == NONE) {
@@ -193,7 +193,7 @@ json_new json_find_parent(const json_path *p, const uint8_t *doc, nd_arg *name, 
             return which->name.ptr ? JSON_NEW_MEMBER : JSON_NEW_INDEX;
         }
         if (*in != NONE)
-            *in = child(&w, *in, which);
+            *in = find_child(&w, *in, which);
     }
     return JSON_NEW_NO;
 }
@@ -206,31 +206,31 @@ typedef struct side {
     json_found many;
 } side;
 
-static side values_of(walk *w, const term *t, uint32_t at)
+static side evaluate_operand(walk *w, const term *t, uint32_t at)
 {
     side out = {0};
     if (t->what == TERM_VALUE) {
         out.one = w->path->values.p + t->a;
         return out;
     }
-    uint32_t first = t->a, to = go_straight(w, &first, t->what == TERM_ROOT ? 0 : at);
+    uint32_t first = t->a, to = follow_single_steps(w, &first, t->what == TERM_ROOT ? 0 : at);
     if (to != NONE && first == NONE)
         out.one = w->doc + to;
     else if (to != NONE)
-        go(w, first, to, &out.many);
+        evaluate_path(w, first, to, &out.many);
     return out;
 }
 
-static const uint8_t *value_at(const walk *w, const side *s, uint32_t i)
+static const uint8_t *nth_operand_value(const walk *w, const side *s, uint32_t i)
 {
     return s->one ? (i == 0 ? s->one : NULL) : i < s->many.n ? w->doc + s->many.at[i] : NULL;
 }
 
-/* -1, 0, 1, or 2: they have no order. */
-static int order(const uint8_t *a, const uint8_t *b)
+/* Compares two values. Returns -1, 0, 1, or 2 if they are not comparable. */
+static int compare_values(const uint8_t *a, const uint8_t *b)
 {
     if (json_is_string(a) && json_is_string(b)) {
-        nd_arg x = json_string(a), y = json_string(b);
+        nd_arg x = json_get_string(a), y = json_get_string(b);
         int d = memcmp(x.ptr, y.ptr, x.len < y.len ? x.len : y.len);
         return d ? (d > 0) - (d < 0) : (x.len > y.len) - (x.len < y.len);
     }
@@ -244,19 +244,19 @@ static int order(const uint8_t *a, const uint8_t *b)
     return (x.d > y.d) - (x.d < y.d);
 }
 
-static bool equal(const uint8_t *a, const uint8_t *b)
+static bool values_equal(const uint8_t *a, const uint8_t *b)
 {
     uint32_t size = json_size(a);
-    return (size == json_size(b) && memcmp(a, b, size) == 0) || order(a, b) == 0;
+    return (size == json_size(b) && memcmp(a, b, size) == 0) || compare_values(a, b) == 0;
 }
 
-static bool matches(walk *w, const term *t, const uint8_t *a, const uint8_t *b)
+static bool matches_regex(walk *w, const term *t, const uint8_t *a, const uint8_t *b)
 {
     if (!json_is_string(a) || !json_is_string(b))
         return false;
-    nd_arg text = json_string(a), pattern = json_string(b);
+    nd_arg text = json_get_string(a), pattern = json_get_string(b);
     int64_t before = w->work / WORK_PER_PATTERN, left = before;
-    json_regex *own = NULL; /* of a pattern in the document */
+    json_regex *own = NULL; /* compiled here if the pattern comes from the document */
     if (w->path->terms[t->b].what != TERM_VALUE) {
         own = json_regex_new(&pattern);
         left -= 16 + 4 * (int64_t)pattern.len;
@@ -268,18 +268,18 @@ static bool matches(walk *w, const term *t, const uint8_t *a, const uint8_t *b)
     return found;
 }
 
-static bool is_so(walk *w, const term *t, const uint8_t *a, const uint8_t *b)
+static bool comparison_holds(walk *w, const term *t, const uint8_t *a, const uint8_t *b)
 {
     w->work -= WORK_PER_TERM + json_size(a) / 16;
     int sign;
     switch (t->what) {
     case TERM_EQUAL:
     case TERM_DIFFERS:
-        return equal(a, b);
+        return values_equal(a, b);
     case TERM_MATCHES:
-        return matches(w, t, a, b);
+        return matches_regex(w, t, a, b);
     default:
-        sign = order(a, b);
+        sign = compare_values(a, b);
         return sign == 0   ? t->what == TERM_UP_TO || t->what == TERM_FROM
                : sign == 2 ? false
                            : (sign < 0) == (t->what == TERM_BELOW || t->what == TERM_UP_TO);
@@ -287,21 +287,22 @@ static bool is_so(walk *w, const term *t, const uint8_t *a, const uint8_t *b)
 }
 
 /* Compares any value on the left with any on the right, until a pair fits. "Differs" is true if no pair is equal. */
-static bool compares(walk *w, const term *t, uint32_t at)
+static bool evaluate_comparison(walk *w, const term *t, uint32_t at)
 {
-    side left = values_of(w, &w->path->terms[t->a], at), right = values_of(w, &w->path->terms[t->b], at);
+    side left = evaluate_operand(w, &w->path->terms[t->a], at), right = evaluate_operand(w, &w->path->terms[t->b], at);
     const uint8_t *a, *b;
-    bool so = t->what <= TERM_DIFFERS && !value_at(w, &left, 0) && !value_at(w, &right, 0); /* nothing equals nothing */
-    for (uint32_t i = 0; !so && w->work > 0 && (a = value_at(w, &left, i)); i++)
-        for (uint32_t k = 0; !so && w->work > 0 && (b = value_at(w, &right, k)); k++)
-            so = is_so(w, t, a, b);
+    /* Two missing values are equal. */
+    bool so = t->what <= TERM_DIFFERS && !nth_operand_value(w, &left, 0) && !nth_operand_value(w, &right, 0);
+    for (uint32_t i = 0; !so && w->work > 0 && (a = nth_operand_value(w, &left, i)); i++)
+        for (uint32_t k = 0; !so && w->work > 0 && (b = nth_operand_value(w, &right, k)); k++)
+            so = comparison_holds(w, t, a, b);
     json_found_free(&left.many);
     json_found_free(&right.many);
     return so != (t->what == TERM_DIFFERS);
 }
 
 /* Whether a filter's term is true of the value. */
-static bool holds(walk *w, uint32_t number, uint32_t at)
+static bool filter_term_is_true(walk *w, uint32_t number, uint32_t at)
 {
     const term *t = &w->path->terms[number];
     side found;
@@ -309,20 +310,20 @@ static bool holds(walk *w, uint32_t number, uint32_t at)
     w->work -= WORK_PER_TERM;
     switch (t->what) {
     case TERM_OR:
-        return holds(w, t->a, at) || holds(w, t->b, at);
+        return filter_term_is_true(w, t->a, at) || filter_term_is_true(w, t->b, at);
     case TERM_AND:
-        return holds(w, t->a, at) && holds(w, t->b, at);
+        return filter_term_is_true(w, t->a, at) && filter_term_is_true(w, t->b, at);
     case TERM_NOT:
-        return !holds(w, t->a, at);
+        return !filter_term_is_true(w, t->a, at);
     case TERM_VALUE:
         return w->path->values.p[t->a] == JSON_TRUE;
     case TERM_CURRENT:
     case TERM_ROOT:
-        found = values_of(w, t, at);
-        is = value_at(w, &found, 0) != NULL;
+        found = evaluate_operand(w, t, at);
+        is = nth_operand_value(w, &found, 0) != NULL;
         json_found_free(&found.many);
         return is;
     default:
-        return compares(w, t, at);
+        return evaluate_comparison(w, t, at);
     }
 }

@@ -5,7 +5,7 @@
  * but parses nothing. Objects keep the order in which their members came. Strings are UTF-8 without escapes.
  *
  * Nothing here knows the store or a command. Functions that take a value trust its bytes; whatever comes from outside passes
- * through json_parse or json_is_whole first.
+ * through json_parse or json_is_valid first.
  */
 #ifndef ND_JSON_H
 #define ND_JSON_H
@@ -30,11 +30,11 @@ enum { /* kinds; none is 1, which would mark a row that owns pages (store.h) */
 };
 
 #define JSON_HEAD 5        /* kind and size of arrays, objects and long strings */
-#define JSON_DEPTH_MAX 128 /* arrays and objects within each other */
+#define JSON_DEPTH_MAX 128 /* maximum nesting depth */
 #define JSON_BYTES_MAX ND_VALUE_BYTES_MAX
 #define JSON_ERROR_CHARS 160
 
-/* Bytes that grow. With `max` they stop growing there, and `full` says so. */
+/* A growable buffer. If `max` is set, it stops growing there and sets `full`. */
 typedef struct json_bytes {
     uint8_t *p;
     size_t len, cap, max;
@@ -42,15 +42,15 @@ typedef struct json_bytes {
 } json_bytes;
 
 void json_grow(json_bytes *b, size_t more);
-static inline uint8_t *json_room(json_bytes *b, size_t more)
+static inline uint8_t *json_reserve(json_bytes *b, size_t more)
 {
     if (__builtin_expect(b->cap - b->len < more, 0))
         json_grow(b, more);
     return b->p + b->len;
 }
-static inline void json_add(json_bytes *b, const void *p, size_t n)
+static inline void json_add_raw_bytes(json_bytes *b, const void *p, size_t n)
 {
-    uint8_t *to = json_room(b, n);
+    uint8_t *to = json_reserve(b, n);
     if (n)
         memcpy(to, p, n);
     b->len += n;
@@ -59,20 +59,20 @@ static inline void json_free(json_bytes *b) { free(b->p); }
 
 /* ---- reading ---- */
 
-static inline uint32_t json_u32(const uint8_t *p)
+static inline uint32_t json_read_u32(const uint8_t *p)
 {
     uint32_t v;
     memcpy(&v, p, 4);
     return v;
 }
 
-/* Bytes of a whole value. */
+/* Returns the encoded size of a value. */
 static inline uint32_t json_size(const uint8_t *v)
 {
     static const uint8_t sizes[JSON_SHORT - JSON_NULL] = {1, 1, 1, 0, 0, 0, 0, 0, 2, 3, 5, 9, 9, 9};
     if (*v < JSON_SHORT)
         return sizes[*v - JSON_NULL];
-    return *v == JSON_SHORT ? 2u + v[1] : JSON_HEAD + json_u32(v + 1);
+    return *v == JSON_SHORT ? 2u + v[1] : JSON_HEAD + json_read_u32(v + 1);
 }
 
 static inline bool json_is_container(const uint8_t *v) { return *v >= JSON_ARRAY; }
@@ -80,14 +80,14 @@ static inline bool json_is_string(const uint8_t *v) { return *v == JSON_SHORT ||
 static inline bool json_is_number(const uint8_t *v) { return *v >= JSON_INT8 && *v <= JSON_DOUBLE; }
 static inline bool json_is_bool(const uint8_t *v) { return *v == JSON_FALSE || *v == JSON_TRUE; }
 
-static inline nd_arg json_string(const uint8_t *v)
+static inline nd_arg json_get_string(const uint8_t *v)
 {
-    return *v == JSON_SHORT ? (nd_arg){v + 2, v[1]} : (nd_arg){v + JSON_HEAD, json_u32(v + 1)};
+    return *v == JSON_SHORT ? (nd_arg){v + 2, v[1]} : (nd_arg){v + JSON_HEAD, json_read_u32(v + 1)};
 }
 
 static inline bool json_string_is(const uint8_t *v, const nd_arg *text)
 {
-    nd_arg s = json_string(v);
+    nd_arg s = json_get_string(v);
     return s.len == text->len && memcmp(s.ptr, text->ptr, s.len) == 0;
 }
 
@@ -95,17 +95,17 @@ typedef struct json_number {
     enum { JSON_IS_INT, JSON_IS_UINT, JSON_IS_DOUBLE } is;
     int64_t i;
     uint64_t u;
-    double d; /* always: the nearest to the number */
+    double d; /* always set, to the nearest double */
 } json_number;
 json_number json_get_number(const uint8_t *v);
 
-/* The value of the member called `name`, or NULL. */
-const uint8_t *json_member(const uint8_t *object, const nd_arg *name);
-uint32_t json_count(const uint8_t *container); /* of elements or members */
-/* "object", "array", "string", "integer", "number", "boolean" or "null". */
+/* Returns the value of the member called `name`, or NULL. */
+const uint8_t *json_find_member(const uint8_t *object, const nd_arg *name);
+uint32_t json_count_children(const uint8_t *container); /* counts elements or members */
+/* Returns "object", "array", "string", "integer", "number", "boolean" or "null". */
 const char *json_type_name(const uint8_t *v);
 
-/* Names of members by what they are; where there are many, each look-up is a walk past all of them else. */
+/* A hash table of member names, which avoids linear searches in large objects. */
 typedef struct json_names {
     const uint8_t **name;
     uint64_t *table; /* half of a name's hash, and its number from 1 on; 0 = free */
@@ -114,36 +114,36 @@ typedef struct json_names {
 } json_names;
 void json_names_init(json_names *x, uint32_t max);
 void json_names_free(json_names *x);
-/* The number of the first one that is the same: its own, from 0, if it is new. The name has to stay where it is. */
+/* Adds a name, and returns the index of its first occurrence, from 0. The name's bytes must not move. */
 uint32_t json_names_add(json_names *x, const uint8_t *name);
-/* The name as it was added, its value behind it; NULL = there is none. */
+/* Returns the added name, which its value follows, or NULL. */
 const uint8_t *json_names_find(const json_names *x, const uint8_t *name);
 
 /* ---- writing values ---- */
 
 void json_add_int(json_bytes *b, int64_t v);
 void json_add_uint(json_bytes *b, uint64_t v);
-void json_add_double(json_bytes *b, double v); /* finite */
+void json_add_double(json_bytes *b, double v); /* v must be finite */
 void json_add_string(json_bytes *b, const nd_arg *text);
-/* An array or object that ends with what was added since `at`, where it was begun. */
-size_t json_begin(json_bytes *b, uint8_t kind);
-void json_end(json_bytes *b, size_t at);
+/* These begin and end an array or object. It contains what was added since its start offset, `at`. */
+size_t json_begin_container(json_bytes *b, uint8_t kind);
+void json_end_container(json_bytes *b, size_t at);
 
 /* ---- text ---- */
 
-/* Text to a value, added to *out. False: error says what is wrong and where, and *out may hold a part. If members have the same
- * name, the last value counts, in the place of the first. */
+/* Parses JSON text, and appends the value to *out. On failure, `error` says what is wrong and where, and *out may hold
+ * a part. If members have the same name, the last value counts, in the place of the first. */
 bool json_parse(const nd_arg *text, json_bytes *out, char error[JSON_ERROR_CHARS]);
 bool json_is_utf8(const uint8_t *p, size_t n);
 
-typedef struct json_style { /* of the text; all empty: as short as it can be */
+typedef struct json_style { /* output formatting; all empty = compact */
     nd_arg indent, newline, space;
 } json_style;
-/* A value to text, nested in `depth` others. It ends early when out->full. */
+/* Prints a value at nesting level `depth`. Stops early when out->full. */
 void json_print(const uint8_t *v, json_bytes *out, const json_style *style, uint32_t depth);
 #define JSON_NUMBER_CHARS 40
 uint32_t json_print_double(double v, char text[JSON_NUMBER_CHARS]);
 
-/* Whether the bytes are one whole value, as json_parse makes them: for what a dump brings. */
-bool json_is_whole(const uint8_t *p, size_t n);
+/* Whether the bytes are exactly one value in json_parse's encoding. Used to validate dumps. */
+bool json_is_valid(const uint8_t *p, size_t n);
 #endif

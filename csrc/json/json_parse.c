@@ -6,13 +6,13 @@
 #include <locale.h>
 #include <math.h>
 
-#define FEW_MEMBERS 16 /* compared with each other; more have a table */
+#define FEW_MEMBERS 16 /* up to this many names are compared pairwise; more use a hash table */
 
 typedef struct parser {
     const uint8_t *start, *p, *end;
     json_bytes *out;
     char *error;
-    uint32_t *names; /* of the objects that are open: where in *out each member begins */
+    uint32_t *names; /* offsets in *out of the members of the open objects */
     uint32_t names_n, names_cap;
 } parser;
 
@@ -31,7 +31,7 @@ bool json_is_utf8(const uint8_t *p, size_t n)
         uint32_t more = *p >= 0xc2 && *p < 0xe0 ? 1 : *p >= 0xe0 && *p < 0xf0 ? 2 : *p >= 0xf0 && *p < 0xf5 ? 3 : 0;
         if (!more || (size_t)(end - p) <= more)
             return false;
-        /* Longer than needed, surrogates, and what is above U+10FFFF show in the second byte. */
+        /* The second byte reveals overlong forms, surrogates and values above U+10FFFF. */
         uint8_t low = *p == 0xe0 ? 0xa0 : *p == 0xf0 ? 0x90 : 0x80, high = *p == 0xed ? 0x9f : *p == 0xf4 ? 0x8f : 0xbf;
         if (p[1] < low || p[1] > high)
             return false;
@@ -43,8 +43,8 @@ bool json_is_utf8(const uint8_t *p, size_t n)
     return true;
 }
 
-/* Always false. */
-static bool fail(parser *s, const char *what)
+/* Records an error with its position, and returns false. */
+static bool parse_error(parser *s, const char *what)
 {
     uint32_t line = 1;
     const uint8_t *begin = s->start;
@@ -67,7 +67,7 @@ static void skip_space(parser *s)
 
 /* ---- strings ---- */
 
-static int hex(const uint8_t *p)
+static int parse_hex4(const uint8_t *p)
 {
     int v = 0;
     for (int i = 0; i < 4; i++) {
@@ -100,22 +100,22 @@ static uint8_t *put_utf8(uint8_t *to, uint32_t c)
     return to;
 }
 
-/* \uXXXX, s->p behind the u; two of them are one character beyond U+FFFF. */
-static bool unicode(parser *s, uint8_t **to)
+/* Parses \uXXXX, with s->p after the u. A surrogate pair gives one character. */
+static bool parse_unicode_escape(parser *s, uint8_t **to)
 {
-    int high = s->end - s->p < 4 ? -1 : hex(s->p), low;
+    int high = s->end - s->p < 4 ? -1 : parse_hex4(s->p), low;
     if (high < 0)
-        return fail(s, s->end - s->p < 4 ? "EOF while parsing a string" : "invalid escape");
+        return parse_error(s, s->end - s->p < 4 ? "EOF while parsing a string" : "invalid escape");
     s->p += 4;
     uint32_t c = (uint32_t)high;
     if (high >= 0xdc00 && high < 0xe000)
-        return fail(s, "lone leading surrogate in hex escape");
+        return parse_error(s, "lone leading surrogate in hex escape");
     if (high >= 0xd800 && high < 0xdc00) {
         if (s->end - s->p < 6 || s->p[0] != '\\' || s->p[1] != 'u')
-            return fail(s, "unexpected end of hex escape");
-        low = hex(s->p + 2);
+            return parse_error(s, "unexpected end of hex escape");
+        low = parse_hex4(s->p + 2);
         if (low < 0xdc00 || low >= 0xe000)
-            return fail(s, "lone leading surrogate in hex escape");
+            return parse_error(s, "lone leading surrogate in hex escape");
         s->p += 6;
         c = 0x10000 + ((uint32_t)(high - 0xd800) << 10 | (uint32_t)(low - 0xdc00));
     }
@@ -123,32 +123,32 @@ static bool unicode(parser *s, uint8_t **to)
     return true;
 }
 
-static bool escape(parser *s, uint8_t **to)
+static bool parse_escape(parser *s, uint8_t **to)
 {
     static const char from[] = "\"\\/bfnrt", into[] = "\"\\/\b\f\n\r\t";
     if (s->p == s->end)
-        return fail(s, "EOF while parsing a string");
+        return parse_error(s, "EOF while parsing a string");
     if (*s->p == 'u') {
         s->p++;
-        return unicode(s, to);
+        return parse_unicode_escape(s, to);
     }
     const char *which = *s->p ? strchr(from, *s->p) : NULL;
     if (!which)
-        return fail(s, "invalid escape");
+        return parse_error(s, "invalid escape");
     s->p++;
     *(*to)++ = (uint8_t)into[which - from];
     return true;
 }
 
-/* With escapes: the text becomes shorter, so there is room for it. */
-static bool escaped_string(parser *s, const uint8_t *from)
+/* Parses a string with escapes. Unescaping only shortens it, so its raw length is enough room. */
+static bool parse_escaped_string(parser *s, const uint8_t *from)
 {
     const uint8_t *close = s->p;
     while (close < s->end && *close != '"')
         close += *close == '\\' ? 2 : 1;
     if (close >= s->end) {
         s->p = s->end;
-        return fail(s, "EOF while parsing a string");
+        return parse_error(s, "EOF while parsing a string");
     }
     size_t most = (size_t)(close - from);
     uint8_t *text = malloc(most + 1), *to = text;
@@ -159,9 +159,9 @@ static bool escaped_string(parser *s, const uint8_t *from)
     while (good && *s->p != '"') {
         if (*s->p == '\\') {
             s->p++;
-            good = escape(s, &to);
+            good = parse_escape(s, &to);
         } else if (*s->p < 0x20) {
-            good = fail(s, "control character (\\u0000-\\u001F) found while parsing a string");
+            good = parse_error(s, "control character (\\u0000-\\u001F) found while parsing a string");
         } else {
             *to++ = *s->p++;
         }
@@ -174,18 +174,18 @@ static bool escaped_string(parser *s, const uint8_t *from)
     return good;
 }
 
-/* s->p behind the opening quote. */
-static bool string(parser *s)
+/* Parses a string, with s->p after the opening quote. */
+static bool parse_string(parser *s)
 {
     const uint8_t *from = s->p;
     while (s->p < s->end && *s->p != '"' && *s->p != '\\' && *s->p >= 0x20)
         s->p++;
     if (s->p == s->end)
-        return fail(s, "EOF while parsing a string");
+        return parse_error(s, "EOF while parsing a string");
     if (*s->p == '\\')
-        return escaped_string(s, from);
+        return parse_escaped_string(s, from);
     if (*s->p != '"')
-        return fail(s, "control character (\\u0000-\\u001F) found while parsing a string");
+        return parse_error(s, "control character (\\u0000-\\u001F) found while parsing a string");
     json_add_string(s->out, &(nd_arg){from, (uint32_t)(s->p - from)});
     s->p++;
     return true;
@@ -193,7 +193,7 @@ static bool string(parser *s)
 
 /* ---- numbers ---- */
 
-/* The double nearest to the decimal text. */
+/* Returns the double nearest to the decimal text. */
 static double to_double(const uint8_t *p, size_t n)
 {
     char small[64], *text = n < sizeof small ? small : malloc(n + 1);
@@ -201,14 +201,15 @@ static double to_double(const uint8_t *p, size_t n)
     memcpy(text, p, n);
     text[n] = 0;
     int saved = errno;
-    double v = strtod_l(text, NULL, newlocale(LC_ALL_MASK, "C", (locale_t)0)); /* a static object */
+    /* The C locale is static, and need not be freed. */
+    double v = strtod_l(text, NULL, newlocale(LC_ALL_MASK, "C", (locale_t)0));
     errno = saved;
     if (text != small)
         free(text);
     return v;
 }
 
-static uint32_t digits(parser *s)
+static uint32_t skip_digits(parser *s)
 {
     const uint8_t *from = s->p;
     while (s->p < s->end && *s->p >= '0' && *s->p <= '9')
@@ -216,31 +217,31 @@ static uint32_t digits(parser *s)
     return (uint32_t)(s->p - from);
 }
 
-static bool number(parser *s)
+static bool parse_number(parser *s)
 {
     const uint8_t *from = s->p;
     bool minus = *s->p == '-';
     s->p += minus;
     const uint8_t *first = s->p;
-    uint32_t whole = digits(s);
+    uint32_t whole = skip_digits(s);
     if (whole == 0)
-        return fail(s, s->p == s->end ? "EOF while parsing a value" : "invalid number");
+        return parse_error(s, s->p == s->end ? "EOF while parsing a value" : "invalid number");
     if (whole > 1 && *first == '0') {
         s->p = first + 1;
-        return fail(s, "invalid number");
+        return parse_error(s, "invalid number");
     }
     const uint8_t *behind = s->p;
     if (s->p < s->end && *s->p == '.') {
         s->p++;
-        if (digits(s) == 0)
-            return fail(s, s->p == s->end ? "EOF while parsing a value" : "invalid number");
+        if (skip_digits(s) == 0)
+            return parse_error(s, s->p == s->end ? "EOF while parsing a value" : "invalid number");
     }
     if (s->p < s->end && (*s->p | 0x20) == 'e') {
         s->p++;
         if (s->p < s->end && (*s->p == '+' || *s->p == '-'))
             s->p++;
-        if (digits(s) == 0)
-            return fail(s, s->p == s->end ? "EOF while parsing a value" : "invalid number");
+        if (skip_digits(s) == 0)
+            return parse_error(s, s->p == s->end ? "EOF while parsing a value" : "invalid number");
     }
     if (s->p == behind && whole < 20 && !(minus && *first == '0')) {
         uint64_t v = 0;
@@ -263,16 +264,16 @@ static bool number(parser *s)
     }
     double v = to_double(from, (size_t)(s->p - from));
     if (isinf(v))
-        return fail(s, "number out of range");
+        return parse_error(s, "number out of range");
     json_add_double(s->out, v);
     return true;
 }
 
 /* ---- members with the same name ---- */
 
-static nd_arg name_at(const parser *s, uint32_t i) { return json_string(s->out->p + s->names[i]); }
+static nd_arg name_at(const parser *s, uint32_t i) { return json_get_string(s->out->p + s->names[i]); }
 
-static bool few_differ(const parser *s, uint32_t first)
+static bool names_are_distinct(const parser *s, uint32_t first)
 {
     for (uint32_t i = first + 1; i < s->names_n; i++) {
         nd_arg name = name_at(s, i);
@@ -283,13 +284,13 @@ static bool few_differ(const parser *s, uint32_t first)
     return true;
 }
 
-/* The members from `first` on, which are the object that begins at `at`: each name once, with its last value. */
-static void drop_repeated(parser *s, size_t at, uint32_t first)
+/* Removes duplicate names from the object at `at`, whose members start at index `first`. The last value wins. */
+static void drop_duplicate_members(parser *s, size_t at, uint32_t first)
 {
     uint32_t n = s->names_n - first;
     json_names all;
     json_names_init(&all, n);
-    const uint8_t **last = malloc(n * sizeof *last); /* of each name that is the first; NULL: it is not */
+    const uint8_t **last = malloc(n * sizeof *last); /* set only for the first occurrence of each name */
     ND_ASSERT(last);
     bool repeated = false;
     for (uint32_t i = 0; i < n; i++) {
@@ -303,8 +304,8 @@ static void drop_repeated(parser *s, size_t at, uint32_t first)
         if (!last[i])
             continue;
         const uint8_t *value = last[i] + json_size(last[i]);
-        json_add(&once, all.name[i], json_size(all.name[i]));
-        json_add(&once, value, json_size(value));
+        json_add_raw_bytes(&once, all.name[i], json_size(all.name[i]));
+        json_add_raw_bytes(&once, value, json_size(value));
     }
     if (repeated) {
         memcpy(s->out->p + at + JSON_HEAD, once.p, once.len);
@@ -315,7 +316,7 @@ static void drop_repeated(parser *s, size_t at, uint32_t first)
     free(last);
 }
 
-static void note_name(parser *s)
+static void record_name_offset(parser *s)
 {
     if (s->names_n == s->names_cap) {
         s->names_cap = s->names_cap ? 2 * s->names_cap : 64;
@@ -327,14 +328,14 @@ static void note_name(parser *s)
 
 /* ---- values ---- */
 
-static bool value(parser *s, uint32_t depth);
+static bool parse_value(parser *s, uint32_t depth);
 
-/* The comma between items, or the end: 1 = another one follows, 0 = the end, -1 = neither. */
-static int goes_on(parser *s, uint8_t close, bool first)
+/* Consumes a comma or the closing bracket. Returns 1 if another item follows, 0 at the end, or -1 on an error. */
+static int next_item(parser *s, uint8_t close, bool first)
 {
     skip_space(s);
     if (s->p == s->end)
-        return fail(s, close == ']' ? "EOF while parsing a list" : "EOF while parsing an object") - 1;
+        return parse_error(s, close == ']' ? "EOF while parsing a list" : "EOF while parsing an object") - 1;
     if (*s->p == close) {
         s->p++;
         return 0;
@@ -342,83 +343,83 @@ static int goes_on(parser *s, uint8_t close, bool first)
     if (first)
         return 1;
     if (*s->p != ',')
-        return fail(s, close == ']' ? "expected `,` or `]`" : "expected `,` or `}`") - 1;
+        return parse_error(s, close == ']' ? "expected `,` or `]`" : "expected `,` or `}`") - 1;
     s->p++;
     skip_space(s);
     if (s->p < s->end && *s->p == close)
-        return fail(s, "trailing comma") - 1;
+        return parse_error(s, "trailing comma") - 1;
     return 1;
 }
 
-static bool member(parser *s, uint32_t depth)
+static bool parse_member(parser *s, uint32_t depth)
 {
     if (s->p == s->end || *s->p != '"')
-        return fail(s, s->p == s->end ? "EOF while parsing an object" : "key must be a string");
+        return parse_error(s, s->p == s->end ? "EOF while parsing an object" : "key must be a string");
     s->p++;
-    note_name(s);
-    if (!string(s))
+    record_name_offset(s);
+    if (!parse_string(s))
         return false;
     skip_space(s);
     if (s->p == s->end || *s->p != ':')
-        return fail(s, s->p == s->end ? "EOF while parsing an object" : "expected `:`");
+        return parse_error(s, s->p == s->end ? "EOF while parsing an object" : "expected `:`");
     s->p++;
-    return value(s, depth);
+    return parse_value(s, depth);
 }
 
-static bool container(parser *s, uint8_t kind, uint32_t depth)
+static bool parse_container(parser *s, uint8_t kind, uint32_t depth)
 {
     if (depth == JSON_DEPTH_MAX)
-        return fail(s, "recursion limit exceeded");
+        return parse_error(s, "recursion limit exceeded");
     s->p++;
-    size_t at = json_begin(s->out, kind);
+    size_t at = json_begin_container(s->out, kind);
     uint32_t first_name = s->names_n;
     int more;
-    for (bool first = true; (more = goes_on(s, kind == JSON_ARRAY ? ']' : '}', first)) == 1; first = false)
-        if (!(kind == JSON_ARRAY ? value(s, depth + 1) : member(s, depth + 1)))
+    for (bool first = true; (more = next_item(s, kind == JSON_ARRAY ? ']' : '}', first)) == 1; first = false)
+        if (!(kind == JSON_ARRAY ? parse_value(s, depth + 1) : parse_member(s, depth + 1)))
             return false;
     uint32_t names = s->names_n - first_name;
-    if (more == 0 && (names > FEW_MEMBERS || (names && !few_differ(s, first_name))))
-        drop_repeated(s, at, first_name);
+    if (more == 0 && (names > FEW_MEMBERS || (names && !names_are_distinct(s, first_name))))
+        drop_duplicate_members(s, at, first_name);
     s->names_n = first_name;
-    json_end(s->out, at);
+    json_end_container(s->out, at);
     return more == 0;
 }
 
-static bool word(parser *s, const char *text, uint8_t kind)
+static bool parse_keyword(parser *s, const char *text, uint8_t kind)
 {
     for (; *text; text++, s->p++)
         if (s->p == s->end || *s->p != (uint8_t)*text)
-            return fail(s, s->p == s->end ? "EOF while parsing a value" : "expected ident");
-    *json_room(s->out, 1) = kind;
+            return parse_error(s, s->p == s->end ? "EOF while parsing a value" : "expected ident");
+    *json_reserve(s->out, 1) = kind;
     s->out->len++;
     return true;
 }
 
-static bool value(parser *s, uint32_t depth)
+static bool parse_value(parser *s, uint32_t depth)
 {
     skip_space(s);
     if (s->p == s->end)
-        return fail(s, "EOF while parsing a value");
+        return parse_error(s, "EOF while parsing a value");
     if (s->out->len > JSON_BYTES_MAX) {
         snprintf(s->error, JSON_ERROR_CHARS, "ERR a JSON value takes at most %d bytes here", JSON_BYTES_MAX);
         return false;
     }
     switch (*s->p) {
     case '{':
-        return container(s, JSON_OBJECT, depth);
+        return parse_container(s, JSON_OBJECT, depth);
     case '[':
-        return container(s, JSON_ARRAY, depth);
+        return parse_container(s, JSON_ARRAY, depth);
     case '"':
         s->p++;
-        return string(s);
+        return parse_string(s);
     case 't':
-        return word(s, "true", JSON_TRUE);
+        return parse_keyword(s, "true", JSON_TRUE);
     case 'f':
-        return word(s, "false", JSON_FALSE);
+        return parse_keyword(s, "false", JSON_FALSE);
     case 'n':
-        return word(s, "null", JSON_NULL);
+        return parse_keyword(s, "null", JSON_NULL);
     default:
-        return *s->p == '-' || (*s->p >= '0' && *s->p <= '9') ? number(s) : fail(s, "expected value");
+        return *s->p == '-' || (*s->p >= '0' && *s->p <= '9') ? parse_number(s) : parse_error(s, "expected value");
     }
 }
 
@@ -429,11 +430,11 @@ bool json_parse(const nd_arg *text, json_bytes *out, char error[JSON_ERROR_CHARS
         snprintf(error, JSON_ERROR_CHARS, "ERR Couldn't parse as UTF-8 string");
         return false;
     }
-    json_room(out, (size_t)text->len + 16);
-    bool good = value(&s, 0);
+    json_reserve(out, (size_t)text->len + 16);
+    bool good = parse_value(&s, 0);
     if (good) {
         skip_space(&s);
-        good = s.p == s.end || fail(&s, "trailing characters");
+        good = s.p == s.end || parse_error(&s, "trailing characters");
     }
     free(s.names);
     return good;

@@ -25,9 +25,9 @@ static void set_digits(decimal *d, uint64_t whole, int exponent)
     d->exponent = exponent;
 }
 
-/* Most numbers have few decimals: a whole number that, divided by a power of ten, gives v is its text, as both are exact and the
- * quotient is rounded as a reader rounds the text. */
-static bool few_decimals(double v, decimal *d)
+/* Fast path for numbers with few decimals. If an integer divided by a power of ten gives v, its digits are v's text:
+ * both operands are exact, and the division rounds as a parser would. */
+static bool try_short_decimal(double v, decimal *d)
 {
     static const double powers[] = {1, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12};
     for (int i = 0; i < 13; i++) {
@@ -42,11 +42,12 @@ static bool few_decimals(double v, decimal *d)
     return false;
 }
 
-/* A double needs 15 to 17 digits, or fewer where it has lost some of its own. */
-static void all_digits(double v, decimal *d)
+/* A double needs 15 to 17 digits, or fewer if it is subnormal. */
+static void shortest_round_trip_digits(double v, decimal *d)
 {
     char text[40];
-    locale_t before = uselocale(newlocale(LC_ALL_MASK, "C", (locale_t)0)); /* a static object */
+    /* The C locale is static, and need not be freed. */
+    locale_t before = uselocale(newlocale(LC_ALL_MASK, "C", (locale_t)0));
     for (int n = v < DBL_MIN ? 1 : 15; n <= 17; n++) {
         snprintf(text, sizeof text, "%.*e", n - 1, v);
         if (strtod(text, NULL) == v)
@@ -77,9 +78,9 @@ uint32_t json_print_double(double v, char text[JSON_NUMBER_CHARS])
         memcpy(to, "0.0", 3);
         return (uint32_t)(to + 3 - text);
     }
-    if (!few_decimals(v, &d))
-        all_digits(v, &d);
-    int point = d.n + d.exponent; /* digits before it */
+    if (!try_short_decimal(v, &d))
+        shortest_round_trip_digits(v, &d);
+    int point = d.n + d.exponent; /* digits before the decimal point */
     if (point > 16 || point < -4) {
         *to++ = d.digits[0];
         if (d.n > 1) {
@@ -110,7 +111,7 @@ uint32_t json_print_double(double v, char text[JSON_NUMBER_CHARS])
 
 static void print_number(const uint8_t *v, json_bytes *out)
 {
-    char *to = (char *)json_room(out, JSON_NUMBER_CHARS);
+    char *to = (char *)json_reserve(out, JSON_NUMBER_CHARS);
     json_number n = json_get_number(v);
     if (n.is == JSON_IS_DOUBLE)
         out->len += json_print_double(n.d, to);
@@ -140,35 +141,35 @@ static uint8_t *put_escape(uint8_t *to, uint8_t c)
 static void print_string(const nd_arg *s, json_bytes *out)
 {
     const uint8_t *p = s->ptr, *end = p + s->len;
-    *json_room(out, (size_t)s->len + 2) = '"';
+    *json_reserve(out, (size_t)s->len + 2) = '"';
     out->len++;
     while (p < end) {
         const uint8_t *from = p;
         while (p < end && *p >= 0x20 && *p != '"' && *p != '\\')
             p++;
-        json_add(out, from, (size_t)(p - from));
+        json_add_raw_bytes(out, from, (size_t)(p - from));
         if (p < end) {
-            uint8_t *to = json_room(out, 6);
+            uint8_t *to = json_reserve(out, 6);
             out->len += (size_t)(put_escape(to, *p++) - to);
         }
     }
-    *json_room(out, 1) = '"';
+    *json_reserve(out, 1) = '"';
     out->len++;
 }
 
-/* ---- all ---- */
+/* ---- values ---- */
 
-static void put(json_bytes *out, uint8_t c)
+static void put_char(json_bytes *out, uint8_t c)
 {
-    *json_room(out, 1) = c;
+    *json_reserve(out, 1) = c;
     out->len++;
 }
 
-static void new_line(json_bytes *out, const json_style *style, uint32_t depth)
+static void print_newline(json_bytes *out, const json_style *style, uint32_t depth)
 {
-    json_add(out, style->newline.ptr, style->newline.len);
+    json_add_raw_bytes(out, style->newline.ptr, style->newline.len);
     for (uint32_t i = 0; style->indent.len && i < depth && !out->full; i++) {
-        json_add(out, style->indent.ptr, style->indent.len);
+        json_add_raw_bytes(out, style->indent.ptr, style->indent.len);
         out->full = out->max && out->len > out->max;
     }
 }
@@ -180,31 +181,31 @@ void json_print(const uint8_t *v, json_bytes *out, const json_style *style, uint
     if (out->full)
         return;
     if (*v <= JSON_TRUE) {
-        json_add(out, words[*v - JSON_NULL], strlen(words[*v - JSON_NULL]));
+        json_add_raw_bytes(out, words[*v - JSON_NULL], strlen(words[*v - JSON_NULL]));
     } else if (json_is_number(v)) {
         print_number(v, out);
     } else if (json_is_string(v)) {
-        nd_arg s = json_string(v);
+        nd_arg s = json_get_string(v);
         print_string(&s, out);
     } else {
         bool object = *v == JSON_OBJECT, first = true;
         const uint8_t *end = v + json_size(v);
-        put(out, object ? '{' : '[');
+        put_char(out, object ? '{' : '[');
         for (const uint8_t *p = v + JSON_HEAD; p < end && !out->full; p += json_size(p), first = false) {
             if (!first)
-                put(out, ',');
-            new_line(out, style, depth + 1);
+                put_char(out, ',');
+            print_newline(out, style, depth + 1);
             if (object) {
-                nd_arg name = json_string(p);
+                nd_arg name = json_get_string(p);
                 print_string(&name, out);
-                put(out, ':');
-                json_add(out, style->space.ptr, style->space.len);
+                put_char(out, ':');
+                json_add_raw_bytes(out, style->space.ptr, style->space.len);
                 p += json_size(p);
             }
             json_print(p, out, style, depth + 1);
         }
         if (!first)
-            new_line(out, style, depth);
-        put(out, object ? '}' : ']');
+            print_newline(out, style, depth);
+        put_char(out, object ? '}' : ']');
     }
 }

@@ -3,7 +3,7 @@
 #define ND_MERGE_PATCH_H
 #include "json/json.h"
 
-/* The target after the patch, NULL = there is none: members of the patch take the place of its own, null removes them, and anything
- * but an object replaces it whole. Added to *out. */
+/* Appends the patched target, which may be NULL, to *out. The patch's members replace the target's, null removes them,
+ * and a patch that is not an object replaces the whole target. */
 void json_merge(const uint8_t *target, const uint8_t *patch, json_bytes *out);
 #endif

@@ -1,4 +1,4 @@
-/* path.c: reads paths (path.h). */
+/* path.c: parses paths (path.h). */
 #include "json/path_impl.h"
 
 #define TERM_DEPTH_MAX 64
@@ -7,12 +7,12 @@
 typedef struct parser {
     const uint8_t *start, *p, *end;
     json_path *out;
-    char *error; /* of the first thing that was wrong */
+    char *error; /* describes the first error */
     bool bad;
     uint32_t depth, names_len;
 } parser;
 
-static void expected(parser *s, const char *what)
+static void fail_expected(parser *s, const char *what)
 {
     if (!s->bad)
         snprintf(s->error, JSON_ERROR_CHARS, "Error occurred on position %zu, expected %s", (size_t)(s->p - s->start),
@@ -21,23 +21,23 @@ static void expected(parser *s, const char *what)
     s->p = s->end;
 }
 
-static bool is_next(const parser *s, char c) { return s->p < s->end && *s->p == (uint8_t)c; }
+static bool next_char_is(const parser *s, char c) { return s->p < s->end && *s->p == (uint8_t)c; }
 
-static bool take(parser *s, char c)
+static bool accept_char(parser *s, char c)
 {
-    bool is = is_next(s, c);
+    bool is = next_char_is(s, c);
     s->p += is;
     return is;
 }
 
 static void skip_space(parser *s)
 {
-    while (is_next(s, ' ') || is_next(s, '\t') || is_next(s, '\n') || is_next(s, '\r'))
+    while (next_char_is(s, ' ') || next_char_is(s, '\t') || next_char_is(s, '\n') || next_char_is(s, '\r'))
         s->p++;
 }
 
-/* One more than `n`; `few` is where the first ones are, which nobody frees. */
-static void *grown(void *all, void *few, uint32_t n, uint32_t *cap, size_t size)
+/* Makes room for n + 1 items. `few` is the initial inline array, which is never freed. */
+static void *grow_array(void *all, void *few, uint32_t n, uint32_t *cap, size_t size)
 {
     if (n < *cap)
         return all;
@@ -52,7 +52,7 @@ static void *grown(void *all, void *few, uint32_t n, uint32_t *cap, size_t size)
 static uint32_t add_step(parser *s, step what)
 {
     json_path *o = s->out;
-    o->steps = grown(o->steps, o->few_steps, o->steps_n, &o->steps_cap, sizeof what);
+    o->steps = grow_array(o->steps, o->few_steps, o->steps_n, &o->steps_cap, sizeof what);
     what.next = NONE;
     o->steps[o->steps_n] = what;
     return o->steps_n++;
@@ -61,7 +61,7 @@ static uint32_t add_step(parser *s, step what)
 static void add_item(parser *s, item what)
 {
     json_path *o = s->out;
-    o->items = grown(o->items, o->few_items, o->items_n, &o->items_cap, sizeof what);
+    o->items = grow_array(o->items, o->few_items, o->items_n, &o->items_cap, sizeof what);
     o->items[o->items_n++] = what;
 }
 
@@ -69,7 +69,7 @@ static uint32_t add_term(parser *s, term what)
 {
     json_path *o = s->out;
     if (o->terms_n >= TERMS_MAX)
-        expected(s, "fewer conditions");
+        fail_expected(s, "fewer conditions");
     if (o->terms_n == o->terms_cap) {
         o->terms_cap = o->terms_cap ? 2 * o->terms_cap : 8;
         o->terms = realloc(o->terms, o->terms_cap * sizeof what);
@@ -87,18 +87,18 @@ static bool is_name_char(uint8_t c)
            (c && strchr("_-$:/+#~%@", c));
 }
 
-static nd_arg plain_name(parser *s)
+static nd_arg parse_plain_name(parser *s)
 {
     const uint8_t *from = s->p;
     while (s->p < s->end && is_name_char(*s->p))
         s->p++;
     if (s->p == from)
-        expected(s, "a name, '*' or '['");
+        fail_expected(s, "a name, '*' or '['");
     return (nd_arg){from, (uint32_t)(s->p - from)};
 }
 
-/* In either kind of quotes. One with escapes is read as a string of JSON, whose bytes are kept. */
-static nd_arg quoted(parser *s)
+/* Parses a name in single or double quotes. One with escapes is decoded as a JSON string, and the result is kept. */
+static nd_arg parse_quoted_name(parser *s)
 {
     uint8_t quote = *s->p++;
     const uint8_t *from = s->p;
@@ -108,7 +108,7 @@ static nd_arg quoted(parser *s)
         s->p += *s->p == '\\' && s->end - s->p > 1 ? 2 : 1;
     }
     if (s->p >= s->end) {
-        expected(s, "a closing quote");
+        fail_expected(s, "a closing quote");
         return (nd_arg){from, 0};
     }
     nd_arg text = {from, (uint32_t)(s->p++ - from)};
@@ -120,38 +120,39 @@ static nd_arg quoted(parser *s)
     ND_ASSERT(o->names);
     json_bytes json = {0}, string = {0};
     char error[JSON_ERROR_CHARS];
-    json_add(&json, "\"", 1);
-    for (uint32_t i = 0; i < text.len; i++) { /* \' is for this syntax only, and " may stand in '…' */
+    json_add_raw_bytes(&json, "\"", 1);
+    for (uint32_t i = 0; i < text.len; i++) { /* convert to JSON, which has no \' and needs " escaped */
         if (text.ptr[i] == '\\' && i + 1 < text.len) {
             if (text.ptr[i + 1] != '\'')
-                json_add(&json, "\\", 1);
-            json_add(&json, &text.ptr[++i], 1);
+                json_add_raw_bytes(&json, "\\", 1);
+            json_add_raw_bytes(&json, &text.ptr[++i], 1);
         } else {
-            json_add(&json, text.ptr[i] == '"' ? "\\\"" : (const char *)&text.ptr[i], text.ptr[i] == '"' ? 2 : 1);
+            json_add_raw_bytes(&json, text.ptr[i] == '"' ? "\\\"" : (const char *)&text.ptr[i],
+                               text.ptr[i] == '"' ? 2 : 1);
         }
     }
-    json_add(&json, "\"", 1);
+    json_add_raw_bytes(&json, "\"", 1);
     if (json_parse(&(nd_arg){json.p, (uint32_t)json.len}, &string, error)) {
-        nd_arg name = json_string(string.p);
+        nd_arg name = json_get_string(string.p);
         text = (nd_arg){o->names + s->names_len, name.len};
         memcpy(o->names + s->names_len, name.ptr, name.len);
         s->names_len += name.len;
     } else {
-        expected(s, "a string whose escapes are those of JSON");
+        fail_expected(s, "a string whose escapes are those of JSON");
     }
     json_free(&json);
     json_free(&string);
     return text;
 }
 
-static bool whole_number(parser *s, int64_t *out)
+static bool parse_integer(parser *s, int64_t *out)
 {
     const uint8_t *from = s->p;
-    bool minus = take(s, '-');
+    bool minus = accept_char(s, '-');
     int64_t v = 0;
     const uint8_t *digits = s->p;
     for (; s->p < s->end && *s->p >= '0' && *s->p <= '9'; s->p++)
-        v = v > INT32_MAX ? v : v * 10 + (*s->p - '0'); /* beyond every array */
+        v = v > INT32_MAX ? v : v * 10 + (*s->p - '0'); /* saturates beyond any array's length */
     if (s->p == digits) {
         s->p = from;
         return false;
@@ -162,15 +163,15 @@ static bool whole_number(parser *s, int64_t *out)
 
 /* ---- filters ---- */
 
-static uint32_t steps(parser *s);
-static uint32_t any_of(parser *s);
+static uint32_t parse_steps(parser *s);
+static uint32_t parse_or(parser *s);
 
-static uint32_t constant(parser *s)
+static uint32_t parse_literal(parser *s)
 {
     json_path *o = s->out;
     uint32_t at = (uint32_t)o->values.len;
-    if (is_next(s, '"') || is_next(s, '\'')) {
-        nd_arg text = quoted(s);
+    if (next_char_is(s, '"') || next_char_is(s, '\'')) {
+        nd_arg text = parse_quoted_name(s);
         json_add_string(&o->values, &text);
     } else { /* a word or a number, as JSON has them */
         const uint8_t *from = s->p;
@@ -180,23 +181,23 @@ static uint32_t constant(parser *s)
         nd_arg text = {from, (uint32_t)(s->p - from)};
         if (text.len == 0 || !json_parse(&text, &o->values, error)) {
             s->p = from;
-            expected(s, "a path that begins with @ or $, a string, a number, true, false or null");
+            fail_expected(s, "a path that begins with @ or $, a string, a number, true, false or null");
         }
     }
     return add_term(s, (term){.what = TERM_VALUE, .a = at});
 }
 
-static uint32_t operand(parser *s)
+static uint32_t parse_operand(parser *s)
 {
     skip_space(s);
-    if (!is_next(s, '@') && !is_next(s, '$'))
-        return constant(s);
+    if (!next_char_is(s, '@') && !next_char_is(s, '$'))
+        return parse_literal(s);
     term_kind what = *s->p++ == '@' ? TERM_CURRENT : TERM_ROOT;
-    uint32_t first = steps(s);
+    uint32_t first = parse_steps(s);
     return add_term(s, (term){.what = what, .a = first});
 }
 
-static term_kind comparison(parser *s)
+static term_kind parse_comparison_operator(parser *s)
 {
     static const struct {
         const char *text;
@@ -214,44 +215,44 @@ static term_kind comparison(parser *s)
     return TERM_VALUE;
 }
 
-static uint32_t compared(parser *s)
+static uint32_t parse_comparison(parser *s)
 {
-    uint32_t left = operand(s);
-    term_kind what = comparison(s);
+    uint32_t left = parse_operand(s);
+    term_kind what = parse_comparison_operator(s);
     if (what == TERM_VALUE || s->bad)
         return left;
-    uint32_t right = operand(s);
+    uint32_t right = parse_operand(s);
     json_regex *pattern = NULL;
     if (what == TERM_MATCHES && !s->bad && s->out->terms[right].what == TERM_VALUE) {
         const uint8_t *v = s->out->values.p + s->out->terms[right].a;
-        nd_arg text = json_is_string(v) ? json_string(v) : (nd_arg){0};
-        pattern = json_is_string(v) ? json_regex_new(&text) : NULL; /* a malformed one matches nothing */
+        nd_arg text = json_is_string(v) ? json_get_string(v) : (nd_arg){0};
+        pattern = json_is_string(v) ? json_regex_new(&text) : NULL; /* a malformed pattern matches nothing */
     }
     return add_term(s, (term){.what = what, .a = left, .b = right, .pattern = pattern});
 }
 
-static uint32_t negated(parser *s)
+static uint32_t parse_unary(parser *s)
 {
     skip_space(s);
     if (++s->depth > TERM_DEPTH_MAX)
-        expected(s, "fewer parentheses within each other");
+        fail_expected(s, "fewer parentheses within each other");
     uint32_t inner;
-    if (take(s, '!')) {
-        inner = negated(s);
+    if (accept_char(s, '!')) {
+        inner = parse_unary(s);
         inner = add_term(s, (term){.what = TERM_NOT, .a = inner});
-    } else if (take(s, '(')) {
-        inner = any_of(s);
+    } else if (accept_char(s, '(')) {
+        inner = parse_or(s);
         skip_space(s);
-        if (!take(s, ')'))
-            expected(s, "')', '&&' or '||'");
+        if (!accept_char(s, ')'))
+            fail_expected(s, "')', '&&' or '||'");
     } else {
-        inner = s->bad ? 0 : compared(s);
+        inner = s->bad ? 0 : parse_comparison(s);
     }
     s->depth--;
     return inner;
 }
 
-static bool take_both(parser *s, char c)
+static bool accept_doubled_char(parser *s, char c)
 {
     skip_space(s);
     bool is = s->end - s->p >= 2 && s->p[0] == (uint8_t)c && s->p[1] == (uint8_t)c;
@@ -259,21 +260,21 @@ static bool take_both(parser *s, char c)
     return is;
 }
 
-static uint32_t all_of(parser *s)
+static uint32_t parse_and(parser *s)
 {
-    uint32_t left = negated(s);
-    while (!s->bad && take_both(s, '&')) {
-        uint32_t right = negated(s);
+    uint32_t left = parse_unary(s);
+    while (!s->bad && accept_doubled_char(s, '&')) {
+        uint32_t right = parse_unary(s);
         left = add_term(s, (term){.what = TERM_AND, .a = left, .b = right});
     }
     return left;
 }
 
-static uint32_t any_of(parser *s)
+static uint32_t parse_or(parser *s)
 {
-    uint32_t left = all_of(s);
-    while (!s->bad && take_both(s, '|')) {
-        uint32_t right = all_of(s);
+    uint32_t left = parse_and(s);
+    while (!s->bad && accept_doubled_char(s, '|')) {
+        uint32_t right = parse_and(s);
         left = add_term(s, (term){.what = TERM_OR, .a = left, .b = right});
     }
     return left;
@@ -281,74 +282,74 @@ static uint32_t any_of(parser *s)
 
 /* ---- steps ---- */
 
-static step slice(parser *s, bool has_from, int64_t from)
+static step parse_slice(parser *s, bool has_from, int64_t from)
 {
     step out = {.what = STEP_SLICE, .has_from = has_from, .from = from, .by = 1};
     skip_space(s);
-    out.has_to = whole_number(s, &out.to);
+    out.has_to = parse_integer(s, &out.to);
     skip_space(s);
-    if (take(s, ':')) {
+    if (accept_char(s, ':')) {
         skip_space(s);
-        whole_number(s, &out.by);
+        parse_integer(s, &out.by);
     }
     return out;
 }
 
-static step items(parser *s)
+static step parse_selectors(parser *s)
 {
     step out = {.what = STEP_ITEMS, .first = s->out->items_n};
     do {
         item one = {0};
         skip_space(s);
-        if (is_next(s, '"') || is_next(s, '\'')) {
-            one.name = quoted(s);
+        if (next_char_is(s, '"') || next_char_is(s, '\'')) {
+            one.name = parse_quoted_name(s);
         } else {
-            bool has = whole_number(s, &one.index);
+            bool has = parse_integer(s, &one.index);
             skip_space(s);
-            if (out.n == 0 && take(s, ':'))
-                return slice(s, has, one.index);
+            if (out.n == 0 && accept_char(s, ':'))
+                return parse_slice(s, has, one.index);
             if (!has)
-                expected(s, "an index, a name in quotes, '*' or '?'");
+                fail_expected(s, "an index, a name in quotes, '*' or '?'");
         }
         add_item(s, one);
         out.n++;
         skip_space(s);
-    } while (!s->bad && take(s, ','));
+    } while (!s->bad && accept_char(s, ','));
     return out;
 }
 
-/* s->p behind the opening bracket. */
-static step bracket(parser *s)
+/* Parses a bracketed step, with s->p after the opening bracket. */
+static step parse_bracket_step(parser *s)
 {
     step out = {.what = STEP_ALL};
     skip_space(s);
-    if (take(s, '?')) {
+    if (accept_char(s, '?')) {
         out.what = STEP_FILTER;
-        out.first = any_of(s);
-    } else if (!take(s, '*')) {
-        out = items(s);
+        out.first = parse_or(s);
+    } else if (!accept_char(s, '*')) {
+        out = parse_selectors(s);
     }
     skip_space(s);
-    if (!take(s, ']'))
-        expected(s, "']'");
+    if (!accept_char(s, ']'))
+        fail_expected(s, "']'");
     return out;
 }
 
-static step named(parser *s)
+static step parse_name_step(parser *s)
 {
-    if (take(s, '*'))
+    if (accept_char(s, '*'))
         return (step){.what = STEP_ALL};
-    add_item(s, (item){.name = plain_name(s)});
+    add_item(s, (item){.name = parse_plain_name(s)});
     return (step){.what = STEP_ITEMS, .first = s->out->items_n - 1, .n = 1};
 }
 
-/* All steps that follow; returns the first one. */
-static uint32_t steps(parser *s)
+/* Parses all remaining steps, and returns the first. */
+static uint32_t parse_steps(parser *s)
 {
     uint32_t first = NONE, last = NONE;
-    while (!s->bad && (is_next(s, '.') || is_next(s, '['))) {
-        bool deep = take(s, '.') && take(s, '.');
-        step one = take(s, '[') ? bracket(s) : named(s);
+    while (!s->bad && (next_char_is(s, '.') || next_char_is(s, '['))) {
+        bool deep = accept_char(s, '.') && accept_char(s, '.');
+        step one = accept_char(s, '[') ? parse_bracket_step(s) : parse_name_step(s);
         one.deep = deep;
         uint32_t at = add_step(s, one);
         if (last == NONE)
@@ -360,7 +361,7 @@ static uint32_t steps(parser *s)
     return first;
 }
 
-static bool is_old(const nd_arg *text)
+static bool is_legacy_syntax(const nd_arg *text)
 {
     return text->len == 0 || text->ptr[0] != '$' || (text->len > 1 && text->ptr[1] != '.' && text->ptr[1] != '[');
 }
@@ -378,21 +379,21 @@ json_path *json_path_new(const nd_arg *text, char error[JSON_ERROR_CHARS])
     out->items = out->few_items;
     out->steps_cap = out->items_cap = FEW;
     parser s = {.start = text->ptr, .p = text->ptr, .end = text->ptr + text->len, .out = out, .error = error};
-    out->old = is_old(text);
+    out->old = is_legacy_syntax(text);
     s.p += !out->old;
     if (out->old && text->len == 1 && *s.p == '.') {
         out->first = NONE;
         return out;
     }
-    if (out->old && !is_next(&s, '.') && !is_next(&s, '[')) { /* a name without its dot */
-        uint32_t first = add_step(&s, named(&s)), next = steps(&s);
+    if (out->old && !next_char_is(&s, '.') && !next_char_is(&s, '[')) { /* a name without its dot */
+        uint32_t first = add_step(&s, parse_name_step(&s)), next = parse_steps(&s);
         out->steps[first].next = next;
         out->first = first;
     } else {
-        out->first = steps(&s);
+        out->first = parse_steps(&s);
     }
     if (!s.bad && s.p < s.end)
-        expected(&s, "'.' or '['");
+        fail_expected(&s, "'.' or '['");
     if (!s.bad)
         return out;
     json_path_free(out);
@@ -415,6 +416,6 @@ void json_path_free(json_path *p)
     free(p);
 }
 
-bool json_path_is_old(const json_path *p) { return p->old; }
+bool json_path_is_legacy(const json_path *p) { return p->old; }
 
 bool json_path_is_root(const json_path *p) { return p->first == NONE; }

@@ -5,7 +5,7 @@
 
 #define PROGRAM_MAX 10000
 #define TEXT_MAX 4096
-#define WRITTEN_MAX (20 * PROGRAM_MAX) /* also what leaves nothing in the program */
+#define WRITTEN_MAX (20 * PROGRAM_MAX) /* also counts nodes that emit no instruction */
 #define DEPTH_MAX 64
 #define REPEAT_MAX 1000
 #define CHAR_MAX_ 0x10ffff
@@ -26,7 +26,7 @@ enum { OP_RANGES, OP_SPLIT, OP_JUMP, OP_LOOK, OP_MATCH };
 
 typedef struct op {
     uint8_t what, look;
-    uint32_t a, b; /* SPLIT, JUMP: where to; RANGES: first and number */
+    uint32_t a, b; /* SPLIT, JUMP: jump targets; RANGES: first range and count */
 } op;
 
 struct json_regex {
@@ -44,7 +44,7 @@ typedef struct parser {
     bool bad, any_case, dot_all, multi_line;
 } parser;
 
-static void *grown(void *p, uint32_t n, uint32_t *cap, size_t size)
+static void *grow_array(void *p, uint32_t n, uint32_t *cap, size_t size)
 {
     if (n < *cap)
         return p;
@@ -56,13 +56,13 @@ static void *grown(void *p, uint32_t n, uint32_t *cap, size_t size)
 
 static uint32_t add_node(parser *s, node n)
 {
-    s->nodes = grown(s->nodes, s->n, &s->cap, sizeof n);
+    s->nodes = grow_array(s->nodes, s->n, &s->cap, sizeof n);
     s->nodes[s->n] = n;
     s->bad |= s->n > 4 * PROGRAM_MAX;
     return s->n++;
 }
 
-/* The character at *p, which moves behind it; the text is valid UTF-8. */
+/* Decodes the character at *p, and advances *p. The text must be valid UTF-8. */
 static uint32_t next_char(const uint8_t **p)
 {
     uint32_t c = *(*p)++, more = c < 0xc0 ? 0 : c < 0xe0 ? 1 : c < 0xf0 ? 2 : 3;
@@ -71,7 +71,7 @@ static uint32_t next_char(const uint8_t **p)
     return c;
 }
 
-static bool is_word(uint32_t c)
+static bool is_word_char(uint32_t c)
 {
     return (c >= '0' && c <= '9') || ((c | 0x20) >= 'a' && (c | 0x20) <= 'z') || c == '_' || c >= 0xc0;
 }
@@ -81,7 +81,7 @@ static bool is_word(uint32_t c)
 static void add_range(parser *s, uint32_t from, uint32_t to)
 {
     json_regex *o = s->out;
-    o->ranges = grown(o->ranges, o->ranges_n, &o->ranges_cap, sizeof *o->ranges);
+    o->ranges = grow_array(o->ranges, o->ranges_n, &o->ranges_cap, sizeof *o->ranges);
     o->ranges[o->ranges_n++] = (range){from, to};
     s->bad |= from > to || o->ranges_n > 4 * PROGRAM_MAX;
 }
@@ -89,7 +89,7 @@ static void add_range(parser *s, uint32_t from, uint32_t to)
 static void add_chars(parser *s, uint32_t from, uint32_t to)
 {
     add_range(s, from, to);
-    for (uint32_t shift = 0; s->any_case && shift < 2; shift++) { /* 'A' and 'a': what of the range has another case */
+    for (uint32_t shift = 0; s->any_case && shift < 2; shift++) { /* add the other case of the range's letters */
         uint32_t low = shift ? 'a' : 'A', high = low + 25;
         uint32_t a = from > low ? from : low, b = to < high ? to : high;
         if (a <= b)
@@ -97,14 +97,14 @@ static void add_chars(parser *s, uint32_t from, uint32_t to)
     }
 }
 
-static int by_start(const void *a, const void *b)
+static int compare_range_starts(const void *a, const void *b)
 {
     const range *x = a, *y = b;
     return (x->from > y->from) - (x->from < y->from);
 }
 
-/* All characters but those of the ranges from `first` on take their place. */
-static void invert(parser *s, uint32_t first)
+/* Replaces the ranges from `first` on with their complement. */
+static void invert_ranges(parser *s, uint32_t first)
 {
     json_regex *o = s->out;
     uint32_t n = o->ranges_n - first, from = 0;
@@ -112,7 +112,7 @@ static void invert(parser *s, uint32_t first)
     ND_ASSERT(old);
     if (n)
         memcpy(old, o->ranges + first, n * sizeof *old);
-    qsort(old, n, sizeof *old, by_start);
+    qsort(old, n, sizeof *old, compare_range_starts);
     o->ranges_n = first;
     for (uint32_t i = 0; i < n; i++) {
         if (old[i].from > from)
@@ -124,7 +124,7 @@ static void invert(parser *s, uint32_t first)
     free(old);
 }
 
-/* \d, \w, \s and their opposites; false: it is another letter. */
+/* Adds \d, \w, \s or their negations. Returns false for any other letter. */
 static bool add_shorthand(parser *s, uint8_t letter)
 {
     uint32_t first = s->out->ranges_n;
@@ -148,12 +148,12 @@ static bool add_shorthand(parser *s, uint8_t letter)
         return false;
     }
     if (letter < 'a')
-        invert(s, first);
+        invert_ranges(s, first);
     return true;
 }
 
-/* \x41, \x{1F600}, \u0041 and the like, s->p behind the letter. */
-static uint32_t hex_char(parser *s, uint32_t digits)
+/* Parses \x41, \x{1F600}, \u0041 and the like, with s->p after the letter. */
+static uint32_t parse_hex_escape(parser *s, uint32_t digits)
 {
     uint32_t c = 0, n = 0;
     bool braces = s->p < s->end && *s->p == '{';
@@ -172,8 +172,8 @@ static uint32_t hex_char(parser *s, uint32_t digits)
     return c;
 }
 
-/* The character that an escape stands for, s->p behind the backslash. */
-static uint32_t escaped(parser *s)
+/* Parses an escaped character, with s->p after the backslash. */
+static uint32_t parse_escape(parser *s)
 {
     static const char letters[] = "nrtfva", stand_for[] = "\n\r\t\f\v\a";
     if (s->p == s->end) {
@@ -183,19 +183,19 @@ static uint32_t escaped(parser *s)
     uint8_t c = *s->p;
     if (c == 'x' || c == 'u' || c == 'U') {
         s->p++;
-        return hex_char(s, c == 'x' ? 2 : c == 'u' ? 4 : 8);
+        return parse_hex_escape(s, c == 'x' ? 2 : c == 'u' ? 4 : 8);
     }
     const char *which = c ? strchr(letters, c) : NULL;
     if (which) {
         s->p++;
         return (uint8_t)stand_for[which - letters];
     }
-    s->bad |= is_word(c) && c < 0x80;
+    s->bad |= is_word_char(c) && c < 0x80;
     return next_char(&s->p);
 }
 
-/* [:alpha:] and the like, s->p behind "[:". */
-static void named_class(parser *s)
+/* Parses [:alpha:] and the like, with s->p after "[:". */
+static void parse_named_class(parser *s)
 {
     static const struct {
         const char *name;
@@ -221,14 +221,14 @@ static void named_class(parser *s)
         for (uint32_t k = 0; k < 8 && all[i].ranges[k]; k += 2)
             add_chars(s, all[i].ranges[k], all[i].ranges[k + 1]);
         if (inverted)
-            invert(s, first);
+            invert_ranges(s, first);
         return;
     }
     s->bad = true;
 }
 
-/* s->p behind the opening bracket. */
-static uint32_t class(parser *s)
+/* Parses a character class, with s->p after the opening bracket. */
+static uint32_t parse_class(parser *s)
 {
     uint32_t first = s->out->ranges_n;
     bool inverted = s->p < s->end && *s->p == '^', begins = true;
@@ -236,7 +236,7 @@ static uint32_t class(parser *s)
     for (; !s->bad && s->p < s->end && (*s->p != ']' || begins); begins = false) {
         if (s->end - s->p > 2 && s->p[0] == '[' && s->p[1] == ':') {
             s->p += 2;
-            named_class(s);
+            parse_named_class(s);
             continue;
         }
         bool quoted = *s->p == '\\';
@@ -245,28 +245,28 @@ static uint32_t class(parser *s)
             s->p++;
             continue;
         }
-        uint32_t from = quoted ? escaped(s) : next_char(&s->p), to = from;
+        uint32_t from = quoted ? parse_escape(s) : next_char(&s->p), to = from;
         if (s->end - s->p > 1 && s->p[0] == '-' && s->p[1] != ']') {
             s->p++;
             quoted = *s->p == '\\';
             s->p += quoted;
-            to = quoted ? escaped(s) : next_char(&s->p);
+            to = quoted ? parse_escape(s) : next_char(&s->p);
         }
         add_chars(s, from, to);
     }
     s->bad |= s->p >= s->end;
     s->p += !s->bad;
     if (inverted)
-        invert(s, first);
+        invert_ranges(s, first);
     return add_node(s, (node){.what = RANGES, .a = first, .b = s->out->ranges_n - first});
 }
 
 /* ---- the tree ---- */
 
-static uint32_t either(parser *s);
+static uint32_t parse_alternation(parser *s);
 
-/* (?i), (?i:…), (?:…), (?P<name>…) or (…), s->p behind the parenthesis. */
-static uint32_t group(parser *s)
+/* Parses (?i), (?i:…), (?:…), (?P<name>…) or (…), with s->p after the parenthesis. */
+static uint32_t parse_group(parser *s)
 {
     bool any_case = s->any_case, dot_all = s->dot_all, multi_line = s->multi_line, on = true;
     if (s->p < s->end && *s->p == '?') {
@@ -285,11 +285,11 @@ static uint32_t group(parser *s)
                 s->bad |= !memchr("ism-", *s->p, 4);
             }
             s->bad |= s->p == s->end;
-            if (!s->bad && *s->p++ == ')') /* for the rest of what is around it */
+            if (!s->bad && *s->p++ == ')') /* the flags apply to the rest of the enclosing group */
                 return add_node(s, (node){.what = EMPTY});
         }
     }
-    uint32_t inner = either(s);
+    uint32_t inner = parse_alternation(s);
     s->bad |= s->p == s->end || *s->p != ')';
     s->p += !s->bad;
     s->any_case = any_case;
@@ -298,17 +298,17 @@ static uint32_t group(parser *s)
     return inner;
 }
 
-static uint32_t atom(parser *s)
+static uint32_t parse_atom(parser *s)
 {
     uint32_t first = s->out->ranges_n;
     uint8_t what = RANGES;
     switch (*s->p) {
     case '(':
         s->p++;
-        return group(s);
+        return parse_group(s);
     case '[':
         s->p++;
-        return class(s);
+        return parse_class(s);
     case '.':
         s->p++;
         add_range(s, 0, s->dot_all ? CHAR_MAX_ : '\n' - 1);
@@ -327,7 +327,7 @@ static uint32_t atom(parser *s)
         } else if (s->p < s->end && add_shorthand(s, *s->p)) {
             s->p++;
         } else {
-            uint32_t c = escaped(s);
+            uint32_t c = parse_escape(s);
             add_chars(s, c, c);
         }
         break;
@@ -340,7 +340,7 @@ static uint32_t atom(parser *s)
     return add_node(s, (node){.what = what, .a = first, .b = s->out->ranges_n - first});
 }
 
-static uint32_t count(parser *s)
+static uint32_t parse_repeat_count(parser *s)
 {
     uint32_t n = 0;
     s->bad |= s->p == s->end || *s->p < '0' || *s->p > '9';
@@ -351,17 +351,17 @@ static uint32_t count(parser *s)
     return n;
 }
 
-static uint32_t repeated(parser *s)
+static uint32_t parse_repetition(parser *s)
 {
-    uint32_t inner = atom(s);
+    uint32_t inner = parse_atom(s);
     while (!s->bad && s->p < s->end && memchr("*+?{", *s->p, 4)) {
         node n = {.what = REPEAT, .a = inner, .max = UINT32_MAX};
         uint8_t how = *s->p++;
         if (how == '{') {
-            n.min = n.max = count(s);
+            n.min = n.max = parse_repeat_count(s);
             if (s->p < s->end && *s->p == ',') {
                 s->p++;
-                n.max = s->p < s->end && *s->p != '}' ? count(s) : UINT32_MAX;
+                n.max = s->p < s->end && *s->p != '}' ? parse_repeat_count(s) : UINT32_MAX;
             }
             s->bad |= s->p == s->end || *s->p != '}' || n.max < n.min;
             s->p += !s->bad;
@@ -369,21 +369,21 @@ static uint32_t repeated(parser *s)
             n.min = how == '+';
             n.max = how == '?' ? 1 : UINT32_MAX;
         }
-        if (s->p < s->end && *s->p == '?') /* as few as possible: the same answer */
+        if (s->p < s->end && *s->p == '?') /* laziness does not affect whether it matches */
             s->p++;
         inner = add_node(s, n);
     }
     return inner;
 }
 
-static uint32_t either(parser *s)
+static uint32_t parse_alternation(parser *s)
 {
     uint32_t all = UINT32_MAX;
     s->bad |= ++s->depth > DEPTH_MAX;
     do {
         uint32_t branch = add_node(s, (node){.what = EMPTY});
         while (!s->bad && s->p < s->end && *s->p != '|' && *s->p != ')') {
-            uint32_t next = repeated(s);
+            uint32_t next = parse_repetition(s);
             branch = add_node(s, (node){.what = JOIN, .a = branch, .b = next});
         }
         all = all == UINT32_MAX ? branch : add_node(s, (node){.what = EITHER, .a = all, .b = branch});
@@ -394,60 +394,60 @@ static uint32_t either(parser *s)
 
 /* ---- the program ---- */
 
-static uint32_t emit(parser *s, op o)
+static uint32_t emit_instruction(parser *s, op o)
 {
     json_regex *out = s->out;
-    out->ops = grown(out->ops, out->n, &out->cap, sizeof o);
+    out->ops = grow_array(out->ops, out->n, &out->cap, sizeof o);
     out->ops[out->n] = o;
     s->bad |= out->n >= PROGRAM_MAX;
     return out->n++;
 }
 
-static void write_node(parser *s, uint32_t i);
+static void compile_node(parser *s, uint32_t i);
 
-static void write_repeat(parser *s, const node *n)
+static void compile_repetition(parser *s, const node *n)
 {
     for (uint32_t k = 0; k < n->min && !s->bad; k++)
-        write_node(s, n->a);
+        compile_node(s, n->a);
     if (n->max == UINT32_MAX) {
-        uint32_t split = emit(s, (op){.what = OP_SPLIT});
-        write_node(s, n->a);
-        emit(s, (op){.what = OP_JUMP, .a = split});
+        uint32_t split = emit_instruction(s, (op){.what = OP_SPLIT});
+        compile_node(s, n->a);
+        emit_instruction(s, (op){.what = OP_JUMP, .a = split});
         s->out->ops[split].a = split + 1;
         s->out->ops[split].b = s->out->n;
         return;
     }
     for (uint32_t k = n->min; k < n->max && !s->bad; k++) {
-        uint32_t split = emit(s, (op){.what = OP_SPLIT});
-        write_node(s, n->a);
+        uint32_t split = emit_instruction(s, (op){.what = OP_SPLIT});
+        compile_node(s, n->a);
         s->out->ops[split].a = split + 1;
         s->out->ops[split].b = s->out->n;
     }
 }
 
-static void write_node(parser *s, uint32_t i)
+static void compile_node(parser *s, uint32_t i)
 {
     const node n = s->nodes[i];
     s->bad |= ++s->written > WRITTEN_MAX;
     if (s->bad)
         return;
     if (n.what == RANGES) {
-        emit(s, (op){.what = OP_RANGES, .a = n.a, .b = n.b});
+        emit_instruction(s, (op){.what = OP_RANGES, .a = n.a, .b = n.b});
     } else if (n.what == JOIN) {
-        write_node(s, n.a);
-        write_node(s, n.b);
+        compile_node(s, n.a);
+        compile_node(s, n.b);
     } else if (n.what == EITHER) {
-        uint32_t split = emit(s, (op){.what = OP_SPLIT});
-        write_node(s, n.a);
-        uint32_t jump = emit(s, (op){.what = OP_JUMP});
+        uint32_t split = emit_instruction(s, (op){.what = OP_SPLIT});
+        compile_node(s, n.a);
+        uint32_t jump = emit_instruction(s, (op){.what = OP_JUMP});
         s->out->ops[split].a = split + 1;
         s->out->ops[split].b = s->out->n;
-        write_node(s, n.b);
+        compile_node(s, n.b);
         s->out->ops[jump].a = s->out->n;
     } else if (n.what == REPEAT) {
-        write_repeat(s, &n);
+        compile_repetition(s, &n);
     } else if (n.what != EMPTY) {
-        emit(s, (op){.what = OP_LOOK, .look = n.what});
+        emit_instruction(s, (op){.what = OP_LOOK, .look = n.what});
     }
 }
 
@@ -456,12 +456,12 @@ json_regex *json_regex_new(const nd_arg *text)
     json_regex *out = calloc(1, sizeof *out);
     ND_ASSERT(out);
     parser s = {.p = text->ptr, .end = text->ptr + text->len, .out = out, .bad = text->len > TEXT_MAX};
-    uint32_t all = s.bad ? 0 : either(&s);
+    uint32_t all = s.bad ? 0 : parse_alternation(&s);
     s.bad |= s.p != s.end;
     if (!s.bad)
-        write_node(&s, all);
+        compile_node(&s, all);
     if (!s.bad)
-        emit(&s, (op){.what = OP_MATCH});
+        emit_instruction(&s, (op){.what = OP_MATCH});
     free(s.nodes);
     if (!s.bad)
         return out;
@@ -482,14 +482,14 @@ void json_regex_free(json_regex *p)
 
 #define NO_CHAR UINT32_MAX
 
-typedef struct states { /* places in the program, each once */
+typedef struct states { /* a sparse set of program positions */
     uint32_t n;
-    uint32_t *list, *at; /* at[place]: where in the list it would be */
+    uint32_t *list, *at; /* `at` maps a position to its index in `list` */
 } states;
 
-static bool looks(uint8_t what, uint32_t before, uint32_t next)
+static bool assertion_holds(uint8_t what, uint32_t before, uint32_t next)
 {
-    bool edge = (before != NO_CHAR && is_word(before)) != (next != NO_CHAR && is_word(next));
+    bool edge = (before != NO_CHAR && is_word_char(before)) != (next != NO_CHAR && is_word_char(next));
     switch (what) {
     case BEGIN:
         return before == NO_CHAR;
@@ -504,8 +504,8 @@ static bool looks(uint8_t what, uint32_t before, uint32_t next)
     }
 }
 
-/* Add a place and all that can be reached from it without a character; true: the end is. */
-static bool reach(const json_regex *p, states *s, uint32_t place, uint32_t before, uint32_t next, uint32_t *stack)
+/* Adds a position and all that it reaches without consuming a character. Returns true if that includes a match. */
+static bool add_closure(const json_regex *p, states *s, uint32_t place, uint32_t before, uint32_t next, uint32_t *stack)
 {
     uint32_t depth = 0;
     stack[depth++] = place;
@@ -522,13 +522,13 @@ static bool reach(const json_regex *p, states *s, uint32_t place, uint32_t befor
             stack[depth++] = o->a;
         if (o->what == OP_SPLIT)
             stack[depth++] = o->b;
-        if (o->what == OP_LOOK && looks(o->look, before, next))
+        if (o->what == OP_LOOK && assertion_holds(o->look, before, next))
             stack[depth++] = place + 1;
     }
     return false;
 }
 
-static bool takes(const json_regex *p, const op *o, uint32_t c)
+static bool accepts_char(const json_regex *p, const op *o, uint32_t c)
 {
     for (uint32_t i = 0; i < o->b; i++)
         if (c >= p->ranges[o->a + i].from && c <= p->ranges[o->a + i].to)
@@ -544,7 +544,7 @@ bool json_regex_matches(const json_regex *p, const nd_arg *text, int64_t *work)
     uint32_t *stack = all + 4 * p->n, before = NO_CHAR;
     const uint8_t *at = text->ptr, *end = at + text->len;
     uint32_t next = at < end ? next_char(&at) : NO_CHAR;
-    bool found = reach(p, &now, 0, before, next, stack);
+    bool found = add_closure(p, &now, 0, before, next, stack);
     *work -= p->n / 4;
     while (!found && next != NO_CHAR && *work > 0) {
         uint32_t c = next;
@@ -555,10 +555,10 @@ bool json_regex_matches(const json_regex *p, const nd_arg *text, int64_t *work)
             const op *o = &p->ops[now.list[i]];
             if (o->what == OP_RANGES) {
                 *work -= o->b / 4;
-                found = takes(p, o, c) && reach(p, &then, now.list[i] + 1, c, next, stack);
+                found = accepts_char(p, o, c) && add_closure(p, &then, now.list[i] + 1, c, next, stack);
             }
         }
-        found = found || reach(p, &then, 0, c, next, stack); /* it may begin anywhere */
+        found = found || add_closure(p, &then, 0, c, next, stack); /* a match may begin anywhere */
         states other = now;
         now = then;
         then = other;

@@ -1,4 +1,4 @@
-/* The life of a generator: made, told where to connect, connected, freed. */
+/* Creates, configures, connects and frees a load generator. */
 #include "load/load.h"
 
 #include <arpa/inet.h>
@@ -32,7 +32,7 @@ nd_load *nd_load_new(uint32_t clients, uint32_t pipeline, uint64_t seed, const u
     l->preamble_len = preamble_len;
     l->preamble_replies = preamble_replies;
     for (uint32_t i = 0; i < NOISE_BYTES; i++)
-        l->noise[i] = (uint8_t)('a' + load_below(l, 26));
+        l->noise[i] = (uint8_t)('a' + load_random_below(l, 26));
     l->epoll = epoll_create1(EPOLL_CLOEXEC);
     prctl(PR_SET_TIMERSLACK, 1); /* an open loop wakes when a request is due, not 50 us later */
     return l;
@@ -45,7 +45,7 @@ void nd_load_free(nd_load *l)
     if (l->epoll >= 0)
         close(l->epoll);
     load_tls_free(l);
-    free(l->memories);
+    free(l->write_histories);
     free(l->wires);
     free(l->clients);
     free(l->queue);
@@ -56,9 +56,10 @@ void nd_load_free(nd_load *l)
     free(l);
 }
 
-/* An empty host is that of the server that named it. */
-bool load_target_is(const struct sockaddr_storage *t, const struct sockaddr_storage *same, const char *host,
-                    uint16_t port)
+/* Whether target t has this host and port. An empty host, as in "MOVED 1 :6380", means the host of `same`, which sent
+ * the reply. */
+bool load_target_matches(const struct sockaddr_storage *t, const struct sockaddr_storage *same, const char *host,
+                         uint16_t port)
 {
     char text[INET6_ADDRSTRLEN] = "";
     const struct sockaddr_in *v4 = (const struct sockaddr_in *)t;
@@ -75,8 +76,8 @@ bool load_target_is(const struct sockaddr_storage *t, const struct sockaddr_stor
     return strcmp(text, host) == 0;
 }
 
-/* False: not a numeric address. */
-static bool set_target(struct sockaddr_storage *to, const char *address, uint16_t port)
+/* Parses a numeric address. Returns false if it is invalid. */
+static bool parse_target_address(struct sockaddr_storage *to, const char *address, uint16_t port)
 {
     struct sockaddr_in *v4 = (struct sockaddr_in *)to;
     struct sockaddr_in6 *v6 = (struct sockaddr_in6 *)to;
@@ -92,43 +93,44 @@ static bool set_target(struct sockaddr_storage *to, const char *address, uint16_
     return true;
 }
 
-int nd_load_target(nd_load *l, const char *address, uint16_t port)
+int nd_load_add_target(nd_load *l, const char *address, uint16_t port)
 {
     if (l->wires || l->target_count == ND_LOAD_TARGETS_MAX)
         return -ENOSPC;
-    return set_target(&l->targets[l->target_count], address, port) ? (int)l->target_count++ : -EINVAL;
+    return parse_target_address(&l->targets[l->target_count], address, port) ? (int)l->target_count++ : -EINVAL;
 }
 
-void nd_load_slots(nd_load *l, uint32_t first, uint32_t last, uint32_t target)
+void nd_load_assign_slots(nd_load *l, uint32_t first, uint32_t last, uint32_t target)
 {
     ND_ASSERT(last < ND_SLOTS && target < l->target_count);
     for (uint32_t slot = first; slot <= last; slot++)
         l->owner[slot] = (uint8_t)target;
 }
 
-/* The clients' connections to the target, none of them open. */
-static void make_wires(nd_load *l, uint32_t target)
+/* Initializes each client's connection to the target, without opening it. */
+static void init_connections(nd_load *l, uint32_t target)
 {
     for (uint32_t i = 0; i < l->client_count; i++) {
-        wire *w = load_wire_of(l, i, target);
+        wire *w = load_connection_of(l, i, target);
         *w = (wire){.fd = -1, .client = i, .target = target, .ring = calloc(l->ring_mask + 1, sizeof(*w->ring))};
         ND_ASSERT(w->ring);
     }
     l->closed += l->client_count;
 }
 
-static int make_all_wires(nd_load *l)
+static int init_all_connections(nd_load *l)
 {
     uint32_t spare = l->target_count > 1 ? ND_LOAD_TARGETS_MAX - l->target_count : 0;
     l->target_cap = l->target_count + (spare < TARGETS_SPARE ? spare : TARGETS_SPARE);
-    l->wires = calloc((size_t)l->client_count * l->target_cap, sizeof(*l->wires)); /* they may not move */
+    /* The connections are allocated once, so that pointers to them stay valid. */
+    l->wires = calloc((size_t)l->client_count * l->target_cap, sizeof(*l->wires));
     ND_ASSERT(l->wires);
     for (uint32_t t = 0; t < l->target_count; t++)
-        make_wires(l, t);
+        init_connections(l, t);
     return l->epoll < 0 ? -EMFILE : 0;
 }
 
-bool load_target_found(nd_load *l, const struct sockaddr_storage *same, const char *host, uint16_t port)
+bool load_add_discovered_target(nd_load *l, const struct sockaddr_storage *same, const char *host, uint16_t port)
 {
     char text[INET6_ADDRSTRLEN];
     if (l->target_count == l->target_cap)
@@ -138,16 +140,16 @@ bool load_target_found(nd_load *l, const struct sockaddr_storage *same, const ch
                          same->ss_family == AF_INET ? (const void *)&((const struct sockaddr_in *)same)->sin_addr
                                                     : (const void *)&((const struct sockaddr_in6 *)same)->sin6_addr,
                          text, sizeof(text));
-    if (!set_target(&l->targets[l->target_count], host, port))
+    if (!parse_target_address(&l->targets[l->target_count], host, port))
         return false;
-    make_wires(l, l->target_count++);
+    init_connections(l, l->target_count++);
     return true;
 }
 
 int nd_load_connect(nd_load *l, uint64_t time_ns)
 {
-    int code = l->wires ? 0 : make_all_wires(l);
-    uint64_t now = load_now(), end = now + time_ns;
+    int code = l->wires ? 0 : init_all_connections(l);
+    uint64_t now = load_monotonic_time(), end = now + time_ns;
     size_t count = (size_t)l->client_count * l->target_count;
     for (size_t i = 0; code == 0 && i < count; i++) {
         wire *w = &l->wires[i];
@@ -156,8 +158,8 @@ int nd_load_connect(nd_load *l, uint64_t time_ns)
             return -errno;
         }
         while (code == 0 && w->state != WIRE_OPEN) { /* one at a time: no listener's queue overflows */
-            code = load_turn(l, now, end);
-            now = load_now();
+            code = load_poll_once(l, now, end);
+            now = load_monotonic_time();
             if (w->state == WIRE_CLOSED)
                 return -ECONNREFUSED;
             if (now >= end) {
@@ -169,4 +171,4 @@ int nd_load_connect(nd_load *l, uint64_t time_ns)
     return code;
 }
 
-const char *nd_load_why(const nd_load *l) { return l->why; }
+const char *nd_load_last_error(const nd_load *l) { return l->why; }

@@ -11,7 +11,8 @@
 #define SPREAD 2654435761ull /* a prime above any number of keys that is in use */
 #define EXACT_TERMS 100000
 
-/* The sum of i^-theta for i = 1..n: the first terms one by one, the others as the area below the curve. */
+/* Returns the sum of i^-theta for i = 1..n. The first terms are added exactly, and an integral approximates the
+ * rest. */
 static double zeta(uint64_t n, double theta)
 {
     uint64_t exact = n < EXACT_TERMS ? n : EXACT_TERMS;
@@ -23,7 +24,7 @@ static double zeta(uint64_t n, double theta)
     return sum;
 }
 
-void load_picker(picker *p, const nd_load_phase *phase)
+void load_init_key_picker(picker *p, const nd_load_phase *phase)
 {
     *p = (picker){.first = phase->first_key,
                   .stride = phase->stride,
@@ -38,10 +39,10 @@ void load_picker(picker *p, const nd_load_phase *phase)
     p->eta = (1 - pow(2 / (double)p->keys, 1 - p->theta)) / (1 - p->second / p->zeta);
 }
 
-static uint64_t rank(nd_load *l)
+static uint64_t zipf_rank(nd_load *l)
 {
     const picker *p = &l->picker;
-    double u = load_fraction(l), scaled = u * p->zeta;
+    double u = load_random_fraction(l), scaled = u * p->zeta;
     if (scaled < 1)
         return 0;
     if (scaled < p->second)
@@ -50,25 +51,25 @@ static uint64_t rank(nd_load *l)
     return found < p->keys ? found : p->keys - 1;
 }
 
-static uint64_t any(nd_load *l)
+static uint64_t random_key(nd_load *l)
 {
     const picker *p = &l->picker;
     if (p->order == ND_LOAD_ZIPF)
-        return rank(l) * SPREAD % p->keys;
+        return zipf_rank(l) * SPREAD % p->keys;
     if (p->order == ND_LOAD_UNIFORM)
-        return load_below(l, p->keys);
-    uint64_t end = __atomic_load_n(&l->common->next_key, __ATOMIC_RELAXED), back = rank(l);
+        return load_random_below(l, p->keys);
+    uint64_t end = __atomic_load_n(&l->common->next_key, __ATOMIC_RELAXED), back = zipf_rank(l);
     return end > back ? end - 1 - back : 0;
 }
 
-uint64_t load_pick(nd_load *l, uint32_t flags)
+uint64_t load_pick_key(nd_load *l, uint32_t flags)
 {
     picker *p = &l->picker;
     if (flags & ND_LOAD_INSERTS)
         return __atomic_fetch_add(&l->common->next_key, 1, __ATOMIC_RELAXED);
     if (p->order == ND_LOAD_SEQUENTIAL)
         return (p->first + p->next++ * p->stride) % p->keys;
-    uint64_t key = any(l);
+    uint64_t key = random_key(l);
     if (p->stride == 1)
         return key;
     key = key - key % p->stride + p->first;

@@ -1,14 +1,12 @@
-/* Where a RESP reply ends, and whether it is an error or nil; its values are not kept. Pure.
- *
- * Bytes are taken as they come: what was taken need not be shown again. Only a line is taken whole or not at all.
- */
+/* Finds the end of a RESP reply, and whether it is an error or nil, without keeping its values. Pure. The scan is
+ * incremental: consumed bytes need not be passed again. Only a header line must be complete. */
 #include "base/crc32c.h"
 #include "load/load_impl.h"
 
 #define LINE_BYTES_MAX (64u << 10)
 
-/* The number of a header, which may be negative; false = it is none. */
-static bool number(const uint8_t *p, const uint8_t *end, int64_t *out)
+/* Parses a header's number, which may be negative. Returns false if it is invalid. */
+static bool parse_header_number(const uint8_t *p, const uint8_t *end, int64_t *out)
 {
     bool minus = p < end && *p == '-';
     int64_t v = 0;
@@ -24,8 +22,8 @@ static bool number(const uint8_t *p, const uint8_t *end, int64_t *out)
     return true;
 }
 
-/* Reads the first line of an element, which says what follows it: false = it is not RESP. */
-static bool take_line(reply *r, const uint8_t *p, const uint8_t *end)
+/* Parses an element's first line. Returns false if it is not valid RESP. */
+static bool parse_header_line(reply *r, const uint8_t *p, const uint8_t *end)
 {
     int64_t n;
     switch (*p) {
@@ -47,7 +45,7 @@ static bool take_line(reply *r, const uint8_t *p, const uint8_t *end)
     case '$':
     case '=':
     case '!':
-        if (!number(p + 1, end, &n) || n < -1)
+        if (!parse_header_number(p + 1, end, &n) || n < -1)
             return false;
         r->nil |= n < 0 && r->type == '$';
         r->skip = n < 0 ? 0 : (uint64_t)n + 2;
@@ -57,7 +55,7 @@ static bool take_line(reply *r, const uint8_t *p, const uint8_t *end)
     case '~':
     case '>':
     case '%':
-        if (!number(p + 1, end, &n) || n < -1)
+        if (!parse_header_number(p + 1, end, &n) || n < -1)
             return false;
         r->nil |= n < 0 && r->type == '*';
         r->open += n < 0 ? 0 : (uint64_t)n * (*p == '%' ? 2 : 1);
@@ -67,8 +65,8 @@ static bool take_line(reply *r, const uint8_t *p, const uint8_t *end)
     }
 }
 
-/* Notes of the next n bytes of a bulk string; the line's end behind it is none of it. */
-static void keep(reply *r, const uint8_t *p, size_t n)
+/* Records the next n bytes of a bulk string, without its trailing CR LF. */
+static void record_bulk_bytes(reply *r, const uint8_t *p, size_t n)
 {
     uint64_t left = r->skip > 2 ? r->skip - 2 : 0, at = r->length - left;
     n = n < left ? n : (size_t)left;
@@ -77,7 +75,7 @@ static void keep(reply *r, const uint8_t *p, size_t n)
     r->crc = nd_crc32c(r->crc, p, n);
 }
 
-int64_t load_scan(reply *r, const uint8_t *p, size_t n, bool *whole)
+int64_t load_scan_reply(reply *r, const uint8_t *p, size_t n, bool *whole)
 {
     size_t at = 0;
     *whole = false;
@@ -90,7 +88,7 @@ int64_t load_scan(reply *r, const uint8_t *p, size_t n, bool *whole)
         if (r->skip) {
             size_t part = r->skip < n - at ? (size_t)r->skip : n - at;
             if (r->keeps)
-                keep(r, p + at, part);
+                record_bulk_bytes(r, p + at, part);
             at += part;
             r->skip -= part;
             if (r->skip)
@@ -102,7 +100,7 @@ int64_t load_scan(reply *r, const uint8_t *p, size_t n, bool *whole)
         if (!end || end + 1 == p + n)
             return n - at > LINE_BYTES_MAX ? -1 : (int64_t)at;
         r->open--;
-        if (end[1] != '\n' || !take_line(r, p + at, end))
+        if (end[1] != '\n' || !parse_header_line(r, p + at, end))
             return -1;
         at = (size_t)(end - p) + 2;
     }

@@ -1,4 +1,4 @@
-/* TLS on the connections of the load. */
+/* TLS for the load generator's connections. */
 #include <errno.h>
 #include <openssl/err.h>
 #include <openssl/ssl.h>
@@ -6,7 +6,7 @@
 
 #include "load/load_impl.h"
 
-static int refuse(nd_load *l, const char *what, const char *file)
+static int set_tls_error(nd_load *l, const char *what, const char *file)
 {
     unsigned long code = ERR_get_error();
     const char *reason = code ? ERR_reason_error_string(code) : NULL;
@@ -15,7 +15,7 @@ static int refuse(nd_load *l, const char *what, const char *file)
     return -EINVAL;
 }
 
-int nd_load_tls(nd_load *l, const char *ca, const char *cert, const char *key, const char *name)
+int nd_load_enable_tls(nd_load *l, const char *ca, const char *cert, const char *key, const char *name)
 {
     l->tls = SSL_CTX_new(TLS_client_method());
     ND_ASSERT(l->tls);
@@ -23,11 +23,11 @@ int nd_load_tls(nd_load *l, const char *ca, const char *cert, const char *key, c
     SSL_CTX_set_mode(l->tls, SSL_MODE_ENABLE_PARTIAL_WRITE | SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER);
     snprintf(l->name, sizeof(l->name), "%s", name);
     if (*ca ? SSL_CTX_load_verify_file(l->tls, ca) != 1 : SSL_CTX_set_default_verify_paths(l->tls) != 1)
-        return refuse(l, "authorities ", ca);
+        return set_tls_error(l, "authorities ", ca);
     if (*cert && SSL_CTX_use_certificate_chain_file(l->tls, cert) != 1)
-        return refuse(l, "certificate ", cert);
+        return set_tls_error(l, "certificate ", cert);
     if (*key && SSL_CTX_use_PrivateKey_file(l->tls, key, SSL_FILETYPE_PEM) != 1)
-        return refuse(l, "key ", key);
+        return set_tls_error(l, "key ", key);
     SSL_CTX_set_verify(l->tls, *name ? SSL_VERIFY_PEER : SSL_VERIFY_NONE, NULL);
     return 0;
 }
@@ -39,14 +39,14 @@ bool load_tls_begin(nd_load *l, wire *w)
         return false;
     X509_VERIFY_PARAM *param = SSL_get0_param(w->ssl);
     if (*l->name && X509_VERIFY_PARAM_set1_ip_asc(param, l->name) != 1) {
-        ERR_clear_error(); /* it is no address but a name */
+        ERR_clear_error(); /* a host name, not an IP address */
         SSL_set_tlsext_host_name(w->ssl, l->name);
         return SSL_set1_host(w->ssl, l->name) == 1;
     }
     return true;
 }
 
-int load_tls_shake(nd_load *l, wire *w)
+int load_tls_handshake(nd_load *l, wire *w)
 {
     ERR_clear_error();
     int code = SSL_connect(w->ssl), error = SSL_get_error(w->ssl, code);
@@ -58,11 +58,11 @@ int load_tls_shake(nd_load *l, wire *w)
     if (verdict != X509_V_OK)
         snprintf(l->why, sizeof(l->why), "its certificate is refused: %s", X509_verify_cert_error_string(verdict));
     else
-        refuse(l, "TLS handshake", "");
+        set_tls_error(l, "TLS handshake", "");
     return -1;
 }
 
-static int64_t outcome(wire *w, int code)
+static int64_t map_ssl_result(wire *w, int code)
 {
     if (code > 0)
         return code;
@@ -74,15 +74,15 @@ static int64_t outcome(wire *w, int code)
     return -1;
 }
 
-int64_t load_tls_recv(wire *w, uint8_t *p, size_t n) { return outcome(w, SSL_read(w->ssl, p, (int)n)); }
+int64_t load_tls_recv(wire *w, uint8_t *p, size_t n) { return map_ssl_result(w, SSL_read(w->ssl, p, (int)n)); }
 
 bool load_tls_pending(const wire *w) { return SSL_pending(w->ssl) > 0; }
 
 int64_t load_tls_send(wire *w, const uint8_t *p, size_t n)
 {
     size_t at = 0;
-    while (at < n) { /* a record each */
-        int64_t took = outcome(w, SSL_write(w->ssl, p + at, (int)(n - at)));
+    while (at < n) { /* one TLS record at a time */
+        int64_t took = map_ssl_result(w, SSL_write(w->ssl, p + at, (int)(n - at)));
         if (took <= 0)
             return at && errno == EAGAIN ? (int64_t)at : -1;
         at += (size_t)took;

@@ -1,35 +1,36 @@
-/* Whether what was acknowledged is there.
+/* Verifies that acknowledged writes are there.
  *
- * A remembered key belongs to one process and has one write under way at a time, so its writes have an order: versions. A value
- * begins with its version and its length in hexadecimal; what follows is a function of key, version and the process's noise. Right
- * is the version acknowledged last, a later one whose outcome nobody told, or the last such one: it may come into effect late.
+ * A verified key belongs to one process and has one write in flight at a time, so its writes are numbered as versions.
+ * A value begins with its version and length in hexadecimal; the rest is a function of key, version and the process's
+ * noise. A read may return the last acknowledged version, a later one with an unknown outcome, or the last one with an
+ * unknown outcome, which may take effect late.
  */
 #include "base/crc32c.h"
 #include "load/load_impl.h"
 
-static memory *memory_of(nd_load *l, uint64_t key) { return &l->memories[key / l->phase->stride]; }
+static memory *write_history_of(nd_load *l, uint64_t key) { return &l->write_histories[key / l->phase->stride]; }
 
 void load_write_begins(nd_load *l, request *r)
 {
     const nd_load_phase *phase = l->phase;
-    while (memory_of(l, r->key)->busy) {
+    while (write_history_of(l, r->key)->busy) {
         r->key += phase->stride;
         if (r->key >= phase->keys)
             r->key = phase->first_key;
     }
-    memory *m = memory_of(l, r->key);
+    memory *m = write_history_of(l, r->key);
     m->busy = true;
     r->version = ++m->issued;
 }
 
 void load_write_ends(nd_load *l, const request *r, bool acknowledged)
 {
-    memory *m = memory_of(l, r->key);
+    memory *m = write_history_of(l, r->key);
     m->busy = false;
     *(acknowledged ? &m->acknowledged : &m->unknown) = r->version;
 }
 
-void load_put_value(uint8_t *p, uint32_t n, const uint8_t *noise, const request *r)
+void load_format_verifiable_value(uint8_t *p, uint32_t n, const uint8_t *noise, const request *r)
 {
     char head[ND_LOAD_CHECKED_BYTES_MIN + 1];
     snprintf(head, sizeof(head), "%08x%08x", r->version, n);
@@ -41,8 +42,8 @@ void load_put_value(uint8_t *p, uint32_t n, const uint8_t *noise, const request 
     }
 }
 
-/* The version that the reply holds; 0 = it is no value that was written here. */
-static uint32_t version_in(nd_load *l, const request *r, const reply *reply)
+/* Returns the version of the value in the reply, or 0 if this process did not write it. */
+static uint32_t parse_value_version(nd_load *l, const request *r, const reply *reply)
 {
     unsigned version = 0, length = 0;
     if (reply->type != '$' || reply->nil || sscanf((const char *)reply->head, "%8x%8x", &version, &length) != 2)
@@ -52,16 +53,16 @@ static uint32_t version_in(nd_load *l, const request *r, const reply *reply)
     request wanted = {.key = r->key, .version = version};
     uint8_t *value = malloc((size_t)length + ND_LOAD_CHECKED_BYTES_MIN);
     ND_ASSERT(value);
-    load_put_value(value, length, l->noise, &wanted);
+    load_format_verifiable_value(value, length, l->noise, &wanted);
     uint32_t crc = nd_crc32c(0, value, length);
     free(value);
     return crc == reply->crc ? version : 0;
 }
 
-void load_check(nd_load *l, const request *r, const reply *reply)
+void load_verify_value(nd_load *l, const request *r, const reply *reply)
 {
-    const memory *m = memory_of(l, r->key);
-    uint32_t version = version_in(l, r, reply);
+    const memory *m = write_history_of(l, r->key);
+    uint32_t version = parse_value_version(l, r, reply);
     bool absent = reply->nil && m->acknowledged == 0;
     bool right = absent || (version && (version >= m->acknowledged || version == m->unknown) && version <= m->issued);
     if (right || reply->type == '-')

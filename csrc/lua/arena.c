@@ -40,8 +40,8 @@ void nd_arena_trim(nd_arena *a, size_t kept)
         madvise((uint8_t *)a + kept, a->used - kept, MADV_DONTNEED);
 }
 
-/* The class of a size, and the bytes that its blocks have. */
-static inline uint32_t class_of(size_t size, size_t *bytes)
+/* Returns the size class, and sets *bytes to its block size. */
+static inline uint32_t size_class(size_t size, size_t *bytes)
 {
     if (size <= 256) {
         *bytes = (size + 15) & ~(size_t)15;
@@ -57,7 +57,7 @@ void *nd_arena_alloc(void *arena, void *p, size_t old, size_t size)
 {
     nd_arena *a = arena;
     size_t bytes = 0, had = 0;
-    uint32_t to = size ? class_of(size, &bytes) : 0, from = p ? class_of(old, &had) : 0;
+    uint32_t to = size ? size_class(size, &bytes) : 0, from = p ? size_class(old, &had) : 0;
     if (p && size && bytes == had)
         return p;
     uint8_t *fresh = NULL;
@@ -68,7 +68,7 @@ void *nd_arena_alloc(void *arena, void *p, size_t old, size_t size)
         } else if (a->bytes_max - a->used >= bytes) {
             fresh = (uint8_t *)a + a->used;
             a->used += bytes;
-        } else { /* Lua counts on it that a block can become smaller */
+        } else { /* Lua assumes that shrinking never fails */
             return p && size < old ? p : NULL;
         }
         if (p)

@@ -17,7 +17,7 @@ typedef struct library {
 typedef struct function {
     struct function *next;
     library *of;
-    uint8_t sha[ND_SHA_BYTES]; /* of its text as a script, once it was compiled */
+    uint8_t sha[ND_SHA_BYTES]; /* hash of its script text, once it was compiled */
     bool known;
     uint32_t len;
     uint8_t name[];
@@ -25,7 +25,7 @@ typedef struct function {
 
 struct nd_functions {
     function *v[PLACES];
-    library *last; /* functions of a library come one after the other */
+    library *last; /* the last library added; its functions arrive consecutively */
 };
 
 nd_functions *nd_functions_new(void)
@@ -35,7 +35,7 @@ nd_functions *nd_functions_new(void)
     return f;
 }
 
-static void release(library *l)
+static void library_unref(library *l)
 {
     if (l && --l->refs == 0)
         free(l);
@@ -46,31 +46,31 @@ void nd_functions_free(nd_functions *f)
     for (uint32_t i = 0; f && i < PLACES; i++)
         while (f->v[i]) {
             function *next = f->v[i]->next;
-            release(f->v[i]->of);
+            library_unref(f->v[i]->of);
             free(f->v[i]);
             f->v[i] = next;
         }
     if (f)
-        release(f->last);
+        library_unref(f->last);
     free(f);
 }
 
-static uint8_t small(uint8_t c) { return c >= 'A' && c <= 'Z' ? (uint8_t)(c + 'a' - 'A') : c; }
+static uint8_t ascii_lower(uint8_t c) { return c >= 'A' && c <= 'Z' ? (uint8_t)(c + 'a' - 'A') : c; }
 
-static uint32_t place_of(const nd_arg *name)
+static uint32_t name_bucket(const nd_arg *name)
 {
     uint32_t h = 5381;
     for (uint32_t i = 0; i < name->len; i++)
-        h = h * 33 + small(name->ptr[i]);
+        h = h * 33 + ascii_lower(name->ptr[i]);
     return h % PLACES;
 }
 
-static bool is_named(const function *f, const nd_arg *name)
+static bool has_name(const function *f, const nd_arg *name)
 {
     if (f->len != name->len)
         return false;
     for (uint32_t i = 0; i < name->len; i++)
-        if (small(f->name[i]) != small(name->ptr[i]))
+        if (ascii_lower(f->name[i]) != ascii_lower(name->ptr[i]))
             return false;
     return true;
 }
@@ -78,7 +78,7 @@ static bool is_named(const function *f, const nd_arg *name)
 void nd_functions_add(nd_functions *f, const nd_arg *text, const nd_arg *name)
 {
     if (!f->last || f->last->len != text->len || memcmp(f->last->text, text->ptr, text->len) != 0) {
-        release(f->last);
+        library_unref(f->last);
         f->last = malloc(sizeof *f->last + text->len);
         ND_ASSERT(f->last);
         f->last->refs = 1;
@@ -91,17 +91,17 @@ void nd_functions_add(nd_functions *f, const nd_arg *text, const nd_arg *name)
     one->of->refs++;
     one->len = name->len;
     memcpy(one->name, name->ptr, name->len);
-    function **at = &f->v[place_of(name)];
+    function **at = &f->v[name_bucket(name)];
     one->next = *at;
     *at = one;
 }
 
 nd_script *nd_functions_find(const nd_functions *f, nd_vm *vm, const nd_arg *name, const char **error)
 {
-    function *one = f->v[place_of(name)];
-    while (one && !is_named(one, name))
+    function *one = f->v[name_bucket(name)];
+    while (one && !has_name(one, name))
         one = one->next;
-    nd_script *s = one && one->known ? nd_vm_find(vm, one->sha) : NULL;
+    nd_script *s = one && one->known ? nd_vm_find_script_by_sha(vm, one->sha) : NULL;
     if (!one || s)
         return s;
     const nd_arg text = {malloc(one->of->len + one->len + 2), one->of->len + one->len + 2};

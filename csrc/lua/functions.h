@@ -8,17 +8,19 @@
 #define ND_FUNCTIONS_H
 #include "lua/vm.h"
 
-/* Runs the text of a library. *found: each function that it registers, as u32 flags (ND_SCRIPT_*), u32 length, name, u32 length,
- * description; UINT32_MAX: it has none. Valid until the next call, as is the error that is returned; NULL: there is none. */
-const char *nd_library_look(nd_vm *vm, const nd_arg *text, nd_arg *found);
+/* Runs a library's text. *found lists the functions that it registers, each as u32 flags (ND_SCRIPT_*), u32 length,
+ * name, u32 length (UINT32_MAX if absent), description. Returns NULL or an error. Both results are valid until the next
+ * call. */
+const char *nd_library_inspect(nd_vm *vm, const nd_arg *text, nd_arg *found);
 
-typedef struct nd_functions nd_functions; /* of all libraries; their names are the same in small and capital letters */
+typedef struct nd_functions nd_functions; /* the functions of all libraries, by case-insensitive name */
 nd_functions *nd_functions_new(void);
 void nd_functions_free(nd_functions *f);
 void nd_functions_add(nd_functions *f, const nd_arg *library, const nd_arg *name);
-/* The function, compiled when it is needed; NULL: there is none, or *error says why it cannot be compiled. */
+/* Finds a function, and compiles it on demand. Returns NULL if it is unknown, or with *error set if it does not
+ * compile. */
 nd_script *nd_functions_find(const nd_functions *f, nd_vm *vm, const nd_arg *name, const char **error);
 
-static inline bool nd_text_is_function(const nd_arg *text) { return text->len && text->ptr[0] == 0; }
-nd_arg nd_function_name(const nd_arg *text); /* of such a text */
+static inline bool nd_script_text_is_function(const nd_arg *text) { return text->len && text->ptr[0] == 0; }
+nd_arg nd_function_name(const nd_arg *text); /* extracts the name from a function's script text */
 #endif

@@ -1,7 +1,7 @@
-/* scripts.c: the scripts that an interpreter keeps (vm.h): found by hash and by text, compiled again when their images went.
+/* scripts.c: the script cache (vm.h). Scripts are found by hash or text, and recompiled if their image was evicted.
  *
- * Texts that came by SCRIPT LOAD stay until SCRIPT FLUSH, as clients count on them; those that only EVAL brought may go when others
- * need the room, as some clients write a new text for each call. The one that was not used for the longest time goes first.
+ * Scripts from SCRIPT LOAD stay until SCRIPT FLUSH, because clients rely on them. Those only seen in EVAL may be
+ * evicted, least recently used first, because some clients send a new text with each call.
  */
 #include <ctype.h>
 #include <string.h>
@@ -30,37 +30,37 @@ void nd_script_unref(nd_script *s)
     free(s);
 }
 
-uint32_t nd_vm_count(const nd_vm *vm) { return vm->scripts_n; }
+uint32_t nd_vm_script_count(const nd_vm *vm) { return vm->scripts_n; }
 
 size_t nd_vm_bytes(const nd_vm *vm) { return vm->scripts_bytes; }
 
-/* ---- the order of use ---- */
+/* ---- the LRU list ---- */
 
-static void take_out(nd_vm *vm, nd_script *s)
+static void lru_remove(nd_vm *vm, nd_script *s)
 {
     *(s->newer ? &s->newer->older : &vm->newest) = s->older;
     *(s->older ? &s->older->newer : &vm->oldest) = s->newer;
     s->newer = s->older = NULL;
 }
 
-static void put_first(nd_vm *vm, nd_script *s)
+static void lru_push_front(nd_vm *vm, nd_script *s)
 {
     s->older = vm->newest;
     *(vm->newest ? &vm->newest->newer : &vm->oldest) = s;
     vm->newest = s;
 }
 
-static void use(nd_vm *vm, nd_script *s)
+static void lru_touch(nd_vm *vm, nd_script *s)
 {
     if (!s->kept || vm->newest == s)
         return;
-    take_out(vm, s);
-    put_first(vm, s);
+    lru_remove(vm, s);
+    lru_push_front(vm, s);
 }
 
 /* ---- the tables ---- */
 
-static nd_script **place_of(nd_vm *vm, const uint8_t sha[ND_SHA_BYTES])
+static nd_script **script_slot_by_sha(nd_vm *vm, const uint8_t sha[ND_SHA_BYTES])
 {
     nd_script **at = &vm->by_sha[(sha[0] | sha[1] << 8) % VM_TABLE];
     while (*at && memcmp((*at)->sha, sha, ND_SHA_BYTES) != 0)
@@ -68,7 +68,7 @@ static nd_script **place_of(nd_vm *vm, const uint8_t sha[ND_SHA_BYTES])
     return at;
 }
 
-static nd_script **text_place(nd_vm *vm, const nd_arg *text)
+static nd_script **script_slot_by_text(nd_vm *vm, const nd_arg *text)
 {
     uint64_t tail = 0;
     const uint32_t n = text->len < 8 ? text->len : 8;
@@ -77,28 +77,28 @@ static nd_script **text_place(nd_vm *vm, const nd_arg *text)
     return &vm->by_text[(nd_mix64(tail) + text->len) % VM_TABLE];
 }
 
-nd_script *nd_vm_find(nd_vm *vm, const uint8_t sha[ND_SHA_BYTES]) { return *place_of(vm, sha); }
+nd_script *nd_vm_find_script_by_sha(nd_vm *vm, const uint8_t sha[ND_SHA_BYTES]) { return *script_slot_by_sha(vm, sha); }
 
-nd_script *nd_vm_find_text(nd_vm *vm, const nd_arg *text)
+nd_script *nd_vm_find_script_by_text(nd_vm *vm, const nd_arg *text)
 {
     uint8_t sha[ND_SHA_BYTES];
-    nd_script **last = text_place(vm, text), *s = *last;
-    if (s && nd_same(&s->text, text))
-        return s; /* most are asked for again and again: their hash is not computed */
+    nd_script **last = script_slot_by_text(vm, text), *s = *last;
+    if (s && nd_bytes_equal(&s->text, text))
+        return s; /* a hit in the cache by text avoids computing the SHA-1 */
     nd_sha1(text->ptr, text->len, sha);
-    s = nd_vm_find(vm, sha);
+    s = nd_vm_find_script_by_sha(vm, sha);
     if (s)
         *last = s;
     return s;
 }
 
-static void forget(nd_vm *vm, nd_script *s)
+static void evict_script(nd_vm *vm, nd_script *s)
 {
-    nd_script **last = text_place(vm, &s->text);
+    nd_script **last = script_slot_by_text(vm, &s->text);
     if (*last == s)
         *last = NULL;
-    *place_of(vm, s->sha) = s->next;
-    take_out(vm, s);
+    *script_slot_by_sha(vm, s->sha) = s->next;
+    lru_remove(vm, s);
     s->next = NULL;
     s->kept = false;
     vm->scripts_n--;
@@ -106,19 +106,19 @@ static void forget(nd_vm *vm, nd_script *s)
     nd_script_unref(s);
 }
 
-void nd_vm_forget_all(nd_vm *vm)
+void nd_vm_flush_scripts(nd_vm *vm)
 {
     while (vm->newest)
-        forget(vm, vm->newest);
+        evict_script(vm, vm->newest);
 }
 
-/* Until what is kept fits; the newest stays. */
-static void make_room(nd_vm *vm)
+/* Evicts until the cache fits its limit. The newest script always stays. */
+static void evict_to_fit(nd_vm *vm)
 {
     for (nd_script *s = vm->oldest, *newer; s && s != vm->newest && vm->scripts_bytes > KEPT_BYTES_MAX; s = newer) {
         newer = s->newer;
         if (!s->loaded) {
-            forget(vm, s);
+            evict_script(vm, s);
             continue;
         }
         vm->scripts_bytes -= s->image_len;
@@ -130,7 +130,7 @@ static void make_room(nd_vm *vm)
 
 /* ---- compiling ---- */
 
-bool vm_flag(const char *name, uint32_t *flag)
+bool vm_parse_flag(const char *name, uint32_t *flag)
 {
     static const struct {
         const char *name;
@@ -148,8 +148,8 @@ bool vm_flag(const char *name, uint32_t *flag)
     return false;
 }
 
-/* Reads the first line, if it begins with #!; *body is what is behind it, with its line break: lines keep their numbers. */
-static const char *read_head(nd_vm *vm, const nd_arg *text, nd_arg *body, uint32_t *flags)
+/* Parses an optional #! line. *body is the rest, including the line break, so that line numbers are preserved. */
+static const char *parse_shebang(nd_vm *vm, const nd_arg *text, nd_arg *body, uint32_t *flags)
 {
     uint32_t one;
     *body = *text;
@@ -178,7 +178,7 @@ static const char *read_head(nd_vm *vm, const nd_arg *text, nd_arg *body, uint32
         }
         char *more = NULL;
         for (char *flag = strtok_r(word + 6, ",", &more); flag; flag = strtok_r(NULL, ",", &more)) {
-            if (!vm_flag(flag, &one)) {
+            if (!vm_parse_flag(flag, &one)) {
                 snprintf(vm->error, sizeof vm->error, "ERR Unexpected flag in script shebang: %s", flag);
                 return vm->error;
             }
@@ -193,12 +193,12 @@ static void load_body(nd_vm *vm)
     vm->status = luaL_loadbuffer(vm->L, (const char *)vm->body.ptr, vm->body.len, "@user_script");
 }
 
-/* The interpreter has the compiled text on its stack; or why it cannot be. */
-static const char *compile(nd_vm *vm, const nd_arg *text, uint32_t *flags)
+/* Compiles the text onto the interpreter's stack. Returns NULL or an error. */
+static const char *compile_script(nd_vm *vm, const nd_arg *text, uint32_t *flags)
 {
-    if (nd_text_is_function(text))
+    if (nd_script_text_is_function(text))
         return vm_compile_function(vm, text, flags);
-    const char *error = read_head(vm, text, &vm->body, flags);
+    const char *error = parse_shebang(vm, text, &vm->body, flags);
     if (error)
         return error;
     memcpy(vm->arena, vm->base, vm->base_len);
@@ -206,7 +206,7 @@ static const char *compile(nd_vm *vm, const nd_arg *text, uint32_t *flags)
     vm->over = NULL;
     if (vm->body.len && vm->body.ptr[0] == LUA_SIGNATURE[0])
         return "ERR Error compiling script (new function): bytecode is not accepted, only source text";
-    if (!vm_limited(vm, load_body))
+    if (!vm_run_with_cpu_limit(vm, load_body))
         return "ERR Error compiling script (new function): it takes too much time";
     if (vm->status == 0)
         return NULL;
@@ -214,20 +214,20 @@ static const char *compile(nd_vm *vm, const nd_arg *text, uint32_t *flags)
     return vm->error;
 }
 
-/* Its text in the interpreter, which takes the place of what was there. */
-static const char *compile_anew(nd_vm *vm, nd_script *s)
+/* Compiles the script, replacing the interpreter's current state. */
+static const char *recompile(nd_vm *vm, nd_script *s)
 {
     locale_t before = uselocale(vm->c_locale);
     vm_now = vm;
-    const char *error = compile(vm, &s->text, &s->flags);
+    const char *error = compile_script(vm, &s->text, &s->flags);
     if (!error)
-        s->image = vm_image(vm, &s->image_len);
+        s->image = vm_save_image(vm, &s->image_len);
     uselocale(before);
     return error;
 }
 
-/* Whether a call begins with the name of a command about all keys: ('keys' */
-static bool calls_for_keys(const nd_arg *text)
+/* Whether the text seems to call a command on all keys, by a literal name as in ('keys'. */
+static bool seems_to_list_keys(const nd_arg *text)
 {
     static const char *const names[] = {"keys", "scan", "dbsize", "randomkey"};
     const uint8_t *p = text->ptr, *end = text->ptr + text->len;
@@ -246,7 +246,7 @@ static bool calls_for_keys(const nd_arg *text)
 
 nd_script *nd_vm_compile(nd_vm *vm, const nd_arg *text, const char **error)
 {
-    nd_script *s = nd_vm_find_text(vm, text);
+    nd_script *s = nd_vm_find_script_by_text(vm, text);
     if (s)
         return s;
     s = calloc(1, sizeof *s);
@@ -257,33 +257,33 @@ nd_script *nd_vm_compile(nd_vm *vm, const nd_arg *text, const char **error)
     s->refs = 1;
     s->text = (nd_arg){copy, text->len};
     nd_sha1(copy, text->len, s->sha);
-    s->lists = calls_for_keys(&s->text);
-    *error = compile_anew(vm, s);
+    s->lists = seems_to_list_keys(&s->text);
+    *error = recompile(vm, s);
     if (*error) {
         nd_script_unref(s);
         return NULL;
     }
-    *place_of(vm, s->sha) = s;
-    *text_place(vm, text) = s;
-    put_first(vm, s);
+    *script_slot_by_sha(vm, s->sha) = s;
+    *script_slot_by_text(vm, text) = s;
+    lru_push_front(vm, s);
     s->kept = true;
     vm->scripts_n++;
     vm->scripts_bytes += sizeof *s + s->text.len + s->image_len;
-    make_room(vm);
+    evict_to_fit(vm);
     return s;
 }
 
-const char *vm_wake(nd_vm *vm, nd_script *s)
+const char *vm_restore_image(nd_vm *vm, nd_script *s)
 {
-    use(vm, s);
+    lru_touch(vm, s);
     if (s->image) {
         memcpy(vm->arena, s->image, s->image_len);
         return NULL;
     }
-    const char *error = compile_anew(vm, s);
+    const char *error = recompile(vm, s);
     if (!error && s->kept) {
         vm->scripts_bytes += s->image_len;
-        make_room(vm);
+        evict_to_fit(vm);
     }
     return error;
 }

@@ -1,4 +1,4 @@
-/* sha.c: SHA-1 as scripts are named by it (vm.h). */
+/* sha.c: SHA-1, which names scripts (vm.h). */
 #define OPENSSL_SUPPRESS_DEPRECATED /* SHA1() looks its algorithm up by name each time, which takes longer than a short text */
 #include <openssl/sha.h>
 

@@ -13,24 +13,24 @@ nd_vm *vm_now;
 
 /* ---- memory outside of the interpreter's ---- */
 
-vm_buf *vm_scratch(void)
+vm_buf *vm_empty_scratch_buffer(void)
 {
     vm_now->scratch.len = 0;
     return &vm_now->scratch;
 }
 
-void vm_add(lua_State *L, vm_buf *b, const void *p, size_t n)
+void vm_buf_append(lua_State *L, vm_buf *b, const void *p, size_t n)
 {
     if (b->cap - b->len < n) {
         if (b->len + n > SCRATCH_MAX) {
             vm_now->over = VM_NO_MEMORY;
             luaL_error(L, "not enough memory");
         }
-        enum vm_place before = vm_enter(VM_HOST);
+        enum vm_place before = vm_set_execution_context(VM_HOST);
         b->cap = 2 * b->cap > b->len + n ? 2 * b->cap : b->len + n + 1024;
         b->p = realloc(b->p, b->cap);
         ND_ASSERT(b->p);
-        vm_enter(before);
+        vm_set_execution_context(before);
     }
     if (n)
         memcpy(b->p + b->len, p, n);
@@ -45,9 +45,9 @@ static void scratch_trim(vm_buf *b)
     *b = (vm_buf){0};
 }
 
-/* ---- making it ---- */
+/* ---- creating the interpreter ---- */
 
-static int open_all(lua_State *L)
+static int open_libraries(lua_State *L)
 {
     vm_open_base(L);
     vm_open_redis(L);
@@ -55,17 +55,17 @@ static int open_all(lua_State *L)
     vm_open_msgpack(L);
     vm_open_struct(L);
     vm_open_bit(L);
-    vm_close_globals(L);
+    vm_protect_globals(L);
     return 0;
 }
 
-uint8_t *vm_image(nd_vm *vm, size_t *len)
+uint8_t *vm_save_image(nd_vm *vm, size_t *len)
 {
-    /* Garbage goes, and the next collection is far: most scripts end before it. */
+    /* Collect garbage now, and postpone the next collection, so that most scripts end before it. */
     lua_gc(vm->L, LUA_GCRESTART, 0);
     lua_gc(vm->L, LUA_GCSETPAUSE, 1000);
     lua_gc(vm->L, LUA_GCCOLLECT, 0);
-    /* Later ones come soon: Lua 5.1 does not collect when memory runs out, so garbage counts against the limit. */
+    /* Collect often after that: Lua 5.1 does not collect when memory runs out, so garbage counts against the limit. */
     lua_gc(vm->L, LUA_GCSETPAUSE, 150);
     lua_gc(vm->L, LUA_GCSETSTEPMUL, 400);
     *len = nd_arena_used(vm->arena);
@@ -89,15 +89,15 @@ nd_vm *nd_vm_new(uint32_t cpu_ms)
     vm_now = vm;
     vm->L = lua_newstate(nd_arena_alloc, arena);
     ND_ASSERT(vm->L && vm->c_locale);
-    lua_pushcfunction(vm->L, open_all);
+    lua_pushcfunction(vm->L, open_libraries);
     ND_ASSERT(lua_pcall(vm->L, 0, 0, 0) == 0);
-    vm->base = vm_image(vm, &vm->base_len);
+    vm->base = vm_save_image(vm, &vm->base_len);
     return vm;
 }
 
-void nd_vm_limit(nd_vm *vm, uint32_t cpu_ms) { vm->cpu_ms = cpu_ms; }
+void nd_vm_set_cpu_limit(nd_vm *vm, uint32_t cpu_ms) { vm->cpu_ms = cpu_ms; }
 
-void nd_vm_keep_alive(nd_vm *vm, void (*keep_alive)(void *ctx), void *ctx)
+void nd_vm_set_keep_alive(nd_vm *vm, void (*keep_alive)(void *ctx), void *ctx)
 {
     vm->keep_alive = keep_alive;
     vm->keep_alive_ctx = ctx;
@@ -107,7 +107,7 @@ void nd_vm_free(nd_vm *vm)
 {
     if (!vm)
         return;
-    nd_vm_forget_all(vm);
+    nd_vm_flush_scripts(vm);
     nd_arena_unmap(vm->arena);
     freelocale(vm->c_locale);
     nd_reply_free(&vm->reply);
@@ -134,7 +134,7 @@ int vm_on_error(lua_State *L)
     return 1;
 }
 
-static void push_texts(lua_State *L, const nd_arg *v, uint32_t n)
+static void push_string_array(lua_State *L, const nd_arg *v, uint32_t n)
 {
     lua_createtable(L, (int)n, 0);
     for (uint32_t i = 0; i < n; i++) {
@@ -143,27 +143,27 @@ static void push_texts(lua_State *L, const nd_arg *v, uint32_t n)
     }
 }
 
-/* The script is its argument, and gets globals; a function gets arguments. The reply is made in here, where a lack of memory is an
- * error like others. */
+/* Runs the script that is its argument. A script gets KEYS and ARGV as globals, and a function as arguments. The reply
+ * is built here too, where running out of memory is an ordinary error. */
 static int run_script(lua_State *L)
 {
     const nd_vm_run *run = vm_now->run;
     if (vm_now->is_function) {
-        push_texts(L, run->keys, run->keys_n);
-        push_texts(L, run->args, run->args_n);
+        push_string_array(L, run->keys, run->keys_n);
+        push_string_array(L, run->args, run->args_n);
         lua_call(L, 2, 1);
     } else {
         lua_pushliteral(L, "KEYS");
-        push_texts(L, run->keys, run->keys_n);
+        push_string_array(L, run->keys, run->keys_n);
         lua_rawset(L, LUA_GLOBALSINDEX);
         lua_pushliteral(L, "ARGV");
-        push_texts(L, run->args, run->args_n);
+        push_string_array(L, run->args, run->args_n);
         lua_rawset(L, LUA_GLOBALSINDEX);
         lua_call(L, 0, 1);
     }
-    vm_enter(VM_HOST);
+    vm_set_execution_context(VM_HOST);
     vm_write_value(L, vm_now->out);
-    vm_enter(VM_LUA);
+    vm_set_execution_context(VM_LUA);
     return 0;
 }
 
@@ -182,14 +182,14 @@ static void write_error(nd_vm *vm, const nd_script *s, nd_reply *out)
     size_t n = 17;
     const bool told = vm->status == LUA_ERRRUN && lua_type(L, -1) == LUA_TSTRING; /* else vm_on_error itself failed */
     const char *what = told ? lua_tolstring(L, -1, &n) : "ERR unknown error";
-    vm_buf *text = vm_scratch();
+    vm_buf *text = vm_empty_scratch_buffer();
     char where[160];
     const nd_arg name = vm->is_function ? nd_function_name(&s->text) : (nd_arg){(const uint8_t *)sha, ND_SHA_HEX - 1};
     int where_n =
         snprintf(where, sizeof where, " script: %.*s, on @user_%s:%d.", (int)(name.len < 100 ? name.len : 100),
                  (const char *)name.ptr, vm->is_function ? "function" : "script", vm->error_line);
-    vm_add(L, text, what, n < ERROR_TEXT_MAX ? n : ERROR_TEXT_MAX);
-    vm_add(L, text, where, (size_t)where_n);
+    vm_buf_append(L, text, what, n < ERROR_TEXT_MAX ? n : ERROR_TEXT_MAX);
+    vm_buf_append(L, text, where, (size_t)where_n);
     vm_write_line(out, '-', (const char *)text->p, text->len);
 }
 
@@ -198,14 +198,14 @@ nd_ran nd_vm_run_script(nd_vm *vm, nd_script *s, const nd_vm_run *run, nd_reply 
     const size_t begun = out->len;
     locale_t before = uselocale(vm->c_locale);
     vm_now = vm;
-    const char *error = vm_wake(vm, s);
+    const char *error = vm_restore_image(vm, s);
     if (error) {
         nd_reply_error(out, error);
         uselocale(before);
         return ND_RAN;
     }
     vm->run = run;
-    vm->is_function = nd_text_is_function(&s->text);
+    vm->is_function = nd_script_text_is_function(&s->text);
     vm->out = out;
     vm->over = NULL;
     vm->ended = false;
@@ -217,13 +217,13 @@ nd_ran nd_vm_run_script(nd_vm *vm, nd_script *s, const nd_vm_run *run, nd_reply 
     lua_insert(vm->L, 1);
     lua_pushcfunction(vm->L, run_script);
     lua_insert(vm->L, 2);
-    if (!vm_limited(vm, run_protected)) {
+    if (!vm_run_with_cpu_limit(vm, run_protected)) {
         vm->over = "ERR the script took too much time and was rolled back: do less in one script, or raise "
                    "clients.script_ms_max";
         vm->status = LUA_ERRRUN;
     }
     nd_ran ran = ND_RAN;
-    if (vm->status != 0 || vm->over) { /* coroutine.resume may have caught what ended it */
+    if (vm->status != 0 || vm->over) { /* coroutine.resume may have caught the error that aborts the script */
         out->len = begun;
         ran = vm->ended ? ND_RAN_ENDED : vm->over || vm->status == LUA_ERRMEM ? ND_RAN_TOO_FAR : ND_RAN;
         if (!vm->ended)

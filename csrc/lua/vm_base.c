@@ -8,12 +8,12 @@
 #include "store/rowhash.h"
 
 #define PATTERN_DEPTH_MAX 2000 /* levels of recursion in the matcher: a few hundred KiB of stack */
-#define UNPACK_MAX 8000        /* values: the interpreter has no room for more on a stack */
+#define UNPACK_MAX 8000        /* most values that fit on the interpreter's stack */
 
 /* ---- calls that catch errors ---- */
 
-/* The results of a protected call, unless the script has to end. */
-static int results(lua_State *L, int status)
+/* Returns the results of a protected call, unless the script is being aborted. */
+static int finish_protected_call(lua_State *L, int status)
 {
     if (status == LUA_ERRMEM && !vm_now->over)
         vm_now->over = VM_NO_MEMORY;
@@ -31,7 +31,7 @@ static int base_pcall(lua_State *L)
     const int status = lua_pcall(L, lua_gettop(L) - 1, LUA_MULTRET, 0);
     if (status && lua_istable(L, -1) && vm_has_field(L, "err", LUA_TSTRING))
         lua_replace(L, -2);
-    return results(L, status);
+    return finish_protected_call(L, status);
 }
 
 static int base_xpcall(lua_State *L)
@@ -41,12 +41,12 @@ static int base_xpcall(lua_State *L)
     lua_insert(L, 1);
     int status = lua_pcall(L, 0, LUA_MULTRET, 1);
     lua_remove(L, 1);
-    return results(L, status);
+    return finish_protected_call(L, status);
 }
 
 /* ---- text as code ---- */
 
-/* Made-up bytecode can do anything: only text is taken. */
+/* Accepts only source text, because crafted bytecode can escape the sandbox. */
 static int load_text(lua_State *L, const char *text, size_t len, const char *name)
 {
     if (len && text[0] == LUA_SIGNATURE[0]) {
@@ -89,7 +89,7 @@ static int base_load(lua_State *L)
     return load_text(L, text, len, name);
 }
 
-/* The library's own overflows with far bounds. */
+/* Replaces Lua's unpack, which overflows with extreme bounds. */
 static int base_unpack(lua_State *L)
 {
     luaL_checktype(L, 1, LUA_TTABLE);
@@ -109,7 +109,7 @@ static int base_unpack(lua_State *L)
 
 /* Lua 5.1's matcher recurses without a limit: once for each quantifier and parenthesis of the pattern.
  * Escaped ones are counted too, which errs on the safe side. */
-static bool is_too_deep(const char *pattern, size_t n)
+static bool is_pattern_too_deep(const char *pattern, size_t n)
 {
     size_t depth = 0;
     for (size_t i = 0; n > PATTERN_DEPTH_MAX && i < n; i++)
@@ -118,28 +118,28 @@ static bool is_too_deep(const char *pattern, size_t n)
 }
 
 /* Upvalues: the library's function, and whether a fourth argument asks for a plain search. */
-static int with_pattern(lua_State *L)
+static int call_with_pattern_check(lua_State *L)
 {
     const bool plain = lua_toboolean(L, lua_upvalueindex(2)) && lua_toboolean(L, 4);
-    if (!plain && lua_type(L, 2) == LUA_TSTRING && is_too_deep(lua_tostring(L, 2), lua_objlen(L, 2)))
+    if (!plain && lua_type(L, 2) == LUA_TSTRING && is_pattern_too_deep(lua_tostring(L, 2), lua_objlen(L, 2)))
         return luaL_error(L, "pattern too complex");
     return lua_tocfunction(L, lua_upvalueindex(1))(L);
 }
 
-static void limit_patterns(lua_State *L)
+static void install_pattern_depth_checks(lua_State *L)
 {
     static const char *const names[] = {"find", "match", "gmatch", "gfind", "gsub"};
     lua_getglobal(L, LUA_STRLIBNAME);
     for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
         lua_getfield(L, -1, names[i]);
         lua_pushboolean(L, i == 0);
-        lua_pushcclosure(L, with_pattern, 2);
+        lua_pushcclosure(L, call_with_pattern_check, 2);
         lua_setfield(L, -2, names[i]);
     }
     lua_pop(L, 1);
 }
 
-/* ---- chance: the same numbers for the same seed ---- */
+/* ---- seeded random numbers ---- */
 
 static int math_random(lua_State *L)
 {
@@ -164,12 +164,12 @@ static int math_randomseed(lua_State *L)
 
 /* ---- globals ---- */
 
-static int no_global(lua_State *L)
+static int raise_unknown_global(lua_State *L)
 {
     return luaL_error(L, "Script attempted to access nonexistent global variable '%s'", lua_tostring(L, 2));
 }
 
-static int read_only(lua_State *L) { return luaL_error(L, "Attempt to modify a readonly table"); }
+static int raise_read_only(lua_State *L) { return luaL_error(L, "Attempt to modify a readonly table"); }
 
 static void open_library(lua_State *L, const char *name, lua_CFunction open)
 {
@@ -216,15 +216,15 @@ void vm_open_base(lua_State *L)
     lua_newtable(L);
     lua_setglobal(L, "os");
     set_function(L, "os", "clock", os_clock);
-    limit_patterns(L);
+    install_pattern_depth_checks(L);
 }
 
-void vm_close_globals(lua_State *L)
+void vm_protect_globals(lua_State *L)
 {
     lua_createtable(L, 0, 2);
-    lua_pushcfunction(L, no_global);
+    lua_pushcfunction(L, raise_unknown_global);
     lua_setfield(L, -2, "__index");
-    lua_pushcfunction(L, read_only);
+    lua_pushcfunction(L, raise_read_only);
     lua_setfield(L, -2, "__newindex");
     lua_setmetatable(L, LUA_GLOBALSINDEX);
 }

@@ -1,7 +1,7 @@
 /* vm_bit.c: bit.* for scripts: operations on numbers of 32 bits. */
 #include "lua/vm_int.h"
 
-static int32_t bits(lua_State *L, int i)
+static int32_t check_int32(lua_State *L, int i)
 {
     union {
         double d;
@@ -10,47 +10,53 @@ static int32_t bits(lua_State *L, int i)
     return (int32_t)v.u;
 }
 
-static int push(lua_State *L, int32_t v)
+static int push_result(lua_State *L, int32_t v)
 {
     lua_pushnumber(L, v);
     return 1;
 }
 
-static int bit_tobit(lua_State *L) { return push(L, bits(L, 1)); }
-static int bit_bnot(lua_State *L) { return push(L, ~bits(L, 1)); }
+static int bit_tobit(lua_State *L) { return push_result(L, check_int32(L, 1)); }
+static int bit_bnot(lua_State *L) { return push_result(L, ~check_int32(L, 1)); }
 
-static int fold(lua_State *L, int op)
+static int fold_arguments(lua_State *L, int op)
 {
-    int32_t v = bits(L, 1);
+    int32_t v = check_int32(L, 1);
     for (int i = 2; i <= lua_gettop(L); i++)
-        v = op == 0 ? v & bits(L, i) : op == 1 ? v | bits(L, i) : v ^ bits(L, i);
-    return push(L, v);
+        v = op == 0 ? v & check_int32(L, i) : op == 1 ? v | check_int32(L, i) : v ^ check_int32(L, i);
+    return push_result(L, v);
 }
 
-static int bit_band(lua_State *L) { return fold(L, 0); }
-static int bit_bor(lua_State *L) { return fold(L, 1); }
-static int bit_bxor(lua_State *L) { return fold(L, 2); }
-static int bit_lshift(lua_State *L) { return push(L, (int32_t)((uint32_t)bits(L, 1) << (bits(L, 2) & 31))); }
-static int bit_rshift(lua_State *L) { return push(L, (int32_t)((uint32_t)bits(L, 1) >> (bits(L, 2) & 31))); }
-static int bit_arshift(lua_State *L) { return push(L, bits(L, 1) >> (bits(L, 2) & 31)); }
-static int bit_bswap(lua_State *L) { return push(L, (int32_t)__builtin_bswap32((uint32_t)bits(L, 1))); }
-
-static int rotate(lua_State *L, uint32_t by)
+static int bit_band(lua_State *L) { return fold_arguments(L, 0); }
+static int bit_bor(lua_State *L) { return fold_arguments(L, 1); }
+static int bit_bxor(lua_State *L) { return fold_arguments(L, 2); }
+static int bit_lshift(lua_State *L)
 {
-    uint32_t v = (uint32_t)bits(L, 1);
-    return push(L, (int32_t)(v << (by & 31) | v >> (-by & 31)));
+    return push_result(L, (int32_t)((uint32_t)check_int32(L, 1) << (check_int32(L, 2) & 31)));
+}
+static int bit_rshift(lua_State *L)
+{
+    return push_result(L, (int32_t)((uint32_t)check_int32(L, 1) >> (check_int32(L, 2) & 31)));
+}
+static int bit_arshift(lua_State *L) { return push_result(L, check_int32(L, 1) >> (check_int32(L, 2) & 31)); }
+static int bit_bswap(lua_State *L) { return push_result(L, (int32_t)__builtin_bswap32((uint32_t)check_int32(L, 1))); }
+
+static int rotate_left(lua_State *L, uint32_t by)
+{
+    uint32_t v = (uint32_t)check_int32(L, 1);
+    return push_result(L, (int32_t)(v << (by & 31) | v >> (-by & 31)));
 }
 
-static int bit_rol(lua_State *L) { return rotate(L, (uint32_t)bits(L, 2)); }
-static int bit_ror(lua_State *L) { return rotate(L, -(uint32_t)bits(L, 2)); }
+static int bit_rol(lua_State *L) { return rotate_left(L, (uint32_t)check_int32(L, 2)); }
+static int bit_ror(lua_State *L) { return rotate_left(L, -(uint32_t)check_int32(L, 2)); }
 
 static int bit_tohex(lua_State *L)
 {
-    int32_t n = lua_isnone(L, 2) ? 8 : bits(L, 2);
+    int32_t n = lua_isnone(L, 2) ? 8 : check_int32(L, 2);
     uint32_t digits = n < 0 ? -(uint32_t)n : (uint32_t)n;
     char text[9];
     digits = digits > 8 ? 8 : digits;
-    snprintf(text, sizeof text, n < 0 ? "%08X" : "%08x", (uint32_t)bits(L, 1));
+    snprintf(text, sizeof text, n < 0 ? "%08X" : "%08x", (uint32_t)check_int32(L, 1));
     lua_pushlstring(L, text + 8 - digits, digits);
     return 1;
 }

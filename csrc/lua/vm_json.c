@@ -13,18 +13,18 @@ const vm_json_settings vm_json_defaults = {.digits = 14,
 
 static const char ONE_ARGUMENT[] = "expected 1 argument";
 
-static void encode(lua_State *L, vm_buf *b, int depth);
+static void encode_value(lua_State *L, vm_buf *b, int depth);
 
 static void encode_text(lua_State *L, vm_buf *b, int at)
 {
     size_t n;
     const char *s = lua_tolstring(L, at, &n);
-    vm_byte(L, b, '"');
+    vm_buf_append_byte(L, b, '"');
     for (size_t i = 0, from = 0; i <= n; i++) {
         uint8_t c = i < n ? (uint8_t)s[i] : 0;
         if (i < n && c >= 32 && c != '"' && c != '\\' && c != '/' && c != 127)
             continue;
-        vm_add(L, b, s + from, i - from);
+        vm_buf_append(L, b, s + from, i - from);
         from = i + 1;
         if (i == n)
             break;
@@ -32,9 +32,9 @@ static void encode_text(lua_State *L, vm_buf *b, int at)
         const char *p = c ? strchr(plain, c) : NULL;
         char text[8];
         int len = p ? snprintf(text, sizeof text, "\\%c", named[p - plain]) : snprintf(text, sizeof text, "\\u%04x", c);
-        vm_add(L, b, text, (size_t)len);
+        vm_buf_append(L, b, text, (size_t)len);
     }
-    vm_byte(L, b, '"');
+    vm_buf_append_byte(L, b, '"');
 }
 
 static void encode_number(lua_State *L, vm_buf *b, double v)
@@ -43,12 +43,12 @@ static void encode_number(lua_State *L, vm_buf *b, double v)
     if (!isfinite(v) && vm_now->json.invalid == JSON_REFUSE)
         luaL_error(L, "Cannot serialise number: must not be NaN or Inf");
     if (!isfinite(v) && vm_now->json.invalid == JSON_NULL)
-        vm_add(L, b, "null", 4);
+        vm_buf_append(L, b, "null", 4);
     else
-        vm_add(L, b, text, (size_t)snprintf(text, sizeof text, "%.*g", vm_now->json.digits, v));
+        vm_buf_append(L, b, text, (size_t)snprintf(text, sizeof text, "%.*g", vm_now->json.digits, v));
 }
 
-/* The length of an array, or -1: an object. */
+/* Returns the table's length if it is an array, or -1 if it must be encoded as an object. */
 static int array_length(lua_State *L)
 {
     double max = 0;
@@ -74,36 +74,36 @@ static void encode_table(lua_State *L, vm_buf *b, int depth)
         luaL_error(L, "Cannot serialise, excessive nesting (%d)", depth);
     luaL_checkstack(L, 6, "json");
     int n = array_length(L);
-    vm_byte(L, b, n >= 0 ? '[' : '{');
+    vm_buf_append_byte(L, b, n >= 0 ? '[' : '{');
     for (int i = 1; i <= n; i++) {
         if (i > 1)
-            vm_byte(L, b, ',');
+            vm_buf_append_byte(L, b, ',');
         lua_rawgeti(L, -1, i);
-        encode(L, b, depth + 1);
+        encode_value(L, b, depth + 1);
         lua_pop(L, 1);
     }
     bool first = true;
     if (n < 0) {
         for (lua_pushnil(L); lua_next(L, -2); lua_pop(L, 1), first = false) {
             if (!first)
-                vm_byte(L, b, ',');
+                vm_buf_append_byte(L, b, ',');
             if (lua_type(L, -2) == LUA_TNUMBER) {
-                vm_byte(L, b, '"');
+                vm_buf_append_byte(L, b, '"');
                 encode_number(L, b, lua_tonumber(L, -2));
-                vm_byte(L, b, '"');
+                vm_buf_append_byte(L, b, '"');
             } else if (lua_type(L, -2) == LUA_TSTRING) {
                 encode_text(L, b, -2);
             } else {
                 luaL_error(L, "Cannot serialise %s: table key must be a number or string", luaL_typename(L, -2));
             }
-            vm_byte(L, b, ':');
-            encode(L, b, depth + 1);
+            vm_buf_append_byte(L, b, ':');
+            encode_value(L, b, depth + 1);
         }
     }
-    vm_byte(L, b, n >= 0 ? ']' : '}');
+    vm_buf_append_byte(L, b, n >= 0 ? ']' : '}');
 }
 
-static void encode(lua_State *L, vm_buf *b, int depth)
+static void encode_value(lua_State *L, vm_buf *b, int depth)
 {
     switch (lua_type(L, -1)) {
     case LUA_TSTRING:
@@ -113,17 +113,17 @@ static void encode(lua_State *L, vm_buf *b, int depth)
         encode_number(L, b, lua_tonumber(L, -1));
         break;
     case LUA_TBOOLEAN:
-        lua_toboolean(L, -1) ? vm_add(L, b, "true", 4) : vm_add(L, b, "false", 5);
+        lua_toboolean(L, -1) ? vm_buf_append(L, b, "true", 4) : vm_buf_append(L, b, "false", 5);
         break;
     case LUA_TTABLE:
         encode_table(L, b, depth + 1);
         break;
     case LUA_TNIL:
-        vm_add(L, b, "null", 4);
+        vm_buf_append(L, b, "null", 4);
         break;
     case LUA_TLIGHTUSERDATA:
         if (!lua_touserdata(L, -1)) {
-            vm_add(L, b, "null", 4);
+            vm_buf_append(L, b, "null", 4);
             break;
         }
         /* fall through */
@@ -135,8 +135,8 @@ static void encode(lua_State *L, vm_buf *b, int depth)
 static int json_encode(lua_State *L)
 {
     luaL_argcheck(L, lua_gettop(L) == 1, 1, ONE_ARGUMENT);
-    vm_buf *b = vm_scratch();
-    encode(L, b, 0);
+    vm_buf *b = vm_empty_scratch_buffer();
+    encode_value(L, b, 0);
     lua_pushlstring(L, (const char *)b->p, b->len);
     return 1;
 }
@@ -153,7 +153,7 @@ static void fail_at(lua_State *L, const json *j, const char *wanted, const char 
     luaL_error(L, "Expected %s but found %s at character %d", wanted, found, (int)(at - j->begin) + 1);
 }
 
-static bool word(json *j, const char *w)
+static bool accept_word(json *j, const char *w)
 {
     size_t n = strlen(w);
     if ((size_t)(j->end - j->p) < n || memcmp(j->p, w, n) != 0)
@@ -163,29 +163,29 @@ static bool word(json *j, const char *w)
 }
 
 /* Raises the error for an unexpected token at j->p, in lua-cjson's words. */
-static void fail(lua_State *L, json *j, const char *wanted)
+static void fail_unexpected_token(lua_State *L, json *j, const char *wanted)
 {
     static const char marks[] = "{}[]:,\"";
     static const char *const names[] = {"T_OBJ_BEGIN", "T_OBJ_END", "T_ARR_BEGIN", "T_ARR_END",
                                         "T_COLON",     "T_COMMA",   "T_STRING"};
     const char *at = j->p, *mark = at < j->end && *at ? strchr(marks, *at) : NULL;
-    const char *found = at >= j->end                               ? "T_END"
-                        : mark                                     ? names[mark - marks]
-                        : *at == '-' || (*at >= '0' && *at <= '9') ? "T_NUMBER"
-                        : word(j, "true") || word(j, "false")      ? "T_BOOLEAN"
-                        : word(j, "null")                          ? "T_NULL"
-                                                                   : "invalid token";
+    const char *found = at >= j->end                                        ? "T_END"
+                        : mark                                              ? names[mark - marks]
+                        : *at == '-' || (*at >= '0' && *at <= '9')          ? "T_NUMBER"
+                        : accept_word(j, "true") || accept_word(j, "false") ? "T_BOOLEAN"
+                        : accept_word(j, "null")                            ? "T_NULL"
+                                                                            : "invalid token";
     fail_at(L, j, wanted, found, at);
 }
 
-static void blanks(json *j)
+static void skip_whitespace(json *j)
 {
     while (j->p < j->end && (*j->p == ' ' || *j->p == '\t' || *j->p == '\n' || *j->p == '\r'))
         j->p++;
 }
 
-/* Four hexadecimal digits at p, or -1. */
-static int32_t hex4(const json *j, const char *p)
+/* Parses four hexadecimal digits at p. Returns -1 if they are invalid. */
+static int32_t parse_hex4(const json *j, const char *p)
 {
     int32_t v = 0;
     for (int i = 0; i < 4; i++) {
@@ -200,16 +200,16 @@ static int32_t hex4(const json *j, const char *p)
 static void add_utf8(lua_State *L, vm_buf *b, uint32_t v)
 {
     if (v < 0x80) {
-        vm_byte(L, b, (int)v);
+        vm_buf_append_byte(L, b, (int)v);
         return;
     }
     int more = v < 0x800 ? 1 : v < 0x10000 ? 2 : 3;
-    vm_byte(L, b, (int)((0xFF00 >> (more + 1) & 0xFF) | v >> 6 * more));
+    vm_buf_append_byte(L, b, (int)((0xFF00 >> (more + 1) & 0xFF) | v >> 6 * more));
     while (more-- > 0)
-        vm_byte(L, b, (int)(0x80 | (v >> 6 * more & 0x3F)));
+        vm_buf_append_byte(L, b, (int)(0x80 | (v >> 6 * more & 0x3F)));
 }
 
-/* j->p is at the backslash. */
+/* Decodes the escape sequence whose backslash is at j->p. */
 static void decode_escape(lua_State *L, json *j, const char *wanted)
 {
     static const char named[] = "btnfr\"\\/", plain[] = "\b\t\n\f\r\"\\/";
@@ -217,15 +217,16 @@ static void decode_escape(lua_State *L, json *j, const char *wanted)
     const char c = from + 1 < j->end ? from[1] : 0, *at = c ? strchr(named, c) : NULL;
     j->p += 2;
     if (at) {
-        vm_byte(L, j->text, plain[at - named]);
+        vm_buf_append_byte(L, j->text, plain[at - named]);
         return;
     }
     if (c != 'u')
         fail_at(L, j, wanted, "invalid escape code", from);
-    int32_t v = hex4(j, from + 2), low = 0;
+    int32_t v = parse_hex4(j, from + 2), low = 0;
     j->p += 4;
-    if (v >= 0 && (v & 0xF800) == 0xD800) { /* one half of a character: the other has to follow */
-        low = (v & 0x400) == 0 && j->end - j->p >= 6 && j->p[0] == '\\' && j->p[1] == 'u' ? hex4(j, j->p + 2) : -1;
+    if (v >= 0 && (v & 0xF800) == 0xD800) { /* a surrogate, whose other half must follow */
+        low =
+            (v & 0x400) == 0 && j->end - j->p >= 6 && j->p[0] == '\\' && j->p[1] == 'u' ? parse_hex4(j, j->p + 2) : -1;
         v = (low & 0xFC00) == 0xDC00 && low >= 0 ? 0x10000 + ((v & 0x3FF) << 10) + (low & 0x3FF) : -1;
         j->p += 6;
     }
@@ -241,7 +242,7 @@ static void decode_text(lua_State *L, json *j, const char *wanted)
         const char *from = j->p;
         while (j->p < j->end && *j->p != '"' && *j->p != '\\')
             j->p++;
-        vm_add(L, j->text, from, (size_t)(j->p - from));
+        vm_buf_append(L, j->text, from, (size_t)(j->p - from));
         if (j->p >= j->end)
             fail_at(L, j, wanted, "unexpected end of string", j->end);
         if (*j->p == '"')
@@ -252,51 +253,51 @@ static void decode_text(lua_State *L, json *j, const char *wanted)
     lua_pushlstring(L, (const char *)j->text->p, j->text->len);
 }
 
-static void decode(lua_State *L, json *j, int depth);
+static void decode_value(lua_State *L, json *j, int depth);
 
-static void decode_many(lua_State *L, json *j, int depth, bool object)
+static void decode_container(lua_State *L, json *j, int depth, bool object)
 {
     if (depth > vm_now->json.decode_depth)
         luaL_error(L, "Found too many nested data structures (%d)", depth);
     luaL_checkstack(L, 4, "json");
     lua_newtable(L);
     j->p++;
-    blanks(j);
+    skip_whitespace(j);
     if (j->p < j->end && *j->p == (object ? '}' : ']')) {
         j->p++;
         return;
     }
     for (int i = 1;; i++) {
-        blanks(j);
+        skip_whitespace(j);
         if (object) {
             if (j->p >= j->end || *j->p != '"')
-                fail(L, j, "object key string");
+                fail_unexpected_token(L, j, "object key string");
             decode_text(L, j, "object key string");
-            blanks(j);
-            if (!word(j, ":"))
-                fail(L, j, "colon");
+            skip_whitespace(j);
+            if (!accept_word(j, ":"))
+                fail_unexpected_token(L, j, "colon");
         }
-        decode(L, j, depth + 1);
+        decode_value(L, j, depth + 1);
         object ? lua_rawset(L, -3) : lua_rawseti(L, -2, i);
-        blanks(j);
-        if (word(j, object ? "}" : "]"))
+        skip_whitespace(j);
+        if (accept_word(j, object ? "}" : "]"))
             return;
-        if (!word(j, ","))
-            fail(L, j, object ? "comma or object end" : "comma or array end");
+        if (!accept_word(j, ","))
+            fail_unexpected_token(L, j, object ? "comma or object end" : "comma or array end");
     }
 }
 
-static void decode(lua_State *L, json *j, int depth)
+static void decode_value(lua_State *L, json *j, int depth)
 {
-    blanks(j);
+    skip_whitespace(j);
     char c = j->p < j->end ? *j->p : 0;
     if (c == '"') {
         decode_text(L, j, "value");
     } else if (c == '{' || c == '[') {
-        decode_many(L, j, depth + 1, c == '{');
-    } else if (word(j, "true") || word(j, "false")) {
+        decode_container(L, j, depth + 1, c == '{');
+    } else if (accept_word(j, "true") || accept_word(j, "false")) {
         lua_pushboolean(L, c == 't');
-    } else if (word(j, "null")) {
+    } else if (accept_word(j, "null")) {
         lua_pushlightuserdata(L, NULL);
     } else {
         char *end = NULL; /* a Lua string ends with a zero byte */
@@ -305,7 +306,7 @@ static void decode(lua_State *L, json *j, int depth)
         if (digits && end == j->p)
             fail_at(L, j, "value", "invalid number", j->p);
         if (!end || end == j->p || (!isfinite(v) && !vm_now->json.takes_invalid))
-            fail(L, j, "value");
+            fail_unexpected_token(L, j, "value");
         j->p = end;
         lua_pushnumber(L, v);
     }
@@ -316,17 +317,17 @@ static int json_decode(lua_State *L)
     size_t n;
     luaL_argcheck(L, lua_gettop(L) == 1, 1, ONE_ARGUMENT);
     const char *s = luaL_checklstring(L, 1, &n);
-    json j = {s, s, s + n, vm_scratch()};
-    decode(L, &j, 0);
-    blanks(&j);
+    json j = {s, s, s + n, vm_empty_scratch_buffer()};
+    decode_value(L, &j, 0);
+    skip_whitespace(&j);
     if (j.p != j.end)
-        fail(L, &j, "the end");
+        fail_unexpected_token(L, &j, "the end");
     return 1;
 }
 
 /* ---- settings: each function sets what it is given, and returns what is set ---- */
 
-static int set_number(lua_State *L, int arg, int *to, int min, int max)
+static int update_int_setting(lua_State *L, int arg, int *to, int min, int max)
 {
     if (!lua_isnoneornil(L, arg)) {
         int v = (int)luaL_checknumber(L, arg);
@@ -337,30 +338,37 @@ static int set_number(lua_State *L, int arg, int *to, int min, int max)
     return 1;
 }
 
-static int json_precision(lua_State *L) { return set_number(L, 1, &vm_now->json.digits, 1, 14); }
+static int json_set_precision(lua_State *L) { return update_int_setting(L, 1, &vm_now->json.digits, 1, 14); }
 
-static int json_encode_depth(lua_State *L) { return set_number(L, 1, &vm_now->json.encode_depth, 1, 1 << 24); }
+static int json_set_encode_depth(lua_State *L)
+{
+    return update_int_setting(L, 1, &vm_now->json.encode_depth, 1, 1 << 24);
+}
 
-static int json_decode_depth(lua_State *L) { return set_number(L, 1, &vm_now->json.decode_depth, 1, 1 << 24); }
+static int json_set_decode_depth(lua_State *L)
+{
+    return update_int_setting(L, 1, &vm_now->json.decode_depth, 1, 1 << 24);
+}
 
-static int json_sparse(lua_State *L)
+static int json_set_sparse_arrays(lua_State *L)
 {
     vm_json_settings *set = &vm_now->json;
     lua_settop(L, 3);
     if (!lua_isnil(L, 1))
         set->sparse_is_object = lua_toboolean(L, 1);
     lua_pushboolean(L, set->sparse_is_object);
-    return 1 + set_number(L, 2, &set->sparse_ratio, 0, 1 << 24) + set_number(L, 3, &set->sparse_safe, 0, 1 << 24);
+    return 1 + update_int_setting(L, 2, &set->sparse_ratio, 0, 1 << 24) +
+           update_int_setting(L, 3, &set->sparse_safe, 0, 1 << 24);
 }
 
-/* The buffer is the node's: there is nothing to keep or give back. */
+/* cjson.encode_keep_buffer has no effect, because the server owns the buffer. */
 static int json_keep_buffer(lua_State *L)
 {
     lua_pushboolean(L, 1);
     return 1;
 }
 
-static int json_encode_invalid(lua_State *L)
+static int json_encode_invalid_numbers(lua_State *L)
 {
     vm_json_settings *set = &vm_now->json;
     if (lua_type(L, 1) == LUA_TSTRING)
@@ -374,7 +382,7 @@ static int json_encode_invalid(lua_State *L)
     return 1;
 }
 
-static int json_decode_invalid(lua_State *L)
+static int json_decode_invalid_numbers(lua_State *L)
 {
     if (!lua_isnoneornil(L, 1))
         vm_now->json.takes_invalid = lua_toboolean(L, 1);
@@ -384,7 +392,7 @@ static int json_decode_invalid(lua_State *L)
 
 static int json_new(lua_State *L)
 {
-    lua_getglobal(L, "cjson"); /* settings are those of the script */
+    lua_getglobal(L, "cjson"); /* all instances share the script's settings */
     return 1;
 }
 
@@ -393,13 +401,13 @@ void vm_open_json(lua_State *L)
     static const luaL_Reg functions[] = {{"new", json_new},
                                          {"encode", json_encode},
                                          {"decode", json_decode},
-                                         {"encode_number_precision", json_precision},
-                                         {"encode_sparse_array", json_sparse},
-                                         {"encode_max_depth", json_encode_depth},
-                                         {"decode_max_depth", json_decode_depth},
+                                         {"encode_number_precision", json_set_precision},
+                                         {"encode_sparse_array", json_set_sparse_arrays},
+                                         {"encode_max_depth", json_set_encode_depth},
+                                         {"decode_max_depth", json_set_decode_depth},
                                          {"encode_keep_buffer", json_keep_buffer},
-                                         {"encode_invalid_numbers", json_encode_invalid},
-                                         {"decode_invalid_numbers", json_decode_invalid},
+                                         {"encode_invalid_numbers", json_encode_invalid_numbers},
+                                         {"decode_invalid_numbers", json_decode_invalid_numbers},
                                          {NULL, NULL}};
     luaL_register(L, "cjson", functions);
     lua_pushlightuserdata(L, NULL);

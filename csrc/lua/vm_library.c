@@ -8,19 +8,19 @@
 #include "lua/functions.h"
 #include "lua/vm_int.h"
 
-#define FUNCTIONS "functions" /* in the registry: by name */
+#define FUNCTIONS "functions" /* registry key of the table of functions by name */
 #define BAD_NAME \
     "ERR Library names can only contain letters, numbers, or underscores(_) and must be at least one character long"
 
-static int fail(lua_State *L, const char *text)
+static int raise_error(lua_State *L, const char *text)
 {
-    vm_push_field(L, "err", text, strlen(text));
+    vm_push_single_field_table(L, "err", text, strlen(text));
     return lua_error(L);
 }
 
 /* ---- redis.register_function ---- */
 
-static bool is_name(const char *p, size_t n)
+static bool is_valid_name(const char *p, size_t n)
 {
     for (size_t i = 0; i < n; i++)
         if (!((p[i] >= 'a' && p[i] <= 'z') || (p[i] >= 'A' && p[i] <= 'Z') || (p[i] >= '0' && p[i] <= '9') ||
@@ -29,15 +29,15 @@ static bool is_name(const char *p, size_t n)
     return n > 0;
 }
 
-static uint32_t take_flags(lua_State *L, int table)
+static uint32_t parse_flags(lua_State *L, int table)
 {
     uint32_t flags = 0, flag;
     for (int i = 1;; i++) {
         lua_rawgeti(L, table, i);
         if (lua_isnil(L, -1))
             break;
-        if (lua_type(L, -1) != LUA_TSTRING || !vm_flag(lua_tostring(L, -1), &flag))
-            fail(L, "ERR unknown flag given");
+        if (lua_type(L, -1) != LUA_TSTRING || !vm_parse_flag(lua_tostring(L, -1), &flag))
+            raise_error(L, "ERR unknown flag given");
         flags |= flag;
         lua_pop(L, 1);
     }
@@ -45,51 +45,52 @@ static uint32_t take_flags(lua_State *L, int table)
     return flags;
 }
 
-/* The named arguments, in their places on the stack: name, callback, description. Returns the flags. */
-static uint32_t take_named(lua_State *L)
+/* Pushes the named arguments in positional order: name, callback, description. Returns the flags. */
+static uint32_t parse_named_arguments(lua_State *L)
 {
     uint32_t flags = 0;
     lua_settop(L, 1);
-    lua_pushnil(L); /* 2: the name */
-    lua_pushnil(L); /* 3: the callback */
-    lua_pushnil(L); /* 4: the description */
+    lua_pushnil(L); /* stack slot 2: the name */
+    lua_pushnil(L); /* stack slot 3: the callback */
+    lua_pushnil(L); /* stack slot 4: the description */
     lua_pushnil(L);
     while (lua_next(L, 1)) {
         const char *key = lua_type(L, -2) == LUA_TSTRING ? lua_tostring(L, -2) : "";
         if (strcmp(key, "function_name") == 0) {
             if (!lua_isstring(L, -1))
-                fail(L, "ERR function_name argument given to redis.register_function must be a string");
+                raise_error(L, "ERR function_name argument given to redis.register_function must be a string");
             lua_replace(L, 2);
         } else if (strcmp(key, "description") == 0) {
             if (!lua_isstring(L, -1))
-                fail(L, "ERR description argument given to redis.register_function must be a string");
+                raise_error(L, "ERR description argument given to redis.register_function must be a string");
             lua_replace(L, 4);
         } else if (strcmp(key, "callback") == 0) {
             if (!lua_isfunction(L, -1))
-                fail(L, "ERR callback argument given to redis.register_function must be a function");
+                raise_error(L, "ERR callback argument given to redis.register_function must be a function");
             lua_replace(L, 3);
         } else if (strcmp(key, "flags") == 0) {
             if (!lua_istable(L, -1))
-                fail(L, "ERR flags argument to redis.register_function must be a table representing function flags");
-            flags = take_flags(L, lua_gettop(L));
+                raise_error(
+                    L, "ERR flags argument to redis.register_function must be a table representing function flags");
+            flags = parse_flags(L, lua_gettop(L));
             lua_pop(L, 1);
         } else {
-            fail(L, "ERR unknown argument given to redis.register_function");
+            raise_error(L, "ERR unknown argument given to redis.register_function");
         }
     }
     if (lua_isnil(L, 2))
-        fail(L, "ERR redis.register_function must get a function name argument");
+        raise_error(L, "ERR redis.register_function must get a function name argument");
     if (lua_isnil(L, 3))
-        fail(L, "ERR redis.register_function must get a callback argument");
+        raise_error(L, "ERR redis.register_function must get a callback argument");
     lua_remove(L, 1);
     return flags;
 }
 
-static void note(lua_State *L, vm_buf *b, const char *p, size_t n)
+static void append_with_length(lua_State *L, vm_buf *b, const char *p, size_t n)
 {
     const uint32_t len = p ? (uint32_t)n : UINT32_MAX;
-    vm_add(L, b, &len, sizeof len);
-    vm_add(L, b, p, p ? n : 0);
+    vm_buf_append(L, b, &len, sizeof len);
+    vm_buf_append(L, b, p, p ? n : 0);
 }
 
 static int register_function(lua_State *L)
@@ -98,37 +99,37 @@ static int register_function(lua_State *L)
     size_t name_n, about_n = 0;
     const int n = lua_gettop(L);
     if (n < 1 || n > 2)
-        return fail(L, "ERR wrong number of arguments to redis.register_function");
+        return raise_error(L, "ERR wrong number of arguments to redis.register_function");
     if (n == 1 && !lua_istable(L, 1))
-        return fail(L, "ERR calling redis.register_function with a single argument is only applicable to Lua table "
-                       "(representing named arguments).");
+        return raise_error(L,
+                           "ERR calling redis.register_function with a single argument is only applicable to Lua table "
+                           "(representing named arguments).");
     if (n == 2 && !lua_isstring(L, 1))
-        return fail(L, "ERR first argument to redis.register_function must be a string");
+        return raise_error(L, "ERR first argument to redis.register_function must be a string");
     if (n == 2 && !lua_isfunction(L, 2))
-        return fail(L, "ERR second argument to redis.register_function must be a function");
+        return raise_error(L, "ERR second argument to redis.register_function must be a function");
     if (n == 1)
-        flags = take_named(L);
+        flags = parse_named_arguments(L);
     lua_settop(L, 3);
     const char *name = lua_tolstring(L, 1, &name_n), *about = lua_tolstring(L, 3, &about_n);
-    if (!is_name(name, name_n))
-        return fail(L, BAD_NAME);
+    if (!is_valid_name(name, name_n))
+        return raise_error(L, BAD_NAME);
     lua_getfield(L, LUA_REGISTRYINDEX, FUNCTIONS);
     lua_getfield(L, 4, name);
     if (!lua_isnil(L, -1))
-        return fail(L, "ERR Function already exists in the library");
+        return raise_error(L, "ERR Function already exists in the library");
     lua_pushvalue(L, 2);
     lua_setfield(L, 4, name);
-    vm_add(L, &vm_now->scratch, &flags, sizeof flags);
-    note(L, &vm_now->scratch, name, name_n);
-    note(L, &vm_now->scratch, about, about_n);
+    vm_buf_append(L, &vm_now->scratch, &flags, sizeof flags);
+    append_with_length(L, &vm_now->scratch, name, name_n);
+    append_with_length(L, &vm_now->scratch, about, about_n);
     return 0;
 }
 
-/* ---- running it ---- */
+/* ---- running a library ---- */
 
-/* Puts a new table in the place of `redis`, which is on the top: with a few of its functions and numbers, and the metatable of closed
- * globals. */
-static void push_few(lua_State *L)
+/* Replaces the `redis` table on top of the stack with a read-only subset, for use while a library loads. */
+static void push_restricted_redis_table(lua_State *L)
 {
     static const char *const names[] = {"log",         "REDIS_VERSION", "REDIS_VERSION_NUM", "LOG_DEBUG",
                                         "LOG_VERBOSE", "LOG_NOTICE",    "LOG_WARNING"};
@@ -144,8 +145,8 @@ static void push_few(lua_State *L)
     lua_remove(L, -2);
 }
 
-/* Leaves functions all of `redis` but what only concerns scripts without a library. */
-static void trim_redis(lua_State *L)
+/* Removes the members of `redis` that are only for EVAL scripts. */
+static void remove_eval_only_api(lua_State *L)
 {
     static const char *const names[] = {"replicate_commands", "breakpoint", "debug"};
     lua_getglobal(L, "redis");
@@ -156,16 +157,16 @@ static void trim_redis(lua_State *L)
     lua_pop(L, 1);
 }
 
-/* The library's text as a function is its argument. */
-static int load(lua_State *L)
+/* Runs the compiled library, which is its argument. */
+static int run_library(lua_State *L)
 {
     lua_newtable(L);
     lua_setfield(L, LUA_REGISTRYINDEX, FUNCTIONS);
-    lua_createtable(L, 0, 1); /* 2: its globals */
+    lua_createtable(L, 0, 1); /* stack slot 2: the library's globals */
     lua_getglobal(L, "redis");
-    push_few(L);
+    push_restricted_redis_table(L);
     lua_setfield(L, 2, "redis");
-    lua_createtable(L, 0, 2); /* 3: their metatable */
+    lua_createtable(L, 0, 2); /* stack slot 3: the metatable of those globals */
     lua_getmetatable(L, LUA_GLOBALSINDEX);
     lua_getfield(L, 4, "__index");
     lua_setfield(L, 3, "__index");
@@ -183,7 +184,7 @@ static int load(lua_State *L)
     lua_pushliteral(L, "redis");
     lua_pushnil(L);
     lua_rawset(L, 2);
-    trim_redis(L);
+    remove_eval_only_api(L);
     return 0;
 }
 
@@ -196,13 +197,13 @@ static void load_protected(nd_vm *vm)
         return;
     lua_pushcfunction(L, vm_on_error);
     lua_insert(L, 1);
-    lua_pushcfunction(L, load);
+    lua_pushcfunction(L, run_library);
     lua_insert(L, 2);
     vm->status = lua_pcall(L, 1, 0, 1);
     lua_remove(L, 1);
 }
 
-static const char *what_failed(nd_vm *vm)
+static const char *format_load_error(nd_vm *vm)
 {
     lua_State *L = vm->L;
     const char *text = lua_type(L, -1) == LUA_TSTRING ? lua_tostring(L, -1) : "unknown error";
@@ -212,7 +213,7 @@ static const char *what_failed(nd_vm *vm)
     return vm->error;
 }
 
-/* The interpreter has the library's functions in its registry, and vm->scratch says which; or why it has not. */
+/* Loads a library: its functions go into the registry, and are listed in vm->scratch. Returns NULL or an error. */
 static const char *load_library(nd_vm *vm, const nd_arg *text)
 {
     const uint8_t *eol = memchr(text->ptr, '\n', text->len);
@@ -222,13 +223,13 @@ static const char *load_library(nd_vm *vm, const nd_arg *text)
     memcpy(vm->arena, vm->base, vm->base_len);
     lua_gc(vm->L, LUA_GCSTOP, 0);
     vm->over = NULL;
-    (void)vm_scratch();
-    if (!vm_limited(vm, load_protected))
+    (void)vm_empty_scratch_buffer();
+    if (!vm_run_with_cpu_limit(vm, load_protected))
         return "ERR Error registering functions: ERR FUNCTION LOAD timeout";
-    return vm->status == 0 ? NULL : what_failed(vm);
+    return vm->status == 0 ? NULL : format_load_error(vm);
 }
 
-const char *nd_library_look(nd_vm *vm, const nd_arg *text, nd_arg *found)
+const char *nd_library_inspect(nd_vm *vm, const nd_arg *text, nd_arg *found)
 {
     locale_t before = uselocale(vm->c_locale);
     vm_now = vm;
@@ -260,7 +261,7 @@ const char *vm_compile_function(nd_vm *vm, const nd_arg *text, uint32_t *flags)
     lua_pushlstring(vm->L, (const char *)name.ptr, name.len);
     lua_rawget(vm->L, 1);
     lua_remove(vm->L, 1);
-    lua_pushnil(vm->L); /* the others are garbage, unless this one calls them */
+    lua_pushnil(vm->L); /* the other functions become garbage, unless this one refers to them */
     lua_setfield(vm->L, LUA_REGISTRYINDEX, FUNCTIONS);
     return lua_isfunction(vm->L, 1) ? NULL : "ERR Function not found";
 }

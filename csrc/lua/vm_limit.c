@@ -2,7 +2,7 @@
  *
  * The thread has a timer that counts its CPU time, so a busy machine stops no innocent script. The timer's signal comes every
  * TICK_MS while scripts run, and stops a tick after the last one; between them nothing is asked of the kernel.
- * A tick that arrives while the host's code runs is handled at the next safe point: vm_enter(VM_LUA) or vm_safe_point().
+ * A tick that arrives while the host's code runs is handled at the next safe point: vm_set_execution_context(VM_LUA) or vm_safe_point().
  */
 #include <errno.h>
 #include <setjmp.h>
@@ -12,10 +12,11 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/long_work.h"
 #include "lua/vm_int.h"
 
 #define TICK_MS 10
-#define KEEP_ALIVE_US 100000 /* of elapsed time between two calls of vm->keep_alive */
+#define LONG_CALLS 4 /* one command, such as a large SUNIONSTORE, uses at most this fraction of the limit */
 #define SIGNAL (SIGRTMIN + 5)
 
 #ifndef sigev_notify_thread_id
@@ -23,14 +24,15 @@
 #endif
 
 static volatile sig_atomic_t place = VM_IDLE;
-static volatile uint32_t number;      /* of the script that runs */
-static volatile uint32_t ticks_max;   /* that it may take */
-static volatile uint32_t ticks, seen; /* that number `seen` took */
+static volatile uint32_t number;      /* sequence number of the running script */
+static volatile uint32_t ticks_max;   /* the running script's limit, in ticks */
+static volatile uint32_t ticks, seen; /* ticks used by the script with number `seen` */
+static volatile uint32_t call_ticks;  /* ticks since the last safe point; there is none inside a command */
 static volatile sig_atomic_t armed;
-static volatile sig_atomic_t tick_waits; /* for a safe point */
+static volatile sig_atomic_t tick_waits; /* a tick is deferred until a safe point */
 static volatile uint64_t alive_us;       /* when keep_alive was last called; at first, the script's first tick */
 static timer_t timer;
-static pid_t timer_of; /* thread; 0 = there is none yet */
+static pid_t timer_of; /* the thread that owns the timer; 0 = no timer yet */
 static sigjmp_buf way_out;
 
 void vm_safe_point(void)
@@ -40,18 +42,19 @@ void vm_safe_point(void)
     const sig_atomic_t before = place;
     place = VM_HOST;
     tick_waits = 0;
+    call_ticks = 0;
     if (ticks > ticks_max) {
         place = VM_IDLE;
         siglongjmp(way_out, 1);
     }
-    if (vm_now->keep_alive && nd_clock_us() - alive_us >= KEEP_ALIVE_US) {
+    if (vm_now->keep_alive && nd_clock_us() - alive_us >= ND_KEEP_ALIVE_US) {
         vm_now->keep_alive(vm_now->keep_alive_ctx);
         alive_us = nd_clock_us();
     }
     place = before;
 }
 
-enum vm_place vm_enter(enum vm_place to)
+enum vm_place vm_set_execution_context(enum vm_place to)
 {
     enum vm_place before = (enum vm_place)place;
     place = to;
@@ -60,7 +63,7 @@ enum vm_place vm_enter(enum vm_place to)
     return before;
 }
 
-static void arm(void)
+static void arm_timer(void)
 {
     const struct itimerspec once = {.it_value = {.tv_nsec = TICK_MS * 1000000}};
     armed = 1;
@@ -75,11 +78,12 @@ static void on_tick(int sig)
         return;
     }
     const int interrupted_errno = errno;
-    ticks = seen == number ? ticks + 1 : 0;
+    const bool counts = place != VM_HOST || call_ticks++ <= ticks_max / LONG_CALLS;
+    ticks = seen == number ? ticks + counts : 0;
     if (ticks == 0)
         alive_us = nd_clock_us();
     seen = number;
-    arm();
+    arm_timer();
     tick_waits = place != VM_IDLE;
     if (place == VM_LUA)
         vm_safe_point();
@@ -98,11 +102,11 @@ static void make_timer(void)
     armed = 0;
 }
 
-bool vm_limited(nd_vm *vm, void (*f)(nd_vm *vm))
+bool vm_run_with_cpu_limit(nd_vm *vm, void (*f)(nd_vm *vm))
 {
     if (!armed) {
         make_timer();
-        arm();
+        arm_timer();
     }
     ticks_max = vm->cpu_ms / TICK_MS;
     number++;

@@ -6,23 +6,23 @@
 
 #define DEPTH_MAX 16 /* deeper tables become nil, as in Redis */
 
-static void put(lua_State *L, vm_buf *b, int code, uint64_t v, int bytes)
+static void put_tagged_int(lua_State *L, vm_buf *b, int code, uint64_t v, int bytes)
 {
     uint8_t out[9] = {(uint8_t)code};
     for (int i = 0; i < bytes; i++)
         out[1 + i] = (uint8_t)(v >> 8 * (bytes - 1 - i));
-    vm_add(L, b, out, (size_t)bytes + 1);
+    vm_buf_append(L, b, out, (size_t)bytes + 1);
 }
 
-/* A length in the shortest form: fixed up to `most`, then in 1 (if there is one), 2 or 4 bytes. */
+/* Writes a length in its shortest form: in the type byte up to `most`, else in 1 (if the type allows), 2 or 4 bytes. */
 static void put_length(lua_State *L, vm_buf *b, int fixed, size_t most, int one, int two, size_t n)
 {
     if (n <= most)
-        vm_byte(L, b, fixed | (int)n);
+        vm_buf_append_byte(L, b, fixed | (int)n);
     else if (one && n < 256)
-        put(L, b, one, n, 1);
+        put_tagged_int(L, b, one, n, 1);
     else
-        n < 65536 ? put(L, b, two, n, 2) : put(L, b, two + 1, n, 4);
+        n < 65536 ? put_tagged_int(L, b, two, n, 2) : put_tagged_int(L, b, two + 1, n, 4);
 }
 
 static void pack_number(lua_State *L, vm_buf *b, double v)
@@ -33,25 +33,25 @@ static void pack_number(lua_State *L, vm_buf *b, double v)
         uint64_t u64;
         memcpy(&u32, &f, 4);
         memcpy(&u64, &v, 8);
-        (double)f == v ? put(L, b, 0xca, u32, 4) : put(L, b, 0xcb, u64, 8);
+        (double)f == v ? put_tagged_int(L, b, 0xca, u32, 4) : put_tagged_int(L, b, 0xcb, u64, 8);
         return;
     }
     int64_t i = (int64_t)v;
     if (i >= -32 && i < 128)
-        vm_byte(L, b, (int)(i & 0xff));
+        vm_buf_append_byte(L, b, (int)(i & 0xff));
     else if (i >= 0)
-        i < 256          ? put(L, b, 0xcc, (uint64_t)i, 1)
-        : i < 65536      ? put(L, b, 0xcd, (uint64_t)i, 2)
-        : i < 4294967296 ? put(L, b, 0xce, (uint64_t)i, 4)
-                         : put(L, b, 0xcf, (uint64_t)i, 8);
+        i < 256          ? put_tagged_int(L, b, 0xcc, (uint64_t)i, 1)
+        : i < 65536      ? put_tagged_int(L, b, 0xcd, (uint64_t)i, 2)
+        : i < 4294967296 ? put_tagged_int(L, b, 0xce, (uint64_t)i, 4)
+                         : put_tagged_int(L, b, 0xcf, (uint64_t)i, 8);
     else
-        i >= -128          ? put(L, b, 0xd0, (uint64_t)i, 1)
-        : i >= -32768      ? put(L, b, 0xd1, (uint64_t)i, 2)
-        : i >= -2147483648 ? put(L, b, 0xd2, (uint64_t)i, 4)
-                           : put(L, b, 0xd3, (uint64_t)i, 8);
+        i >= -128          ? put_tagged_int(L, b, 0xd0, (uint64_t)i, 1)
+        : i >= -32768      ? put_tagged_int(L, b, 0xd1, (uint64_t)i, 2)
+        : i >= -2147483648 ? put_tagged_int(L, b, 0xd2, (uint64_t)i, 4)
+                           : put_tagged_int(L, b, 0xd3, (uint64_t)i, 8);
 }
 
-static void pack(lua_State *L, vm_buf *b, int depth);
+static void pack_value(lua_State *L, vm_buf *b, int depth);
 
 static void pack_table(lua_State *L, vm_buf *b, int depth)
 {
@@ -68,7 +68,7 @@ static void pack_table(lua_State *L, vm_buf *b, int depth)
         put_length(L, b, 0x90, 15, 0, 0xdc, n);
         for (size_t i = 1; i <= n; i++) {
             lua_rawgeti(L, -1, (int)i);
-            pack(L, b, depth + 1);
+            pack_value(L, b, depth + 1);
             lua_pop(L, 1);
         }
         return;
@@ -76,13 +76,13 @@ static void pack_table(lua_State *L, vm_buf *b, int depth)
     put_length(L, b, 0x80, 15, 0, 0xde, n);
     for (lua_pushnil(L); lua_next(L, -2); lua_pop(L, 1)) {
         lua_pushvalue(L, -2);
-        pack(L, b, depth + 1);
+        pack_value(L, b, depth + 1);
         lua_pop(L, 1);
-        pack(L, b, depth + 1);
+        pack_value(L, b, depth + 1);
     }
 }
 
-static void pack(lua_State *L, vm_buf *b, int depth)
+static void pack_value(lua_State *L, vm_buf *b, int depth)
 {
     size_t n;
     const char *s;
@@ -90,13 +90,13 @@ static void pack(lua_State *L, vm_buf *b, int depth)
     case LUA_TSTRING:
         s = lua_tolstring(L, -1, &n);
         put_length(L, b, 0xa0, 31, 0xd9, 0xda, n);
-        vm_add(L, b, s, n);
+        vm_buf_append(L, b, s, n);
         break;
     case LUA_TNUMBER:
         pack_number(L, b, lua_tonumber(L, -1));
         break;
     case LUA_TBOOLEAN:
-        vm_byte(L, b, lua_toboolean(L, -1) ? 0xc3 : 0xc2);
+        vm_buf_append_byte(L, b, lua_toboolean(L, -1) ? 0xc3 : 0xc2);
         break;
     case LUA_TTABLE:
         if (depth < DEPTH_MAX) {
@@ -105,19 +105,19 @@ static void pack(lua_State *L, vm_buf *b, int depth)
         }
         /* fall through */
     default:
-        vm_byte(L, b, 0xc0);
+        vm_buf_append_byte(L, b, 0xc0);
     }
 }
 
 static int msgpack_pack(lua_State *L)
 {
     int n = lua_gettop(L);
-    vm_buf *b = vm_scratch();
+    vm_buf *b = vm_empty_scratch_buffer();
     luaL_argcheck(L, n > 0, 0, "MessagePack pack needs input.");
     luaL_checkstack(L, 4, "msgpack");
     for (int i = 1; i <= n; i++) {
         lua_pushvalue(L, i);
-        pack(L, b, 0);
+        pack_value(L, b, 0);
         lua_pop(L, 1);
     }
     lua_pushlstring(L, (const char *)b->p, b->len);
@@ -130,7 +130,7 @@ typedef struct packed {
     const uint8_t *p, *end;
 } packed;
 
-static uint64_t take(lua_State *L, packed *m, size_t bytes)
+static uint64_t read_big_endian(lua_State *L, packed *m, size_t bytes)
 {
     uint64_t v = 0;
     if ((size_t)(m->end - m->p) < bytes)
@@ -148,16 +148,16 @@ static void unpack_text(lua_State *L, packed *m, size_t n)
     m->p += n;
 }
 
-static void unpack(lua_State *L, packed *m);
+static void unpack_value(lua_State *L, packed *m);
 
-static void unpack_many(lua_State *L, packed *m, size_t n, bool map)
+static void unpack_container(lua_State *L, packed *m, size_t n, bool map)
 {
     luaL_checkstack(L, 4, "msgpack");
     lua_newtable(L);
     for (size_t i = 1; i <= n; i++) {
-        unpack(L, m);
+        unpack_value(L, m);
         if (map) {
-            unpack(L, m);
+            unpack_value(L, m);
             if (lua_isnil(L, -2))
                 lua_pop(L, 2);
             else
@@ -168,50 +168,50 @@ static void unpack_many(lua_State *L, packed *m, size_t n, bool map)
     }
 }
 
-static double single_of(uint32_t bits)
+static double bits_to_float(uint32_t bits)
 {
     float f;
     memcpy(&f, &bits, sizeof f);
     return f;
 }
 
-static double double_of(uint64_t bits)
+static double bits_to_double(uint64_t bits)
 {
     double d;
     memcpy(&d, &bits, sizeof d);
     return d;
 }
 
-/* 0xc4 to 0xdf: the value, or its length, stands in the next bytes. */
-static void unpack_coded(lua_State *L, packed *m, int c)
+/* Unpacks the types 0xc4 to 0xdf, whose value or length follows the type byte. */
+static void unpack_multibyte(lua_State *L, packed *m, int c)
 {
     if (c == 0xca)
-        lua_pushnumber(L, single_of((uint32_t)take(L, m, 4)));
+        lua_pushnumber(L, bits_to_float((uint32_t)read_big_endian(L, m, 4)));
     else if (c == 0xcb)
-        lua_pushnumber(L, double_of(take(L, m, 8)));
+        lua_pushnumber(L, bits_to_double(read_big_endian(L, m, 8)));
     else if (c >= 0xcc && c <= 0xcf)
-        lua_pushnumber(L, (double)take(L, m, 1u << (c - 0xcc)));
+        lua_pushnumber(L, (double)read_big_endian(L, m, 1u << (c - 0xcc)));
     else if (c == 0xd0)
-        lua_pushnumber(L, (int8_t)take(L, m, 1));
+        lua_pushnumber(L, (int8_t)read_big_endian(L, m, 1));
     else if (c == 0xd1)
-        lua_pushnumber(L, (int16_t)take(L, m, 2));
+        lua_pushnumber(L, (int16_t)read_big_endian(L, m, 2));
     else if (c == 0xd2)
-        lua_pushnumber(L, (int32_t)take(L, m, 4));
+        lua_pushnumber(L, (int32_t)read_big_endian(L, m, 4));
     else if (c == 0xd3)
-        lua_pushnumber(L, (double)(int64_t)take(L, m, 8));
+        lua_pushnumber(L, (double)(int64_t)read_big_endian(L, m, 8));
     else if (c >= 0xc4 && c <= 0xc6)
-        unpack_text(L, m, take(L, m, 1u << (c - 0xc4)));
+        unpack_text(L, m, read_big_endian(L, m, 1u << (c - 0xc4)));
     else if (c >= 0xd9 && c <= 0xdb)
-        unpack_text(L, m, take(L, m, 1u << (c - 0xd9)));
+        unpack_text(L, m, read_big_endian(L, m, 1u << (c - 0xd9)));
     else if (c >= 0xdc)
-        unpack_many(L, m, take(L, m, c & 1 ? 4 : 2), c >= 0xde);
+        unpack_container(L, m, read_big_endian(L, m, c & 1 ? 4 : 2), c >= 0xde);
     else
         luaL_error(L, "Bad data format in input.");
 }
 
-static void unpack(lua_State *L, packed *m)
+static void unpack_value(lua_State *L, packed *m)
 {
-    int c = (int)take(L, m, 1);
+    int c = (int)read_big_endian(L, m, 1);
     if (c < 0x80 || c >= 0xe0)
         lua_pushnumber(L, (int8_t)c);
     else if (c == 0xc0)
@@ -219,17 +219,17 @@ static void unpack(lua_State *L, packed *m)
     else if (c == 0xc2 || c == 0xc3)
         lua_pushboolean(L, c & 1);
     else if (c < 0x90)
-        unpack_many(L, m, c & 15, true);
+        unpack_container(L, m, c & 15, true);
     else if (c < 0xa0)
-        unpack_many(L, m, c & 15, false);
+        unpack_container(L, m, c & 15, false);
     else if (c < 0xc0)
         unpack_text(L, m, c & 31);
     else
-        unpack_coded(L, m, c);
+        unpack_multibyte(L, m, c);
 }
 
-/* Up to `limit` values from the offset on; with one of them, how far it went comes first: -1 = to the end. */
-static int unpack_some(lua_State *L, int limit, double offset, bool tells)
+/* Unpacks up to `limit` values from the offset on. With `tells`, the next offset comes first, or -1 at the end. */
+static int unpack_values(lua_State *L, int limit, double offset, bool tells)
 {
     size_t n;
     const uint8_t *s = (const uint8_t *)luaL_checklstring(L, 1, &n);
@@ -244,7 +244,7 @@ static int unpack_some(lua_State *L, int limit, double offset, bool tells)
     const int at = lua_gettop(L);
     for (; m.p < m.end && (limit == 0 || values < limit); values++) {
         luaL_checkstack(L, 1, "too many values");
-        unpack(L, &m);
+        unpack_value(L, &m);
     }
     if (!tells)
         return values;
@@ -253,14 +253,14 @@ static int unpack_some(lua_State *L, int limit, double offset, bool tells)
     return values + 1;
 }
 
-static int msgpack_unpack(lua_State *L) { return unpack_some(L, 0, 0, false); }
+static int msgpack_unpack(lua_State *L) { return unpack_values(L, 0, 0, false); }
 
-static int msgpack_unpack_one(lua_State *L) { return unpack_some(L, 1, luaL_optnumber(L, 2, 0), true); }
+static int msgpack_unpack_one(lua_State *L) { return unpack_values(L, 1, luaL_optnumber(L, 2, 0), true); }
 
 static int msgpack_unpack_limit(lua_State *L)
 {
     int limit = (int)luaL_checknumber(L, 2);
-    return unpack_some(L, limit, luaL_optnumber(L, 3, 0), true);
+    return unpack_values(L, limit, luaL_optnumber(L, 3, 0), true);
 }
 
 void vm_open_msgpack(lua_State *L)

@@ -9,16 +9,16 @@
 static const char NO_ARGUMENT[] = "ERR Please specify at least one argument for this redis lib call";
 static const char WRONG_ARGUMENT[] = "ERR Lua redis lib command arguments must be strings or integers";
 
-/* An error as scripts see it: {err = text}, raised or returned. */
-static int fail(lua_State *L, const char *text, bool raised)
+/* Raises or returns an error in the form {err = text}. */
+static int raise_or_return_error(lua_State *L, const char *text, bool raised)
 {
-    vm_push_field(L, "err", text, strlen(text));
+    vm_push_single_field_table(L, "err", text, strlen(text));
     return raised ? lua_error(L) : 1;
 }
 
 /* ---- redis.call ---- */
 
-static void make_room(nd_vm *vm, uint32_t n)
+static void reserve_argv(nd_vm *vm, uint32_t n)
 {
     if (n <= vm->argv_cap)
         return;
@@ -28,10 +28,10 @@ static void make_room(nd_vm *vm, uint32_t n)
     ND_ASSERT(vm->argv && vm->numbers);
 }
 
-/* The function's arguments as those of a command: vm->argv, which borrows the strings. */
-static void take_args(lua_State *L, nd_vm *vm, uint32_t n)
+/* Converts the Lua arguments to a command in vm->argv, which borrows the strings. */
+static void build_argv(lua_State *L, nd_vm *vm, uint32_t n)
 {
-    make_room(vm, n);
+    reserve_argv(vm, n);
     for (uint32_t i = 0; i < n; i++) {
         size_t len;
         if (lua_type(L, (int)i + 1) != LUA_TNUMBER) {
@@ -47,7 +47,7 @@ static void take_args(lua_State *L, nd_vm *vm, uint32_t n)
     }
 }
 
-static int do_call(lua_State *L, bool raises)
+static int call_command(lua_State *L, bool raises)
 {
     nd_vm *vm = vm_now;
     int n = lua_gettop(L);
@@ -55,18 +55,18 @@ static int do_call(lua_State *L, bool raises)
     if (vm->over)
         return luaL_error(L, "%s", vm->over);
     if (n == 0)
-        return fail(L, NO_ARGUMENT, raises);
+        return raise_or_return_error(L, NO_ARGUMENT, raises);
     for (int i = 1; i <= n; i++)
         if (!lua_isstring(L, i))
-            return fail(L, WRONG_ARGUMENT, raises);
-    vm_enter(VM_HOST);
-    take_args(L, vm, (uint32_t)n);
+            return raise_or_return_error(L, WRONG_ARGUMENT, raises);
+    vm_set_execution_context(VM_HOST);
+    build_argv(L, vm, (uint32_t)n);
     vm->reply.len = 0;
     vm->reply.resp = vm->resp;
     nd_called done = vm->run->call(vm->run->ctx, vm->argv, (uint32_t)n, &vm->reply, error);
-    vm_enter(VM_LUA);
+    vm_set_execution_context(VM_LUA);
     if (done == ND_CALL_REFUSED)
-        return fail(L, error, raises);
+        return raise_or_return_error(L, error, raises);
     if (done == ND_CALL_ENDS) {
         vm->ended = true;
         vm->over = "ERR the script was ended";
@@ -76,41 +76,41 @@ static int do_call(lua_State *L, bool raises)
     return raises && vm->reply.buf[0] == '-' ? lua_error(L) : 1;
 }
 
-static int redis_call(lua_State *L) { return do_call(L, true); }
+static int redis_call(lua_State *L) { return call_command(L, true); }
 
-static int redis_pcall(lua_State *L) { return do_call(L, false); }
+static int redis_pcall(lua_State *L) { return call_command(L, false); }
 
 static int redis_acl_check_cmd(lua_State *L)
 {
     nd_vm *vm = vm_now;
     int n = lua_gettop(L);
     if (n == 0)
-        return fail(L, NO_ARGUMENT, true);
+        return raise_or_return_error(L, NO_ARGUMENT, true);
     for (int i = 1; i <= n; i++)
         if (!lua_isstring(L, i))
-            return fail(L, WRONG_ARGUMENT, true);
-    vm_enter(VM_HOST);
-    take_args(L, vm, (uint32_t)n);
+            return raise_or_return_error(L, WRONG_ARGUMENT, true);
+    vm_set_execution_context(VM_HOST);
+    build_argv(L, vm, (uint32_t)n);
     int may = vm->run->permits(vm->run->ctx, vm->argv, (uint32_t)n);
-    vm_enter(VM_LUA);
+    vm_set_execution_context(VM_LUA);
     if (may < 0)
-        return fail(L, "ERR Invalid command passed to redis.acl_check_cmd()", true);
+        return raise_or_return_error(L, "ERR Invalid command passed to redis.acl_check_cmd()", true);
     lua_pushboolean(L, may);
     return 1;
 }
 
-/* ---- the others ---- */
+/* ---- other functions ---- */
 
 static int redis_error_reply(lua_State *L)
 {
     size_t n;
     if (lua_gettop(L) != 1 || lua_type(L, 1) != LUA_TSTRING)
-        return fail(L, "ERR wrong number or type of arguments", false);
+        return raise_or_return_error(L, "ERR wrong number or type of arguments", false);
     const char *p = lua_tolstring(L, 1, &n);
     lua_createtable(L, 0, 1);
     if (n && p[0] == '-')
         lua_pushlstring(L, p + 1, n - 1);
-    else if (!memchr(p, ' ', n)) /* a code needs a text behind it */
+    else if (!memchr(p, ' ', n)) /* a single word is a message, not an error code */
         lua_pushfstring(L, "ERR %s", p);
     else
         lua_pushvalue(L, 1);
@@ -121,7 +121,7 @@ static int redis_error_reply(lua_State *L)
 static int redis_status_reply(lua_State *L)
 {
     if (lua_gettop(L) != 1 || lua_type(L, 1) != LUA_TSTRING)
-        return fail(L, "ERR wrong number or type of arguments", false);
+        return raise_or_return_error(L, "ERR wrong number or type of arguments", false);
     lua_createtable(L, 0, 1);
     lua_pushvalue(L, 1);
     lua_setfield(L, -2, "ok");
@@ -134,7 +134,7 @@ static int redis_sha1hex(lua_State *L)
     uint8_t sha[ND_SHA_BYTES];
     char text[ND_SHA_HEX];
     if (lua_gettop(L) != 1)
-        return fail(L, "ERR wrong number of arguments", true);
+        return raise_or_return_error(L, "ERR wrong number of arguments", true);
     const char *p = lua_tolstring(L, 1, &n);
     nd_sha1(p ? p : "", p ? n : 0, sha);
     nd_sha_text(sha, text);
@@ -147,12 +147,12 @@ static int redis_log(lua_State *L)
     nd_vm *vm = vm_now;
     int n = lua_gettop(L);
     if (n < 2)
-        return fail(L, "ERR redis.log() requires two arguments or more.", true);
+        return raise_or_return_error(L, "ERR redis.log() requires two arguments or more.", true);
     if (!lua_isnumber(L, 1))
-        return fail(L, "ERR First argument must be a number (log level).", true);
-    int64_t level = vm_integer(lua_tonumber(L, 1));
+        return raise_or_return_error(L, "ERR First argument must be a number (log level).", true);
+    int64_t level = vm_to_integer(lua_tonumber(L, 1));
     if (level < 0 || level > 3)
-        return fail(L, "ERR Invalid debug level.", true);
+        return raise_or_return_error(L, "ERR Invalid debug level.", true);
     luaL_Buffer b;
     luaL_buffinit(L, &b);
     for (int i = 2; i <= n; i++) {
@@ -167,34 +167,36 @@ static int redis_log(lua_State *L)
     luaL_pushresult(&b);
     size_t len;
     const char *text = lua_tolstring(L, -1, &len);
-    vm_enter(VM_HOST);
-    if (vm->run) /* not while a library is loaded */
+    vm_set_execution_context(VM_HOST);
+    if (vm->run) /* there is no log while a library is being loaded */
         vm->run->log(vm->run->ctx, (int)level, text, len);
-    vm_enter(VM_LUA);
+    vm_set_execution_context(VM_LUA);
     return 0;
 }
 
 static int redis_setresp(lua_State *L)
 {
     if (lua_gettop(L) != 1)
-        return fail(L, "ERR redis.setresp() requires one argument.", true);
-    int64_t resp = vm_integer(lua_tonumber(L, 1));
+        return raise_or_return_error(L, "ERR redis.setresp() requires one argument.", true);
+    int64_t resp = vm_to_integer(lua_tonumber(L, 1));
     if (resp != 2 && resp != 3)
-        return fail(L, "ERR RESP version must be 2 or 3.", true);
+        return raise_or_return_error(L, "ERR RESP version must be 2 or 3.", true);
     vm_now->resp = (uint8_t)resp;
     return 0;
 }
 
-/* The log has the effects of a script, always and for all. */
+/* redis.set_repl has no effect: a script's effects are always logged and replicated. */
 static int redis_set_repl(lua_State *L)
 {
     if (lua_gettop(L) != 1)
-        return fail(L, "ERR redis.set_repl() requires two arguments.", true);
-    int64_t flags = vm_integer(lua_tonumber(L, 1));
+        return raise_or_return_error(L, "ERR redis.set_repl() requires two arguments.", true);
+    int64_t flags = vm_to_integer(lua_tonumber(L, 1));
     if (flags & ~3)
-        return fail(L, "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.", true);
+        return raise_or_return_error(
+            L, "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.", true);
     if (flags != 3)
-        return fail(L, "ERR all effects of a script are replicated here: redis.set_repl accepts only REPL_ALL", true);
+        return raise_or_return_error(
+            L, "ERR all effects of a script are replicated here: redis.set_repl accepts only REPL_ALL", true);
     return 0;
 }
 
@@ -204,7 +206,7 @@ static int redis_replicate_commands(lua_State *L)
     return 1;
 }
 
-/* There is no debugger: as in Redis while none is attached. */
+/* Does nothing, as in Redis when no debugger is attached. */
 static int redis_breakpoint(lua_State *L)
 {
     lua_pushboolean(L, 0);

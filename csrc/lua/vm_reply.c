@@ -7,7 +7,7 @@
 
 /* ---- from replies to values ---- */
 
-void vm_push_field(lua_State *L, const char *name, const void *p, size_t n)
+void vm_push_single_field_table(lua_State *L, const char *name, const void *p, size_t n)
 {
     lua_createtable(L, 0, 1);
     lua_pushlstring(L, p, n);
@@ -23,7 +23,7 @@ static const uint8_t *line_end(const uint8_t *p, const uint8_t *end)
 
 static const uint8_t *push_value(lua_State *L, const uint8_t *p, const uint8_t *end);
 
-/* {map = {key = value, …}} or {set = {member = true, …}} */
+/* Pushes {map = {key = value, …}} or {set = {member = true, …}} */
 static const uint8_t *push_members(lua_State *L, const uint8_t *next, const uint8_t *end, int64_t n, bool map)
 {
     lua_createtable(L, 0, 1);
@@ -40,17 +40,17 @@ static const uint8_t *push_members(lua_State *L, const uint8_t *next, const uint
     return next;
 }
 
-/* {verbatim_string = {format = "txt", string = text}} */
+/* Pushes {verbatim_string = {format = "txt", string = text}} */
 static void push_verbatim(lua_State *L, const uint8_t *p, size_t n)
 {
     lua_createtable(L, 0, 1);
-    vm_push_field(L, "format", p, n < 3 ? n : 3);
+    vm_push_single_field_table(L, "format", p, n < 3 ? n : 3);
     lua_pushlstring(L, (const char *)p + (n < 4 ? n : 4), n < 4 ? 0 : n - 4);
     lua_setfield(L, -2, "string");
     lua_setfield(L, -2, "verbatim_string");
 }
 
-/* Pushes the reply at p; returns what is behind it. */
+/* Pushes the reply at p, and returns its end. */
 static const uint8_t *push_value(lua_State *L, const uint8_t *p, const uint8_t *end)
 {
     const uint8_t *eol = line_end(p, end), *next = eol + 2;
@@ -70,13 +70,13 @@ static const uint8_t *push_value(lua_State *L, const uint8_t *p, const uint8_t *
             push_verbatim(L, next, (size_t)n);
         return n < 0 ? next : next + n + 2;
     case '+':
-        vm_push_field(L, "ok", p + 1, (size_t)(eol - p - 1));
+        vm_push_single_field_table(L, "ok", p + 1, (size_t)(eol - p - 1));
         return next;
     case '-':
-        vm_push_field(L, "err", p + 1, (size_t)(eol - p - 1));
+        vm_push_single_field_table(L, "err", p + 1, (size_t)(eol - p - 1));
         return next;
     case '(':
-        vm_push_field(L, "big_number", p + 1, (size_t)(eol - p - 1));
+        vm_push_single_field_table(L, "big_number", p + 1, (size_t)(eol - p - 1));
         return next;
     case '_':
         lua_pushnil(L);
@@ -140,7 +140,7 @@ bool vm_has_field(lua_State *L, const char *name, int type)
     return false;
 }
 
-static bool write_line_of(lua_State *L, nd_reply *out, const char *name, char kind)
+static bool write_field_as_line(lua_State *L, nd_reply *out, const char *name, char kind)
 {
     size_t n;
     if (!vm_has_field(L, name, LUA_TSTRING))
@@ -166,13 +166,13 @@ static void write_double(nd_reply *out, double v)
 
 static void write_value(lua_State *L, nd_reply *out, int depth);
 
-/* Keys of the table on top, with their values if it is a map. */
+/* Writes the keys of the table on top of the stack, with their values if it is a map. */
 static void write_members(lua_State *L, nd_reply *out, int depth, bool map)
 {
     size_t n = 0;
     for (lua_pushnil(L); lua_next(L, -2); lua_pop(L, 1))
         n++;
-    map ? nd_reply_map(out, n) : nd_reply_set(out, n);
+    map ? nd_reply_map(out, n) : nd_reply_set_header(out, n);
     for (lua_pushnil(L); lua_next(L, -2);) {
         lua_pushvalue(L, -2);
         write_value(L, out, depth + 1);
@@ -203,8 +203,9 @@ static void write_verbatim(lua_State *L, nd_reply *out)
     lua_pop(L, (text != NULL) + (kind != NULL));
 }
 
-/* {double = n}, {map = {…}}, {set = {…}}, {big_number = text}, {verbatim_string = {…}} */
-static bool write_typed(lua_State *L, nd_reply *out, int depth)
+/* Writes the tables that stand for RESP3 types: {double = n}, {map = {…}}, {set = {…}}, {big_number = text},
+ * {verbatim_string = {…}} */
+static bool write_resp3_table(lua_State *L, nd_reply *out, int depth)
 {
     size_t n;
     if (vm_has_field(L, "double", LUA_TNUMBER)) {
@@ -228,7 +229,7 @@ static bool write_typed(lua_State *L, nd_reply *out, int depth)
     return true;
 }
 
-/* Up to the first nil. */
+/* Writes the table as an array, up to its first nil. */
 static void write_array(lua_State *L, nd_reply *out, int depth)
 {
     int n = 0;
@@ -249,7 +250,7 @@ static void write_value(lua_State *L, nd_reply *out, int depth)
     size_t n;
     const char *p;
     vm_safe_point();
-    if (vm_now->run->answer_max && out->len > vm_now->run->answer_max) { /* a table may have itself many times */
+    if (vm_now->run->answer_max && out->len > vm_now->run->answer_max) { /* a table may contain itself many times */
         lua_pop(L, 1);
         return;
     }
@@ -264,7 +265,7 @@ static void write_value(lua_State *L, nd_reply *out, int depth)
         nd_reply_bulk(out, p, n);
         break;
     case LUA_TNUMBER:
-        nd_reply_int(out, vm_integer(lua_tonumber(L, -1)));
+        nd_reply_int(out, vm_to_integer(lua_tonumber(L, -1)));
         break;
     case LUA_TBOOLEAN:
         if (vm_now->resp == 3 && out->resp == 3)
@@ -277,7 +278,8 @@ static void write_value(lua_State *L, nd_reply *out, int depth)
             nd_reply_nil(out);
         break;
     case LUA_TTABLE:
-        if (!write_line_of(L, out, "err", '-') && !write_line_of(L, out, "ok", '+') && !write_typed(L, out, depth))
+        if (!write_field_as_line(L, out, "err", '-') && !write_field_as_line(L, out, "ok", '+') &&
+            !write_resp3_table(L, out, depth))
             write_array(L, out, depth);
         break;
     default:

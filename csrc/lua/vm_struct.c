@@ -4,19 +4,18 @@
 #include "lua/vm_int.h"
 
 #define NATIVE_ALIGN 8
-#define INTEGER_MAX 32 /* bytes; those above eight are zero */
+#define INTEGER_MAX 32 /* widest integer in bytes; bytes beyond the eighth are zero */
 
 typedef struct format {
     const char *p;
     bool big;
     char kind; /* 0 = the end */
     size_t size;
-    size_t
-        align_max; /* numbers of up to so many bytes begin at a multiple of their size; 1 = all stand close together */
+    size_t align_max; /* numbers up to this size are naturally aligned; 1 = packed */
 } format;
 
-/* Digits at f->p; `unset` if there are none. */
-static size_t number(format *f, size_t unset)
+/* Parses the digits at f->p. Returns `unset` if there are none. */
+static size_t parse_size(format *f, size_t unset)
 {
     size_t n = 0;
     if (*f->p < '0' || *f->p > '9')
@@ -26,8 +25,8 @@ static size_t number(format *f, size_t unset)
     return n;
 }
 
-/* Whether f->p is about the items behind it. */
-static bool take_mark(lua_State *L, format *f)
+/* Consumes a modifier for the following items, if f->p is at one. */
+static bool parse_modifier(lua_State *L, format *f)
 {
     switch (*f->p) {
     case ' ':
@@ -40,7 +39,7 @@ static bool take_mark(lua_State *L, format *f)
         break;
     case '!':
         f->p++;
-        f->align_max = number(f, NATIVE_ALIGN);
+        f->align_max = parse_size(f, NATIVE_ALIGN);
         if (f->align_max == 0 || (f->align_max & (f->align_max - 1)))
             luaL_error(L, "alignment %d is not a power of 2", (int)f->align_max);
         return true;
@@ -51,11 +50,11 @@ static bool take_mark(lua_State *L, format *f)
     return true;
 }
 
-static void next(lua_State *L, format *f)
+static void next_format_item(lua_State *L, format *f)
 {
     static const char kinds[] = "bBhHlLTfd";
     static const uint8_t sizes[] = {1, 1, 2, 2, 8, 8, 8, 4, 8};
-    while (take_mark(L, f))
+    while (parse_modifier(L, f))
         continue;
     f->kind = *f->p;
     if (!f->kind)
@@ -64,9 +63,9 @@ static void next(lua_State *L, format *f)
     if (at)
         f->size = sizes[at - kinds];
     else if (f->kind == 'i' || f->kind == 'I')
-        f->size = number(f, 4);
+        f->size = parse_size(f, 4);
     else if (f->kind == 'c')
-        f->size = number(f, 1);
+        f->size = parse_size(f, 1);
     else if (f->kind == 's' || f->kind == 'x')
         f->size = 1;
     else
@@ -75,8 +74,8 @@ static void next(lua_State *L, format *f)
         luaL_error(L, "integral size %d is larger than limit of %d", (int)f->size, INTEGER_MAX);
 }
 
-/* Bytes before the item, which would begin at `at`. */
-static size_t padding(const format *f, size_t at)
+/* Returns the padding before an item that would begin at `at`. */
+static size_t alignment_padding(const format *f, size_t at)
 {
     size_t align = f->size < f->align_max ? f->size : f->align_max;
     return strchr("scx", f->kind) || align < 2 || (align & (align - 1)) ? 0 : -at & (align - 1);
@@ -84,7 +83,7 @@ static size_t padding(const format *f, size_t at)
 
 static void pack_value(lua_State *L, vm_buf *b, const format *f, double v)
 {
-    uint64_t u = v >= 0x1p63 && v < 0x1p64 ? (uint64_t)v : (uint64_t)vm_integer(v);
+    uint64_t u = v >= 0x1p63 && v < 0x1p64 ? (uint64_t)v : (uint64_t)vm_to_integer(v);
     if (f->kind == 'd')
         memcpy(&u, &v, 8);
     if (f->kind == 'f') {
@@ -95,27 +94,27 @@ static void pack_value(lua_State *L, vm_buf *b, const format *f, double v)
     }
     for (size_t i = 0; i < f->size; i++) {
         size_t at = f->big ? f->size - 1 - i : i;
-        vm_byte(L, b, at < 8 ? (int)(u >> 8 * at & 0xff) : 0);
+        vm_buf_append_byte(L, b, at < 8 ? (int)(u >> 8 * at & 0xff) : 0);
     }
 }
 
 static int struct_pack(lua_State *L)
 {
     format f = {.p = luaL_checkstring(L, 1), .align_max = 1};
-    vm_buf *b = vm_scratch();
+    vm_buf *b = vm_empty_scratch_buffer();
     int arg = 2;
-    for (next(L, &f); f.kind; next(L, &f)) {
+    for (next_format_item(L, &f); f.kind; next_format_item(L, &f)) {
         size_t n;
-        for (n = padding(&f, b->len); n > 0; n--)
-            vm_byte(L, b, 0);
+        for (n = alignment_padding(&f, b->len); n > 0; n--)
+            vm_buf_append_byte(L, b, 0);
         if (f.kind == 'x') {
-            vm_byte(L, b, 0);
+            vm_buf_append_byte(L, b, 0);
         } else if (f.kind == 's' || f.kind == 'c') {
             const char *s = luaL_checklstring(L, arg++, &n);
             luaL_argcheck(L, f.kind == 's' || n >= f.size, arg - 1, "string too short");
-            vm_add(L, b, s, f.kind == 's' || f.size == 0 ? n : f.size);
+            vm_buf_append(L, b, s, f.kind == 's' || f.size == 0 ? n : f.size);
             if (f.kind == 's')
-                vm_byte(L, b, 0);
+                vm_buf_append_byte(L, b, 0);
         } else {
             pack_value(L, b, &f, luaL_checknumber(L, arg++));
         }
@@ -151,8 +150,8 @@ static int struct_unpack(lua_State *L)
     luaL_argcheck(L, from <= (double)len + 1, 2, "data string too short");
     size_t at = (size_t)from - 1;
     int n = 0;
-    for (next(L, &f); f.kind; next(L, &f)) {
-        size_t size = f.size, pad = padding(&f, at);
+    for (next_format_item(L, &f); f.kind; next_format_item(L, &f)) {
+        size_t size = f.size, pad = alignment_padding(&f, at);
         luaL_argcheck(L, pad <= len - at, 2, "data string too short");
         at += pad;
         luaL_checkstack(L, 3, "too many results");
@@ -162,7 +161,7 @@ static int struct_unpack(lua_State *L)
             size = (size_t)(end - s) - at + 1;
         } else if (f.kind == 'c' && size == 0) {
             luaL_argcheck(L, n > 0 && lua_isnumber(L, -1), 2, "format `c0' needs a previous size");
-            size = (size_t)vm_integer(lua_tonumber(L, -1)); /* a negative one is too long */
+            size = (size_t)vm_to_integer(lua_tonumber(L, -1)); /* a negative size becomes huge, and is refused */
             lua_pop(L, 1);
             n--;
         }
@@ -182,10 +181,10 @@ static int struct_size(lua_State *L)
 {
     format f = {.p = luaL_checkstring(L, 1), .align_max = 1};
     size_t sum = 0;
-    for (next(L, &f); f.kind; next(L, &f)) {
+    for (next_format_item(L, &f); f.kind; next_format_item(L, &f)) {
         if (f.kind == 's' || (f.kind == 'c' && f.size == 0))
             luaL_argerror(L, 1, lua_pushfstring(L, "option '%c' has no fixed size", f.kind));
-        sum += padding(&f, sum) + f.size;
+        sum += alignment_padding(&f, sum) + f.size;
     }
     lua_pushnumber(L, (double)sum);
     return 1;

@@ -14,16 +14,16 @@ static uint64_t clock_ns(void)
     return (uint64_t)now.tv_sec * 1000000000u + (uint64_t)now.tv_nsec;
 }
 
-int nd_carrier_owed(const nd_carrier *c) { return c->own != UINT64_MAX && c->own <= clock_ns(); }
+int nd_carrier_deadline_passed(const nd_carrier *c) { return c->own != UINT64_MAX && c->own <= clock_ns(); }
 
-int nd_carrier_late(const nd_carrier *c) { return c->armed <= clock_ns() - SLACK_NS; }
+int nd_carrier_timer_expired(const nd_carrier *c) { return c->armed <= clock_ns() - SLACK_NS; }
 
-/* A timer that expires too early costs less than to set it in each turn, and one that expires a little late finds more to do. */
-void nd_carrier_arm(nd_carrier *c, uint64_t due)
+/* Avoids resetting the timer in every turn: an early expiry costs less, and a slightly late one batches more work. */
+void nd_carrier_arm_timer(nd_carrier *c, uint64_t due)
 {
     due = due < c->own ? due : c->own;
-    if (due >= c->armed && !nd_carrier_late(c))
+    if (due >= c->armed && !nd_carrier_timer_expired(c))
         return;
     c->armed = due;
-    nd_timer_at(c->timer, due && due < UINT64_MAX - SLACK_NS ? due + SLACK_NS : due);
+    nd_timer_set_deadline(c->timer, due && due < UINT64_MAX - SLACK_NS ? due + SLACK_NS : due);
 }

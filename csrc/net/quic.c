@@ -10,13 +10,14 @@
 #include <time.h>
 
 #define RESETS_PER_S 100
-#define RESET_ANSWERS_MIN 43 /* a reset is shorter than what it answers */
-#define GREETING_BYTES_MAX \
-    4096                  /* of a stream's first frame; a longer one is handed out in pieces, to be judged at once */
-#define ACK_WAIT (5 * MS) /* for data that an acknowledgement can ride on */
-#define ACK_AT_ONCE 8     /* datagrams */
+#define RESET_ANSWERS_MIN 43 /* smallest packet that gets a stateless reset, which must be shorter than it */
+/* How long an acknowledgement waits for data to ride on. */
+/* Limit for a stream's first frame; a longer one is delivered in pieces, to be checked at once. */
+#define GREETING_BYTES_MAX 4096
+#define ACK_WAIT (5 * MS)
+#define ACK_AT_ONCE 8 /* this many datagrams are acknowledged without delay */
 #define SUSPECT (50 * MS)
-#define CREDIT_AT (STREAM_WINDOW / 4) /* bytes used: the peer may be waiting for their credit */
+#define CREDIT_AT (STREAM_WINDOW / 4) /* after consuming this many bytes, the peer may be waiting for credit */
 #define RECEIVES_MAX 64               /* batches of datagrams in one nd_quic_receive */
 #define EVENTS_OF_ONE (ND_QUIC_STREAMS + 4)
 
@@ -33,15 +34,15 @@ static uint64_t clock_ns(void)
     return (uint64_t)t.tv_sec * 1000000000u + (uint64_t)t.tv_nsec;
 }
 
-static struct conn *conn_of(nd_quic *q, uint32_t id)
+static struct conn *find_by_id(nd_quic *q, uint32_t id)
 {
     struct conn *c = q->conns[id % ND_QUIC_CONNS_MAX];
     return c && c->id == id ? c : NULL;
 }
 
-/* ---- whom a datagram is for ---- */
+/* ---- routing datagrams to connections ---- */
 
-static struct conn *by_cid(nd_quic *q, const uint8_t *cid)
+static struct conn *find_by_cid(nd_quic *q, const uint8_t *cid)
 {
     uint16_t slot;
     memcpy(&slot, cid, 2);
@@ -49,8 +50,8 @@ static struct conn *by_cid(nd_quic *q, const uint8_t *cid)
     return c && memcmp(&c->tag, cid + 2, 4) == 0 ? c : NULL;
 }
 
-/* Whether it is a peer's word, by a token that only we and that peer know, that it does not know one of our connections. */
-static bool is_reset(nd_quic *q, const nd_udp_datagram *d, const nd_udp_addr *from, uint64_t now)
+/* Whether the datagram is a stateless reset for one of our connections, proved by that peer's secret token. */
+static bool is_stateless_reset(nd_quic *q, const nd_udp_datagram *d, const nd_udp_addr *from, uint64_t now)
 {
     if (d->len < 5 + TOKEN_BYTES)
         return false;
@@ -68,18 +69,18 @@ static bool is_reset(nd_quic *q, const nd_udp_datagram *d, const nd_udp_addr *fr
     return false;
 }
 
-/* A packet of a connection that we do not have. */
-static void stranger(nd_quic *q, const nd_udp_datagram *d, const nd_udp_addr *from, uint64_t now)
+/* Handles a packet for an unknown connection. */
+static void handle_unknown_packet(nd_quic *q, const nd_udp_datagram *d, const nd_udp_addr *from, uint64_t now)
 {
     uint8_t token[TOKEN_BYTES], noise[24], out[64];
     ngtcp2_cid cid;
     q->stats.strangers++;
-    if (is_reset(q, d, from, now) || d->len < RESET_ANSWERS_MIN || now < q->reset_at)
+    if (is_stateless_reset(q, d, from, now) || d->len < RESET_ANSWERS_MIN || now < q->reset_at)
         return;
     uint64_t earliest = now - 100 * MS;
     q->reset_at = (q->reset_at > earliest ? q->reset_at : earliest) + 1000 * MS / RESETS_PER_S;
     ngtcp2_cid_init(&cid, d->data + 1, CID_BYTES);
-    reset_token(q, &cid, token);
+    derive_stateless_reset_token(q, &cid, token);
     (void)gnutls_rnd(GNUTLS_RND_NONCE, noise, sizeof noise);
     ngtcp2_ssize n = ngtcp2_pkt_write_stateless_reset(out, sizeof out, token, noise, sizeof noise);
     if (n > 0) {
@@ -88,26 +89,26 @@ static void stranger(nd_quic *q, const nd_udp_datagram *d, const nd_udp_addr *fr
     }
 }
 
-/* Somebody who may begin a connection; bounded, and begun in a turn's own measure. */
-static void knock(nd_quic *q, const nd_udp_datagram *d, const nd_udp_addr *from)
+/* Queues a new peer's first datagram. The queue is bounded, and each turn starts only a few handshakes. */
+static void queue_initial_packet(nd_quic *q, const nd_udp_datagram *d, const nd_udp_addr *from)
 {
     q->stats.strangers++;
     if (d->len < ND_QUIC_DATAGRAM_MIN || q->stats.waiting >= ND_QUIC_HANDSHAKES_MAX)
         return;
-    struct knock *k = malloc(sizeof *k + d->len);
+    struct initial_packet *k = malloc(sizeof *k + d->len);
     if (!k)
         return;
-    *k = (struct knock){.from = *from, .len = d->len};
+    *k = (struct initial_packet){.from = *from, .len = d->len};
     memcpy(k->data, d->data, d->len);
-    if (q->last_knock)
-        q->last_knock->next = k;
+    if (q->last_initial_packet)
+        q->last_initial_packet->next = k;
     else
-        q->knocks = k;
-    q->last_knock = k;
+        q->initial_packets = k;
+    q->last_initial_packet = k;
     q->stats.waiting++;
 }
 
-static struct conn *by_first_id(nd_quic *q, const uint8_t *cid, size_t len)
+static struct conn *find_by_original_cid(nd_quic *q, const uint8_t *cid, size_t len)
 {
     for (uint32_t i = 0; i < q->used; i++) {
         struct conn *c = q->conns[i];
@@ -117,32 +118,32 @@ static struct conn *by_first_id(nd_quic *q, const uint8_t *cid, size_t len)
     return NULL;
 }
 
-static struct conn *by_long_header(nd_quic *q, const ngtcp2_version_cid *head)
+static struct conn *find_by_long_header(nd_quic *q, const ngtcp2_version_cid *head)
 {
-    struct conn *c = head->dcidlen == CID_BYTES ? by_cid(q, head->dcid) : NULL;
-    return c ? c : by_first_id(q, head->dcid, head->dcidlen);
+    struct conn *c = head->dcidlen == CID_BYTES ? find_by_cid(q, head->dcid) : NULL;
+    return c ? c : find_by_original_cid(q, head->dcid, head->dcidlen);
 }
 
-/* The datagram's connection; NULL when it was dealt with, or is to wait. */
-static struct conn *route(nd_quic *q, const nd_udp_datagram *d, const nd_udp_addr *from, uint64_t now)
+/* Returns the datagram's connection, or NULL if it was already handled or queued. */
+static struct conn *route_datagram(nd_quic *q, const nd_udp_datagram *d, const nd_udp_addr *from, uint64_t now)
 {
     ngtcp2_version_cid head;
     if (d->len < 1 + CID_BYTES)
         return NULL;
     if (!(d->data[0] & 0x80)) {
-        struct conn *c = by_cid(q, d->data + 1);
+        struct conn *c = find_by_cid(q, d->data + 1);
         if (!c)
-            stranger(q, d, from, now);
+            handle_unknown_packet(q, d, from, now);
         return c;
     }
     int code = ngtcp2_pkt_decode_version_cid(&head, d->data, d->len, CID_BYTES);
-    struct conn *c = code == 0 ? by_long_header(q, &head) : NULL;
+    struct conn *c = code == 0 ? find_by_long_header(q, &head) : NULL;
     if (!c && (code == 0 || code == NGTCP2_ERR_VERSION_NEGOTIATION))
-        knock(q, d, from);
+        queue_initial_packet(q, d, from);
     return c;
 }
 
-static void other_version(nd_quic *q, const ngtcp2_version_cid *head, const nd_udp_addr *from)
+static void send_version_negotiation(nd_quic *q, const ngtcp2_version_cid *head, const nd_udp_addr *from)
 {
     uint8_t out[128], noise;
     const uint32_t ours = NGTCP2_PROTO_VER_V1;
@@ -153,56 +154,56 @@ static void other_version(nd_quic *q, const ngtcp2_version_cid *head, const nd_u
         (void)nd_udp_send(q->udp, from, out, (uint32_t)n, (uint32_t)n);
 }
 
-static void let_in(nd_quic *q, const struct knock *k, uint64_t now)
+static void accept_connection(nd_quic *q, const struct initial_packet *k, uint64_t now)
 {
     nd_udp_datagram d = {k->data, k->len, 0};
     ngtcp2_version_cid head;
     ngtcp2_pkt_hd first;
     int code = ngtcp2_pkt_decode_version_cid(&head, d.data, d.len, CID_BYTES);
     if (code == NGTCP2_ERR_VERSION_NEGOTIATION || (code == 0 && head.version && head.version != NGTCP2_PROTO_VER_V1)) {
-        other_version(q, &head, &k->from);
+        send_version_negotiation(q, &head, &k->from);
         return;
     }
-    struct conn *c = code == 0 ? by_long_header(q, &head) : NULL;
+    struct conn *c = code == 0 ? find_by_long_header(q, &head) : NULL;
     if (!c && q->stats.handshaking < ND_QUIC_HANDSHAKES_MAX && ngtcp2_accept(&first, d.data, d.len) == 0)
         c = conn_make(q, &k->from, &first, now);
     if (c)
-        conn_feed(c, &d, &k->from, now);
+        conn_receive_packet(c, &d, &k->from, now);
     if (c && c->ended && c->closing_len == 0)
-        conn_drop(c); /* noise costs no more than its turn */
+        conn_release_slot(c); /* an invalid packet leaves no state beyond this turn */
 }
 
-static void let_some_in(nd_quic *q, uint64_t now)
+static void accept_queued(nd_quic *q, uint64_t now)
 {
-    for (int i = 0; i < ND_QUIC_HANDSHAKES_TURN && q->knocks; i++) {
-        struct knock *k = q->knocks;
-        q->knocks = k->next;
-        if (!q->knocks)
-            q->last_knock = NULL;
+    for (int i = 0; i < ND_QUIC_HANDSHAKES_TURN && q->initial_packets; i++) {
+        struct initial_packet *k = q->initial_packets;
+        q->initial_packets = k->next;
+        if (!q->initial_packets)
+            q->last_initial_packet = NULL;
         q->stats.waiting--;
-        let_in(q, k, now);
+        accept_connection(q, k, now);
         free(k);
     }
 }
 
-/* Anybody near the path can say so, but not keep the peer from answering: a session is asked first. */
-static void unreachable(struct conn *c, uint64_t now)
+/* Handles ICMP unreachable. It can be forged, so an established connection is pinged before it is closed. */
+static void on_icmp_unreachable(struct conn *c, uint64_t now)
 {
     if (!c->done || (c->suspect && now - c->suspect >= SUSPECT))
         conn_end(c, -1, "nobody listens there", now);
     if (c->ended || c->suspect)
         return;
     c->suspect = now;
-    conn_keep_alive(c, now); /* there is no call for a ping */
-    touch(c);
+    conn_keep_alive(c, now); /* ngtcp2 has no direct way to send a ping */
+    mark_for_sending(c);
 }
 
 /* ---- events ---- */
 
-/* Frees what the last events pointed at: there is room in the buffers, and credit for the peer. */
-static void used(struct conn *c)
+/* Releases the data of the last events, which frees buffer space and gives the peer credit. */
+static void release_delivered_data(struct conn *c)
 {
-    if (c->told && c->chain) {
+    if (c->open_reported && c->chain) {
         free(c->chain);
         c->chain = NULL;
     }
@@ -216,7 +217,7 @@ static void used(struct conn *c)
         }
         free(r->outgrown);
         r->outgrown = NULL;
-        c->owed += r->given;
+        c->unsent_credit += r->given;
         r->len -= r->given;
         if (r->len)
             memmove(r->data, r->data + r->given, r->len);
@@ -228,15 +229,15 @@ static void used(struct conn *c)
         }
     }
     if (c->ended) {
-        conn_free_bytes(c);
-    } else if (c->owed >= CREDIT_AT) {
-        c->owed = 0;
+        conn_free_buffers(c);
+    } else if (c->unsent_credit >= CREDIT_AT) {
+        c->unsent_credit = 0;
         c->touched = true;
     }
 }
 
-/* How many bytes of a stream can be handed out: whole frames, and pieces of what is too long to be waited for. */
-static uint32_t ready(const nd_quic *q, struct receiver *r, uint32_t stream)
+/* Returns how many bytes of a stream can be delivered: whole frames, and pieces of oversized ones. */
+static uint32_t deliverable_bytes(const nd_quic *q, struct receiver *r, uint32_t stream)
 {
     uint32_t at = r->rest < r->len ? r->rest : r->len;
     r->rest -= at;
@@ -254,77 +255,78 @@ static uint32_t ready(const nd_quic *q, struct receiver *r, uint32_t stream)
     return at;
 }
 
-static uint32_t tell(struct conn *c, nd_quic_event *out)
+static uint32_t emit_events(struct conn *c, nd_quic_event *out)
 {
     uint32_t n = 0;
     uint64_t given = 0;
-    if (c->done && !c->told && !c->ended) {
+    if (c->done && !c->open_reported && !c->ended) {
         out[n++] = (nd_quic_event){c->id, ND_QUIC_OPEN, c->shown->number, c->chain_len, c->chain, !c->dialled};
-        c->told = true;
+        c->open_reported = true;
     }
-    if (c->flooded && !c->flood_told && c->told && !c->ended) {
+    if (c->flooded && !c->flood_reported && c->open_reported && !c->ended) {
         out[n++] = (nd_quic_event){c->id, ND_QUIC_FLOOD, 0, 0, NULL, 0};
-        c->flood_told = true;
+        c->flood_reported = true;
     }
     for (uint32_t i = 0; i < ND_QUIC_STREAMS && c->admitted; i++) {
         struct receiver *r = &c->in[i];
-        if (r->len && !r->given && (r->given = ready(c->q, r, i)))
+        if (r->len && !r->given && (r->given = deliverable_bytes(c->q, r, i)))
             out[n++] = (nd_quic_event){c->id, ND_QUIC_FRAMES, i, r->given, r->data, 0};
         given += r->given;
     }
-    c->again = c->owed + given >= CREDIT_AT;
+    c->again = c->unsent_credit + given >= CREDIT_AT;
     if (c->acked && c->asked && !c->ended) {
         out[n++] = (nd_quic_event){c->id, ND_QUIC_ACKED, 0, 0, NULL, 0};
         c->asked = false;
     }
     c->acked = false;
-    if (c->ended && !c->end_told) {
+    if (c->ended && !c->end_reported) {
         out[n++] = (nd_quic_event){c->id, ND_QUIC_CLOSED, 0, (uint32_t)strlen(c->text), (uint8_t *)c->text, c->why};
-        c->end_told = true;
+        c->end_reported = true;
     }
     return n;
 }
 
 /* ---- turns ---- */
 
-static void feed_all(nd_quic *q, int count, uint64_t now)
+static void process_datagrams(nd_quic *q, int count, uint64_t now)
 {
     for (int i = 0; i < count; i++) {
         nd_udp_datagram *d = &q->in[i];
-        struct conn *c = d->data ? route(q, d, &q->from[d->sender], now) : NULL;
+        struct conn *c = d->data ? route_datagram(q, d, &q->from[d->sender], now) : NULL;
         if (c)
-            conn_feed(c, d, &q->from[d->sender], now);
+            conn_receive_packet(c, d, &q->from[d->sender], now);
     }
 }
 
-/* Looks at the connections whose time has come; `drops`: also frees those that are over. */
-static void timers(nd_quic *q, uint64_t now, bool drops)
+/* Handles the connections whose timers are due. With `drops`, also frees those that have ended. */
+static void run_timers(nd_quic *q, uint64_t now, bool drops)
 {
     for (uint32_t i = 0; i < q->used; i++) {
         struct conn *c = q->due[i] <= now ? q->conns[i] : NULL;
         if (!c)
             continue;
         if (c->ended) {
-            if (c->end_told && drops)
-                conn_drop(c);
+            if (c->end_reported && drops)
+                conn_release_slot(c);
             continue;
         }
         c->now = now;
-        touch(c);
+        mark_for_sending(c);
         int code = now >= c->dead_at ? NGTCP2_ERR_IDLE_CLOSE : ngtcp2_conn_handle_expiry(c->quic, now);
         if (code != 0)
-            conn_failed(c, code, now);
+            conn_end_with_error(c, code, now);
     }
 }
 
-/* Only those that have something left from the last turn stay in the list. */
+/* Keeps only the connections with work left from the last turn in the work list. */
 static void begin_turn(nd_quic *q)
 {
     uint32_t kept = 0;
     for (uint32_t i = 0; i < q->listed_len; i++) {
         struct conn *c = q->conns[q->listed[i]];
-        used(c);
-        c->listed = c->touched || c->more || c->untold || (c->ended && !c->end_told); /* some end while others send */
+        release_delivered_data(c);
+        /* A connection may have ended during the last send. */
+        c->listed = c->touched || c->more || c->has_unreported_events || (c->ended && !c->end_reported);
         if (c->listed)
             q->listed[kept++] = q->listed[i];
     }
@@ -339,18 +341,18 @@ int nd_quic_read(nd_quic *q, nd_quic_event *events, uint32_t max)
     int count = nd_udp_recv(q->udp, q->in, q->from);
     if (count < 0)
         return count;
-    feed_all(q, count, now);
-    let_some_in(q, now);
+    process_datagrams(q, count, now);
+    accept_queued(q, now);
     nd_udp_addr dead;
-    while (nd_udp_unreachable(q->udp, &dead) == 1) /* unread, it keeps the socket readable for ever */
+    while (nd_udp_next_unreachable(q->udp, &dead) == 1) /* an unread error would keep the socket readable for ever */
         for (uint32_t i = 0; i < q->used; i++)
             if (q->conns[i] && memcmp(&q->conns[i]->remote, &dead, sizeof dead) == 0)
-                unreachable(q->conns[i], now);
-    timers(q, now, true);
+                on_icmp_unreachable(q->conns[i], now);
+    run_timers(q, now, true);
     for (uint32_t i = 0; i < q->listed_len; i++) {
         struct conn *c = q->conns[q->listed[i]];
-        c->untold = n + EVENTS_OF_ONE > max;
-        n += c->untold ? 0 : tell(c, events + n);
+        c->has_unreported_events = n + EVENTS_OF_ONE > max;
+        n += c->has_unreported_events ? 0 : emit_events(c, events + n);
     }
     return (int)n;
 }
@@ -361,49 +363,51 @@ int nd_quic_receive(nd_quic *q)
     int count = 1;
     for (int i = 0; i < RECEIVES_MAX && count > 0; i++) {
         count = nd_udp_recv(q->udp, q->in, q->from);
-        feed_all(q, count, now);
+        process_datagrams(q, count, now);
     }
-    timers(q, now, false);
+    run_timers(q, now, false);
     for (uint32_t i = 0; i < q->listed_len; i++)
-        q->conns[q->listed[i]]->untold = q->conns[q->listed[i]]->touched = true; /* acknowledged at once */
+        q->conns[q->listed[i]]->has_unreported_events = q->conns[q->listed[i]]->touched =
+            true; /* acknowledged at once */
     return count < 0 ? count : 0;
 }
 
-/* Whether all that it has to say is that something came: that can ride on data for a while. */
-static bool can_wait(struct conn *c, uint64_t now)
+/* Whether the connection has only acknowledgements to send, which can wait a while for data. */
+static bool can_delay_ack(struct conn *c, uint64_t now)
 {
     uint64_t losses = 0;
-    if (c->touched || c->more || !c->admitted || conn_has_data(c) || c->unheard >= ACK_AT_ONCE ||
-        now - c->heard >= ACK_WAIT)
+    if (c->touched || c->more || !c->admitted || conn_has_data(c) || c->unacked_datagrams >= ACK_AT_ONCE ||
+        now - c->first_unacked_at >= ACK_WAIT)
         return false;
     for (int i = 0; i < ND_QUIC_STREAMS; i++)
-        if (c->out[i].sent != c->out[i].acked) /* else there is nothing to be sent again */
+        if (c->out[i].sent != c->out[i].acked) /* only unacknowledged data can need retransmission */
             losses += ngtcp2_conn_get_stream_loss_count(c->quic, c->out[i].id);
     bool same = losses <= c->losses;
     c->losses = losses;
     return same;
 }
 
-static void serve(struct conn *c, uint64_t now)
+static void service_connection(struct conn *c, uint64_t now)
 {
-    uint64_t *due = &c->q->due[slot_of(c)];
-    if (can_wait(c, now)) {
-        uint64_t at = ngtcp2_conn_get_expiry(c->quic), latest = c->heard + ACK_WAIT;
-        /* ngtcp2's own time for it comes first, and hides all others until then */
-        *due = at > c->heard + MS && at < latest ? at : latest;
+    uint64_t *due = &c->q->due[conn_table_slot(c)];
+    if (can_delay_ack(c, now)) {
+        uint64_t at = ngtcp2_conn_get_expiry(c->quic), latest = c->first_unacked_at + ACK_WAIT;
+        /* ngtcp2's acknowledgement timer is earliest, and hides its other timers until then */
+        *due = at > c->first_unacked_at + MS && at < latest ? at : latest;
         return;
     }
     c->now = now;
-    int code = ngtcp2_conn_handle_expiry(c->quic, now); /* also of the time that conn_sent told: it hides all others */
+    int code =
+        ngtcp2_conn_handle_expiry(c->quic, now); /* also clears conn_after_transmit's timer, which hides the others */
     if (code != 0) {
-        conn_failed(c, code, now);
+        conn_end_with_error(c, code, now);
         return;
     }
     conn_transmit(c, now);
     if (!c->ended) {
         conn_keep_alive(c, now);
-        conn_await_answer(c, now);
-        *due = conn_sent(c, now);
+        conn_set_reply_deadline(c, now);
+        *due = conn_after_transmit(c, now);
         if (c->dead_at < *due)
             *due = c->dead_at;
         if (c->admitted && c->probe_at < *due)
@@ -413,12 +417,12 @@ static void serve(struct conn *c, uint64_t now)
 
 uint64_t nd_quic_send(nd_quic *q)
 {
-    uint64_t now = clock_ns(), due = q->knocks ? 0 : UINT64_MAX;
+    uint64_t now = clock_ns(), due = q->initial_packets ? 0 : UINT64_MAX;
     for (uint32_t i = 0; i < q->listed_len; i++) {
         struct conn *c = q->conns[q->listed[i]];
         if (!c->ended)
-            serve(c, now);
-        if (c->more || c->untold || (c->ended && !c->end_told) || c->again)
+            service_connection(c, now);
+        if (c->more || c->has_unreported_events || (c->ended && !c->end_reported) || c->again)
             due = 0;
     }
     for (uint32_t i = 0; i < q->used; i++)
@@ -454,8 +458,8 @@ void nd_quic_close(nd_quic *q)
 {
     for (uint32_t i = 0; i < q->used; i++)
         if (q->conns[i])
-            conn_drop(q->conns[i]);
-    for (struct knock *k = q->knocks, *next; k; k = next) {
+            conn_release_slot(q->conns[i]);
+    for (struct initial_packet *k = q->initial_packets, *next; k; k = next) {
         next = k->next;
         free(k);
     }
@@ -464,7 +468,7 @@ void nd_quic_close(nd_quic *q)
     free(q);
 }
 
-void nd_quic_carrier(nd_quic *q, nd_carrier *out)
+void nd_quic_as_carrier(nd_quic *q, nd_carrier *out)
 {
     *out = (nd_carrier){q, nd_quic_read, nd_quic_write, nd_quic_send, .timer = -1};
 }
@@ -477,7 +481,7 @@ void identity_release(struct identity *one)
     }
 }
 
-int nd_quic_identity(nd_quic *q, const char *certificates, const char *key, int demand)
+int nd_quic_set_identity(nd_quic *q, const char *certificates, const char *key, int demand)
 {
     gnutls_datum_t shown = {(unsigned char *)certificates, (unsigned)strlen(certificates)};
     gnutls_datum_t secret = {(unsigned char *)key, (unsigned)strlen(key)};
@@ -498,12 +502,12 @@ int nd_quic_identity(nd_quic *q, const char *certificates, const char *key, int 
     return (int)one->number;
 }
 
-/* As the socket names it in what it receives: an IPv6 socket has its IPv4 peers in IPv6 addresses. */
-static int address(const nd_quic *q, const char *host, uint16_t port, nd_udp_addr *out)
+/* Builds the address in the form that the socket reports: an IPv6 socket sees IPv4 peers as mapped addresses. */
+static int make_socket_address(const nd_quic *q, const char *host, uint16_t port, nd_udp_addr *out)
 {
     struct sockaddr_in four;
     struct sockaddr_in6 six = {.sin6_family = AF_INET6, .sin6_addr.s6_addr[10] = 0xFF, .sin6_addr.s6_addr[11] = 0xFF};
-    int code = nd_udp_addr_of(host, port, out);
+    int code = nd_udp_parse_addr(host, port, out);
     if (code != 0 || q->local.ss_family != AF_INET6 || out->len != sizeof four)
         return code;
     memcpy(&four, out->raw, sizeof four);
@@ -517,43 +521,44 @@ static int address(const nd_quic *q, const char *host, uint16_t port, nd_udp_add
 uint32_t nd_quic_dial(nd_quic *q, const char *host, uint16_t port)
 {
     nd_udp_addr to;
-    struct conn *c = address(q, host, port, &to) == 0 ? conn_make(q, &to, NULL, clock_ns()) : NULL;
+    struct conn *c = make_socket_address(q, host, port, &to) == 0 ? conn_make(q, &to, NULL, clock_ns()) : NULL;
     return c ? c->id : 0;
 }
 
-void nd_quic_admit(nd_quic *q, uint32_t conn)
+void nd_quic_admit_peer(nd_quic *q, uint32_t conn)
 {
-    struct conn *c = conn_of(q, conn);
+    struct conn *c = find_by_id(q, conn);
     if (c && !c->ended && !c->admitted) {
-        c->admitted = c->untold = true; /* data that came with the handshake is told in the next turn */
-        path_begin(c, clock_ns());
-        touch(c);
+        c->admitted = c->has_unreported_events =
+            true; /* data that came with the handshake is reported in the next turn */
+        path_start_mtu_discovery(c, clock_ns());
+        mark_for_sending(c);
     }
 }
 
-void nd_quic_quiet(nd_quic *q, uint32_t conn, int quiet)
+void nd_quic_set_slow_keepalive(nd_quic *q, uint32_t conn, int quiet)
 {
-    struct conn *c = conn_of(q, conn);
+    struct conn *c = find_by_id(q, conn);
     if (c && c->admitted && !c->ended) {
         c->quiet = quiet != 0;
-        touch(c);
+        mark_for_sending(c);
     }
 }
 
 int64_t nd_quic_write(nd_quic *q, uint32_t conn, uint32_t stream, const uint8_t *data, uint32_t len, int borrowed)
 {
-    struct conn *c = conn_of(q, conn);
+    struct conn *c = find_by_id(q, conn);
     if (!c || c->ended || stream >= ND_QUIC_STREAMS)
         return -ENOTCONN;
-    touch(c);
+    mark_for_sending(c);
     c->asked |= borrowed != 0;
-    int code = sender_put(&c->out[stream], data, len, borrowed != 0);
+    int code = sender_queue_bytes(&c->out[stream], data, len, borrowed != 0);
     return code != 0 ? code : (int64_t)c->out[stream].written;
 }
 
 uint64_t nd_quic_acked(nd_quic *q, uint32_t conn, uint32_t stream)
 {
-    struct conn *c = conn_of(q, conn);
+    struct conn *c = find_by_id(q, conn);
     if (!c || stream >= ND_QUIC_STREAMS)
         return UINT64_MAX;
     c->asked |= c->out[stream].written != c->out[stream].acked;
@@ -562,7 +567,7 @@ uint64_t nd_quic_acked(nd_quic *q, uint32_t conn, uint32_t stream)
 
 uint64_t nd_quic_backlog(nd_quic *q, uint32_t conn, uint32_t stream)
 {
-    struct conn *c = conn_of(q, conn);
+    struct conn *c = find_by_id(q, conn);
     if (!c || c->ended || stream >= ND_QUIC_STREAMS)
         return 0;
     uint64_t waiting = c->out[stream].written - c->out[stream].acked;
@@ -570,24 +575,24 @@ uint64_t nd_quic_backlog(nd_quic *q, uint32_t conn, uint32_t stream)
     return waiting;
 }
 
-void nd_quic_end(nd_quic *q, uint32_t conn, uint64_t code, const char *text)
+void nd_quic_close_connection(nd_quic *q, uint32_t conn, uint64_t code, const char *text)
 {
-    struct conn *c = conn_of(q, conn);
+    struct conn *c = find_by_id(q, conn);
     if (!c || c->ended)
         return;
     uint64_t now = clock_ns();
     if (c->admitted)
         conn_transmit(c, now);
     if (c->ended) {
-        c->end_told = true;
+        c->end_reported = true;
         return;
     }
     close_error error;
     close_error_default(&error);
     close_error_application(&error, code, (const uint8_t *)text, strlen(text));
     conn_end(c, -1, "closed here", now);
-    c->end_told = true;
-    conn_say_close(c, &error, now);
+    c->end_reported = true;
+    conn_send_close(c, &error, now);
 }
 
 void nd_quic_stats_get(const nd_quic *q, nd_quic_stats *out)
@@ -600,7 +605,7 @@ void nd_quic_stats_get(const nd_quic *q, nd_quic_stats *out)
 
 int nd_quic_conn_stats_get(nd_quic *q, uint32_t conn, nd_quic_conn_stats *out)
 {
-    struct conn *c = conn_of(q, conn);
+    struct conn *c = find_by_id(q, conn);
     conn_info info;
     if (!c)
         return -ENOTCONN;

@@ -7,7 +7,7 @@
 
 #define HANDSHAKE_FOR (3000 * MS)
 #define DIAL_FOR (1500 * MS)
-#define UNANSWERED_FOR (1300 * MS) /* without an authentic datagram after one of ours: the peer is dead */
+#define UNANSWERED_FOR (1300 * MS) /* a peer that sends no authentic reply for this long is dead */
 #define KEEPALIVE (300 * MS)
 #define QUIET_KEEPALIVE (5000 * MS)
 #define IDLE_FOR (15000 * MS) /* QUIC's own limit. The lower of both sides counts, and is 1.3 s for some peers */
@@ -15,28 +15,28 @@
 #define FIRST_RTT (50 * MS)
 #define HANDSHAKE_MESSAGE_MAX (16 * KIB)
 #define ACK_DELAY (8 * MS)
-/* ngtcp2 has no setting for the smallest window, but it is twice this "largest datagram"; what we send is sized by us. With less
- * than what a peer waits for before it acknowledges, each window costs the peer's delay. */
+/* ngtcp2's minimum congestion window is twice its "largest datagram" setting, so this is set high; we size datagrams
+ * ourselves. A window below the peer's acknowledgement threshold would stall for its ACK delay each time. */
 #define WINDOW_UNIT 65527
 
 _Static_assert(KEEPALIVE + UNANSWERED_FOR < 2000 * MS, "the manual promises that a dead peer is detected within 2 s");
 
-static ngtcp2_conn *quic_of(ngtcp2_crypto_conn_ref *ref) { return ((struct conn *)ref->user_data)->quic; }
+static ngtcp2_conn *get_ngtcp2_conn(ngtcp2_crypto_conn_ref *ref) { return ((struct conn *)ref->user_data)->quic; }
 
 static void on_rand(uint8_t *to, size_t len, const ngtcp2_rand_ctx *x) { (void)gnutls_rnd(GNUTLS_RND_NONCE, to, len); }
 
-void reset_token(const nd_quic *q, const ngtcp2_cid *cid, uint8_t *token)
+void derive_stateless_reset_token(const nd_quic *q, const ngtcp2_cid *cid, uint8_t *token)
 {
     uint8_t digest[32];
     (void)gnutls_hmac_fast(GNUTLS_MAC_SHA256, q->secret, sizeof q->secret, cid->data, cid->datalen, digest);
     memcpy(token, digest, TOKEN_BYTES);
 }
 
-/* The next id by which the peer names it: slot, tag, number. */
+/* Generates the next connection id: slot, tag, number. */
 static void next_cid(struct conn *c, ngtcp2_cid *cid)
 {
     uint8_t raw[CID_BYTES];
-    uint16_t slot = (uint16_t)slot_of(c), number = (uint16_t)c->cids++;
+    uint16_t slot = (uint16_t)conn_table_slot(c), number = (uint16_t)c->cids++;
     memcpy(raw, &slot, 2);
     memcpy(raw + 2, &c->tag, 4);
     memcpy(raw + 6, &number, 2);
@@ -47,11 +47,11 @@ static int on_new_cid(ngtcp2_conn *quic, ngtcp2_cid *cid, uint8_t *token, size_t
 {
     struct conn *c = user;
     next_cid(c, cid);
-    reset_token(c->q, cid, token);
+    derive_stateless_reset_token(c->q, cid, token);
     return 0;
 }
 
-/* The peer's next start will send this token when it does not know the connection. */
+/* Saves the stateless reset token, which the peer will send after a restart. */
 static int on_peers_cid(ngtcp2_conn *quic, cid_status type, uint64_t seq, const ngtcp2_cid *cid, const uint8_t *token,
                         void *user)
 {
@@ -61,14 +61,14 @@ static int on_peers_cid(ngtcp2_conn *quic, cid_status type, uint64_t seq, const 
     return 0;
 }
 
-/* Done or forgotten, a stranger's handshake is counted no more. */
-static void handshake_over(struct conn *c)
+/* Stops counting an incoming handshake that has finished or was dropped. */
+static void uncount_handshake(struct conn *c)
 {
     c->q->stats.handshaking -= c->counted;
     c->counted = false;
 }
 
-static int on_done(ngtcp2_conn *quic, void *user)
+static int on_handshake_completed(ngtcp2_conn *quic, void *user)
 {
     struct conn *c = user;
     unsigned count = 0;
@@ -89,12 +89,12 @@ static int on_done(ngtcp2_conn *quic, void *user)
             return NGTCP2_ERR_CALLBACK_FAILURE;
     c->done = true;
     c->q->stats.handshakes++;
-    handshake_over(c);
+    uncount_handshake(c);
     return 0;
 }
 
-/* Room for the bytes, and for the whole frame that they belong to where that is known. */
-static int receiver_room(struct receiver *r, uint32_t more, uint32_t limit)
+/* Reserves buffer space for the bytes, or for their whole frame if its length is known. */
+static int reserve_receive_buffer(struct receiver *r, uint32_t more, uint32_t limit)
 {
     uint64_t wanted = (uint64_t)r->len + more, size = r->size ? r->size : 16 * KIB;
     uint32_t frame = 0;
@@ -119,8 +119,8 @@ static int receiver_room(struct receiver *r, uint32_t more, uint32_t limit)
     return 0;
 }
 
-static int on_data(ngtcp2_conn *quic, uint32_t flags, int64_t id, uint64_t offset, const uint8_t *data, size_t len,
-                   void *user, void *stream)
+static int on_stream_data(ngtcp2_conn *quic, uint32_t flags, int64_t id, uint64_t offset, const uint8_t *data,
+                          size_t len, void *user, void *stream)
 {
     struct conn *c = user;
     if (c->flooded || (id & 3) != (c->dialled ? 3 : 2) || id >> 2 >= ND_QUIC_STREAMS ||
@@ -129,7 +129,7 @@ static int on_data(ngtcp2_conn *quic, uint32_t flags, int64_t id, uint64_t offse
         return 0;
     }
     struct receiver *r = &c->in[id >> 2];
-    if (receiver_room(r, (uint32_t)len, c->q->limits[id >> 2]) != 0)
+    if (reserve_receive_buffer(r, (uint32_t)len, c->q->limits[id >> 2]) != 0)
         return NGTCP2_ERR_CALLBACK_FAILURE;
     memcpy(r->data + r->len, data, len);
     r->len += (uint32_t)len;
@@ -142,7 +142,7 @@ static int on_reset_stream(ngtcp2_conn *quic, int64_t id, uint64_t size, uint64_
     return 0;
 }
 
-static int on_stream_over(ngtcp2_conn *quic, uint32_t flags, int64_t id, uint64_t code, void *user, void *stream)
+static int on_stream_close(ngtcp2_conn *quic, uint32_t flags, int64_t id, uint64_t code, void *user, void *stream)
 {
     ((struct conn *)user)->flooded = true;
     return 0;
@@ -159,14 +159,14 @@ static int on_acked(ngtcp2_conn *quic, int64_t id, uint64_t offset, uint64_t len
 static int on_probe_acked(ngtcp2_conn *quic, uint64_t size, void *user)
 {
     struct conn *c = user;
-    path_probed(c, size, true, c->now);
+    path_on_probe_result(c, size, true, c->now);
     return 0;
 }
 
 static int on_probe_lost(ngtcp2_conn *quic, uint64_t size, void *user)
 {
     struct conn *c = user;
-    path_probed(c, size, false, c->now);
+    path_on_probe_result(c, size, false, c->now);
     return 0;
 }
 
@@ -198,18 +198,18 @@ static const ngtcp2_callbacks CALLBACKS = {
     .rand = on_rand,
     .get_new_connection_id = on_new_cid,
     .dcid_status = on_peers_cid,
-    .handshake_completed = on_done,
-    .recv_stream_data = on_data,
+    .handshake_completed = on_handshake_completed,
+    .recv_stream_data = on_stream_data,
     .stream_reset = on_reset_stream,
-    .stream_close = on_stream_over,
+    .stream_close = on_stream_close,
     .acked_stream_data_offset = on_acked,
     .ack_datagram = on_probe_acked,
     .lost_datagram = on_probe_lost,
 };
 
-/* ---- its beginning ---- */
+/* ---- opening a connection ---- */
 
-static ngtcp2_path path_of(nd_quic *q, const nd_udp_addr *remote)
+static ngtcp2_path make_path(nd_quic *q, const nd_udp_addr *remote)
 {
     return (ngtcp2_path){
         .local = {(ngtcp2_sockaddr *)&q->local, q->local_len},
@@ -217,14 +217,14 @@ static ngtcp2_path path_of(nd_quic *q, const nd_udp_addr *remote)
     };
 }
 
-static int make_tls(struct conn *c)
+static int create_tls_session(struct conn *c)
 {
     struct identity *shown = c->shown;
     unsigned flags = GNUTLS_NO_TICKETS | GNUTLS_NO_AUTO_SEND_TICKET | GNUTLS_FORCE_CLIENT_CERT;
     if (gnutls_init(&c->tls, (c->dialled ? GNUTLS_CLIENT : GNUTLS_SERVER) | flags) != 0)
         return -ENOMEM;
     gnutls_datum_t alpn = {(unsigned char *)c->q->alpn, (unsigned)strlen(c->q->alpn)};
-    c->ref = (ngtcp2_crypto_conn_ref){quic_of, c};
+    c->ref = (ngtcp2_crypto_conn_ref){get_ngtcp2_conn, c};
     gnutls_session_set_ptr(c->tls, &c->ref);
     gnutls_handshake_set_max_packet_length(c->tls, HANDSHAKE_MESSAGE_MAX);
     if (gnutls_priority_set(c->tls, c->q->priority) != 0 ||
@@ -233,12 +233,12 @@ static int make_tls(struct conn *c)
         return -ENOMEM;
     if (c->dialled)
         return ngtcp2_crypto_gnutls_configure_client_session(c->tls);
-    /* Requested, not required: the owner sends a readable error to a peer without one. */
+    /* A certificate is requested, not required: the owner sends a readable error to a peer without one. */
     gnutls_certificate_server_set_request(c->tls, shown->demand ? GNUTLS_CERT_REQUEST : GNUTLS_CERT_IGNORE);
     return ngtcp2_crypto_gnutls_configure_server_session(c->tls);
 }
 
-static int make_quic(struct conn *c, const ngtcp2_pkt_hd *first, uint64_t now)
+static int create_ngtcp2_conn(struct conn *c, const ngtcp2_pkt_hd *first, uint64_t now)
 {
     ngtcp2_settings settings;
     ngtcp2_transport_params params;
@@ -246,9 +246,9 @@ static int make_quic(struct conn *c, const ngtcp2_pkt_hd *first, uint64_t now)
     settings.initial_ts = now;
     settings.initial_rtt = FIRST_RTT;
     settings.max_tx_udp_payload_size = WINDOW_UNIT;
-    settings.no_tx_udp_payload_size_shaping = 1; /* we size them: ngtcp2 0.12 looks for no more than 1452 */
+    settings.no_tx_udp_payload_size_shaping = 1; /* we size datagrams: ngtcp2 0.12 probes only up to 1452 */
     settings.no_pmtud = 1;
-    settings.ack_thresh = 1; /* on every packet that goes; those that would go alone are put off by quic.c */
+    settings.ack_thresh = 1; /* acknowledge in every packet; quic.c delays ACK-only packets */
     settings.handshake_timeout = first ? HANDSHAKE_FOR : DIAL_FOR;
     allow_duplicate_frames(&settings);
     ngtcp2_transport_params_default(&params);
@@ -257,9 +257,9 @@ static int make_quic(struct conn *c, const ngtcp2_pkt_hd *first, uint64_t now)
     params.initial_max_data = CONN_WINDOW;
     params.max_idle_timeout = IDLE_FOR;
     params.max_ack_delay = ACK_DELAY;
-    params.max_datagram_frame_size = 65535; /* probes of a path's size, thrown away */
+    params.max_datagram_frame_size = 65535; /* for MTU probes, whose contents are discarded */
 
-    ngtcp2_path path = path_of(c->q, &c->remote);
+    ngtcp2_path path = make_path(c->q, &c->remote);
     ngtcp2_cid own, theirs;
     next_cid(c, &own);
     if (first) {
@@ -267,7 +267,7 @@ static int make_quic(struct conn *c, const ngtcp2_pkt_hd *first, uint64_t now)
         params.original_dcid = first->dcid;
         original_dcid_is_there(&params);
         params.stateless_reset_token_present = 1;
-        reset_token(c->q, &own, params.stateless_reset_token);
+        derive_stateless_reset_token(c->q, &own, params.stateless_reset_token);
         return ngtcp2_conn_server_new(&c->quic, &first->scid, &own, &path, first->version, &CALLBACKS, &settings,
                                       &params, NULL, c);
     }
@@ -302,41 +302,44 @@ struct conn *conn_make(nd_quic *q, const nd_udp_addr *remote, const ngtcp2_pkt_h
     q->used = slot >= q->used ? slot + 1 : q->used;
     c->counted = !c->dialled;
     q->stats.handshaking += c->counted;
-    if (make_quic(c, first, now) != 0 || make_tls(c) != 0) {
-        conn_drop(c);
+    if (create_ngtcp2_conn(c, first, now) != 0 || create_tls_session(c) != 0) {
+        conn_release_slot(c);
         return NULL;
     }
     ngtcp2_conn_set_tls_native_handle(c->quic, c->tls);
-    touch(c);
+    mark_for_sending(c);
     return c;
 }
 
-/* ---- whether the peer lives ---- */
+/* ---- liveness ---- */
 
 void conn_keep_alive(struct conn *c, uint64_t now)
 {
     uint64_t wait = KEEPALIVE;
     /* A reply may be awaited after a request. Most come at once, so the pause doubles with each ping. */
-    if (c->quiet && now > c->called + KEEPALIVE &&
+    if (c->quiet && now > c->last_request_at + KEEPALIVE &&
         ngtcp2_conn_get_remote_transport_params(c->quic)->max_idle_timeout >= IDLE_FOR)
-        wait = now - c->called < QUIET_KEEPALIVE ? now - c->called : QUIET_KEEPALIVE;
+        wait = now - c->last_request_at < QUIET_KEEPALIVE ? now - c->last_request_at : QUIET_KEEPALIVE;
     ngtcp2_conn_set_keep_alive_timeout(c->quic, c->suspect ? SUSPECT : wait);
 }
 
-void conn_await_answer(struct conn *c, uint64_t now)
+void conn_set_reply_deadline(struct conn *c, uint64_t now)
 {
     conn_info info;
     if (c->dead_at != UINT64_MAX)
         return;
     conn_info_get(c->quic, &info);
     const uint64_t far = 3 * ngtcp2_conn_get_pto(c->quic);
+    const uint64_t timeout = c->q->peer_timeout ? c->q->peer_timeout : UNANSWERED_FOR;
     if (info.bytes_in_flight)
-        c->dead_at = now + (far > UNANSWERED_FOR ? far : UNANSWERED_FOR);
+        c->dead_at = now + (far > timeout ? far : timeout);
 }
 
-/* ---- its end ---- */
+void nd_quic_set_peer_timeout(nd_quic *q, uint64_t ns) { q->peer_timeout = ns; }
 
-void conn_free_bytes(struct conn *c)
+/* ---- closing a connection ---- */
+
+void conn_free_buffers(struct conn *c)
 {
     for (int i = 0; i < ND_QUIC_STREAMS; i++) {
         sender_free(&c->out[i]);
@@ -348,10 +351,10 @@ void conn_free_bytes(struct conn *c)
     c->chain = NULL;
 }
 
-void conn_drop(struct conn *c)
+void conn_release_slot(struct conn *c)
 {
     nd_quic *q = c->q;
-    uint32_t slot = slot_of(c);
+    uint32_t slot = conn_table_slot(c);
     for (uint32_t i = 0; c->listed && i < q->listed_len; i++)
         if (q->listed[i] == slot) {
             q->listed[i] = q->listed[--q->listed_len];
@@ -359,12 +362,12 @@ void conn_drop(struct conn *c)
         }
     q->conns[slot] = NULL;
     q->due[slot] = UINT64_MAX;
-    handshake_over(c);
+    uncount_handshake(c);
     ngtcp2_conn_del(c->quic);
     if (c->tls)
         gnutls_deinit(c->tls);
     identity_release(c->shown);
-    conn_free_bytes(c);
+    conn_free_buffers(c);
     free(c);
 }
 
@@ -373,16 +376,16 @@ void conn_end(struct conn *c, int64_t why, const char *text, uint64_t now)
     if (c->ended)
         return;
     c->ended = true;
-    c->end_told = !c->dialled && !c->told; /* the owner has never heard of it */
+    c->end_reported = !c->dialled && !c->open_reported; /* a connection that was never reported needs no close event */
     c->why = why;
     snprintf(c->text, sizeof c->text, "%s", text);
-    c->q->due[slot_of(c)] = now + CLOSED_FOR;
+    c->q->due[conn_table_slot(c)] = now + CLOSED_FOR;
     for (int i = 0; i < ND_QUIC_STREAMS && c->done; i++)
         c->q->stats.lost_packets += ngtcp2_conn_get_stream_loss_count(c->quic, c->out[i].id);
-    list(c);
+    add_to_work_list(c);
 }
 
-void conn_say_close(struct conn *c, const close_error *error, uint64_t now)
+void conn_send_close(struct conn *c, const close_error *error, uint64_t now)
 {
     ngtcp2_ssize n = ngtcp2_conn_write_connection_close(c->quic, NULL, NULL, c->closing, sizeof c->closing, error, now);
     if (n > 0) {
@@ -391,7 +394,7 @@ void conn_say_close(struct conn *c, const close_error *error, uint64_t now)
     }
 }
 
-static void closed_by_peer(struct conn *c, uint64_t now)
+static void on_closed_by_peer(struct conn *c, uint64_t now)
 {
     close_error error;
     char text[sizeof c->text] = "";
@@ -404,12 +407,12 @@ static void closed_by_peer(struct conn *c, uint64_t now)
     conn_end(c, close_is_application(&error) ? (int64_t)error.error_code : -1, text, now);
 }
 
-void conn_failed(struct conn *c, int code, uint64_t now)
+void conn_end_with_error(struct conn *c, int code, uint64_t now)
 {
     if (c->ended)
         return;
     if (code == NGTCP2_ERR_DRAINING) {
-        closed_by_peer(c, now);
+        on_closed_by_peer(c, now);
         return;
     }
     c->q->stats.handshakes_late += code == NGTCP2_ERR_HANDSHAKE_TIMEOUT;
@@ -423,27 +426,27 @@ void conn_failed(struct conn *c, int code, uint64_t now)
         close_error_alert(&error, ngtcp2_conn_get_tls_alert(c->quic));
     else
         close_error_library(&error, code);
-    conn_say_close(c, &error, now);
+    conn_send_close(c, &error, now);
 }
 
-void conn_feed(struct conn *c, const nd_udp_datagram *d, const nd_udp_addr *from, uint64_t now)
+void conn_receive_packet(struct conn *c, const nd_udp_datagram *d, const nd_udp_addr *from, uint64_t now)
 {
     if (c->ended) {
         if (c->closing_len && c->repeats++ < CLOSE_REPEATS)
             (void)nd_udp_send(c->q->udp, from, c->closing, c->closing_len, c->closing_len);
         return;
     }
-    ngtcp2_path path = path_of(c->q, from);
+    ngtcp2_path path = make_path(c->q, from);
     c->now = now;
-    if (c->unheard++ == 0)
-        c->heard = now;
-    list(c);
+    if (c->unacked_datagrams++ == 0)
+        c->first_unacked_at = now;
+    add_to_work_list(c);
     was_authentic = false;
     int code = ngtcp2_conn_read_pkt(c->quic, &path, NULL, d->data, d->len, now);
     if (was_authentic)
         c->dead_at = UINT64_MAX;
     if (code != 0) {
-        conn_failed(c, code, now);
+        conn_end_with_error(c, code, now);
     } else if (c->suspect) {
         c->suspect = 0;
         conn_keep_alive(c, now);

@@ -6,21 +6,21 @@
 
 #define BLOCK_BYTES (64 * KIB)
 #define PIECES 16
-#define TURN_BYTES (512 * KIB) /* of one connection in one turn */
+#define TURN_BYTES (512 * KIB) /* most bytes that one connection sends per turn */
 #define IN_FLIGHT_MAX (4 * MIB)
-#define FAR (5 * MS)          /* round trip from which on a path is not a LAN's */
-#define UNPACED_MAX (1 * MIB) /* see conn_sent */
-#define STALL (40 * MS)       /* and some round trips, without progress: do large datagrams still arrive? */
-#define PROBES 3              /* of each size */
+#define FAR (5 * MS)          /* a path with this round-trip time is not on a LAN */
+#define UNPACED_MAX (1 * MIB) /* see conn_after_transmit */
+#define STALL (40 * MS)       /* a stall this long, plus some round trips, suggests that the MTU has shrunk */
+#define PROBES 3              /* probes sent for each candidate MTU */
 #define PROBE_AGAIN (30000 * MS)
 
 /* UDP payloads that are tried: jumbo frames, half of them, Ethernet, Ethernet with a tunnel. */
 static const uint32_t SIZES[] = {ND_QUIC_DATAGRAM_MAX, 4000, 1452, 1372};
 #define SIZES_COUNT (sizeof SIZES / sizeof *SIZES)
 
-/* ---- what waits ---- */
+/* ---- send queues ---- */
 
-int sender_put(struct sender *s, const uint8_t *data, uint32_t len, bool borrowed)
+int sender_queue_bytes(struct sender *s, const uint8_t *data, uint32_t len, bool borrowed)
 {
     struct block *b = s->tail;
     if (borrowed || !b || b->size - b->len < len || b->size == 0) {
@@ -46,7 +46,7 @@ int sender_put(struct sender *s, const uint8_t *data, uint32_t len, bool borrowe
     return 0;
 }
 
-static size_t pieces(const struct sender *s, ngtcp2_vec *out)
+static size_t gather_unsent_blocks(const struct sender *s, ngtcp2_vec *out)
 {
     size_t n = 0;
     uint32_t offset = s->at_offset;
@@ -56,7 +56,7 @@ static size_t pieces(const struct sender *s, ngtcp2_vec *out)
     return n;
 }
 
-static void took(struct sender *s, uint64_t len, uint64_t now)
+static void mark_sent(struct sender *s, uint64_t len, uint64_t now)
 {
     if (s->sent == s->acked)
         s->moved = now;
@@ -83,7 +83,8 @@ void sender_acked(struct sender *s, uint64_t upto, uint64_t now)
         s->head = b->next;
         free(b);
     }
-    if (s->head && s->head == s->tail && upto == s->written) { /* all is over: begin it anew, or let go what is lent */
+    if (s->head && s->head == s->tail && upto == s->written) {
+        /* All acknowledged: reuse the block, or drop a borrowed one. */
         s->base = upto;
         if (s->head->size) {
             s->head->len = s->at_offset = 0;
@@ -103,9 +104,9 @@ void sender_free(struct sender *s)
     s->head = s->tail = s->at = NULL;
 }
 
-/* ---- the size of a path ---- */
+/* ---- path MTU ---- */
 
-void path_begin(struct conn *c, uint64_t now)
+void path_start_mtu_discovery(struct conn *c, uint64_t now)
 {
     int mtu = nd_udp_route_mtu(&c->remote), headers = c->remote.len == sizeof(struct sockaddr_in) ? 28 : 48;
     c->datagram_max = mtu > headers ? (uint32_t)(mtu - headers) : 0;
@@ -113,7 +114,7 @@ void path_begin(struct conn *c, uint64_t now)
     c->probe_at = now;
 }
 
-void path_probed(struct conn *c, uint64_t size, bool arrived, uint64_t now)
+void path_on_probe_result(struct conn *c, uint64_t size, bool arrived, uint64_t now)
 {
     if (size != c->probe)
         return;
@@ -128,8 +129,8 @@ void path_probed(struct conn *c, uint64_t size, bool arrived, uint64_t now)
     }
 }
 
-/* One datagram of the next size that may pass; how it ends comes back by path_probed. */
-static void probe(struct conn *c, uint64_t now)
+/* Sends a probe of the next candidate size. path_on_probe_result gets the result. */
+static void send_mtu_probe(struct conn *c, uint64_t now)
 {
     static const uint8_t nothing[ND_QUIC_DATAGRAM_MAX];
     while (c->probing < SIZES_COUNT && (SIZES[c->probing] > c->datagram_max || c->tries >= PROBES)) {
@@ -143,13 +144,14 @@ static void probe(struct conn *c, uint64_t now)
     }
     uint32_t size = SIZES[c->probing];
     const ngtcp2_cid *to = ngtcp2_conn_get_dcid(c->quic);
-    /* First byte, id, number, tag, the frame's own head: with less than ten bytes left, ngtcp2 fills the packet. */
+    /* Subtract the flags byte, connection id, packet number, AEAD tag and frame header. ngtcp2 pads a packet with less
+     * than ten bytes left. */
     ngtcp2_vec data = {(uint8_t *)nothing, size - (1 + to->datalen + 4 + 16 + 3)};
     int taken = 0;
     ngtcp2_ssize n = ngtcp2_conn_writev_datagram(c->quic, NULL, NULL, c->q->batch, size, &taken,
                                                  NGTCP2_WRITE_DATAGRAM_FLAG_NONE, size, &data, 1, now);
     if (n == NGTCP2_ERR_INVALID_STATE || n == NGTCP2_ERR_INVALID_ARGUMENT) {
-        c->probe_at = UINT64_MAX; /* the peer takes no such frames: what every path carries has to do */
+        c->probe_at = UINT64_MAX; /* the peer accepts no DATAGRAM frames, so keep the minimum size */
         return;
     }
     if (n <= 0)
@@ -157,14 +159,14 @@ static void probe(struct conn *c, uint64_t now)
     c->probe = taken ? size : 0;
     c->probe_at = taken ? UINT64_MAX : now;
     if (nd_udp_send(c->q->udp, &c->remote, c->q->batch, (uint32_t)n, (uint32_t)n) > 0 && taken) {
-        c->probe = 0; /* too large for the way out */
+        c->probe = 0; /* too large for the outgoing interface */
         c->tries = PROBES;
         c->probe_at = now;
     }
 }
 
-/* A path that became narrower swallows large datagrams without a word: go on with what every path carries, and look again. */
-static void notice_hole(struct conn *c, const conn_info *info, uint64_t now)
+/* Detects a path that silently drops large datagrams. Falls back to the minimum size, and probes again. */
+static void detect_mtu_black_hole(struct conn *c, const conn_info *info, uint64_t now)
 {
     if (c->datagram == ND_QUIC_DATAGRAM_MIN)
         return;
@@ -194,8 +196,8 @@ static void flush_batch(struct conn *c, struct batch *b)
     b->len = b->segment = 0;
 }
 
-/* One packet: the streams in their order, as many as fit; then what ngtcp2 itself has to say. */
-static ngtcp2_ssize packet(struct conn *c, ngtcp2_path *path, uint8_t *to, bool may_send, uint64_t now)
+/* Writes one packet: as much stream data as fits, in stream order, and then ngtcp2's own frames. */
+static ngtcp2_ssize write_packet(struct conn *c, ngtcp2_path *path, uint8_t *to, bool may_send, uint64_t now)
 {
     int last = -1;
     for (int i = 0; i < ND_QUIC_STREAMS && may_send; i++)
@@ -207,14 +209,14 @@ static ngtcp2_ssize packet(struct conn *c, ngtcp2_path *path, uint8_t *to, bool 
             continue;
         ngtcp2_vec data[PIECES];
         ngtcp2_ssize taken = -1;
-        size_t count = pieces(s, data);
+        size_t count = gather_unsent_blocks(s, data);
         uint32_t flags = i < last ? NGTCP2_WRITE_STREAM_FLAG_MORE : NGTCP2_WRITE_STREAM_FLAG_NONE;
         ngtcp2_ssize n =
             ngtcp2_conn_writev_stream(c->quic, path, NULL, to, c->datagram, &taken, flags, s->id, data, count, now);
         if (taken > 0 && i > 0)
-            c->called = now;
+            c->last_request_at = now;
         if (taken > 0)
-            took(s, (uint64_t)taken, now);
+            mark_sent(s, (uint64_t)taken, now);
         if (n == NGTCP2_ERR_STREAM_DATA_BLOCKED)
             s->blocked = true;
         else if (n != NGTCP2_ERR_WRITE_MORE)
@@ -231,8 +233,8 @@ bool conn_has_data(const struct conn *c)
     return false;
 }
 
-/* Puts a packet of n bytes, written behind the batch, into it. A run has one size and one address; its last may be shorter. */
-static void add(struct conn *c, struct batch *b, const ngtcp2_path *path, uint32_t n)
+/* Adds the n-byte packet written after the batch. A batch has one address and size; its last packet may be shorter. */
+static void add_to_batch(struct conn *c, struct batch *b, const ngtcp2_path *path, uint32_t n)
 {
     nd_udp_addr to = {.len = path->remote.addrlen};
     memcpy(to.raw, path->remote.addr, to.len);
@@ -259,25 +261,25 @@ void conn_transmit(struct conn *c, uint64_t now)
     ngtcp2_path_storage_zero(&ps);
     conn_info_get(c->quic, &info);
     c->more = c->touched = false;
-    c->unheard = 0;
+    c->unacked_datagrams = 0;
     for (int i = 0; i < ND_QUIC_STREAMS; i++)
         c->out[i].blocked = false;
     if (c->admitted) {
-        notice_hole(c, &info, now);
+        detect_mtu_black_hole(c, &info, now);
         if (now >= c->probe_at)
-            probe(c, now);
+            send_mtu_probe(c, now);
     }
     while (!c->ended) {
         bool may_send = c->admitted && info.bytes_in_flight + sent < IN_FLIGHT_MAX;
-        ngtcp2_ssize n = packet(c, &ps.path, c->q->batch + b.len, may_send, now);
+        ngtcp2_ssize n = write_packet(c, &ps.path, c->q->batch + b.len, may_send, now);
         if (n < 0) {
             flush_batch(c, &b);
-            conn_failed(c, (int)n, now);
+            conn_end_with_error(c, (int)n, now);
             return;
         }
         if (n == 0)
             break;
-        add(c, &b, &ps.path, (uint32_t)n);
+        add_to_batch(c, &b, &ps.path, (uint32_t)n);
         sent += (uint64_t)n;
         if (sent >= TURN_BYTES) {
             c->more = conn_has_data(c);
@@ -289,7 +291,7 @@ void conn_transmit(struct conn *c, uint64_t now)
     c->unpaced = c->far ? 0 : c->unpaced + sent;
 }
 
-uint64_t conn_sent(struct conn *c, uint64_t now)
+uint64_t conn_after_transmit(struct conn *c, uint64_t now)
 {
     if (c->far)
         ngtcp2_conn_update_pkt_tx_time(c->quic, now);

@@ -18,7 +18,7 @@
 #endif
 
 #define SLOTS 16            /* messages of one recvmmsg */
-#define SLOT_BYTES 65536    /* the largest thing that GRO hands over */
+#define SLOT_BYTES 65536    /* the largest buffer that GRO delivers */
 #define ROUNDS 1            /* recvmmsg calls of one nd_udp_recv: the loop has other work too */
 #define GSO_BYTES_MAX 65000 /* the kernel's limit is 65507 with headers */
 #define GSO_SEGMENTS_MAX 64
@@ -37,11 +37,11 @@ struct diversion {
 };
 
 struct nd_udp {
-    struct diversion *diversion; /* NULL: there is none */
+    struct diversion *diversion; /* NULL until nd_udp_divert_prefix is called */
     int fd;
     int family;
     uint32_t features;
-    int errors; /* the kernel has said that its error queue is worth a look */
+    int errors; /* the socket's error queue may have entries */
     nd_udp_stats stats;
     struct mmsghdr in[SLOTS];
     struct iovec iov[SLOTS];
@@ -50,15 +50,18 @@ struct nd_udp {
     uint8_t *buffer; /* ROUNDS * SLOTS slots */
 };
 
-static int set(int fd, int level, int name, int value) { return setsockopt(fd, level, name, &value, sizeof value); }
+static int set_socket_option(int fd, int level, int name, int value)
+{
+    return setsockopt(fd, level, name, &value, sizeof value);
+}
 
-/* As large as we may: past rmem_max where we have the right to. */
-static uint32_t grow(int fd, int name, int force, int bytes)
+/* Enlarges a socket buffer, beyond rmem_max if the process has the privilege. */
+static uint32_t grow_socket_buffer(int fd, int name, int force, int bytes)
 {
     int got = 0;
     socklen_t size = sizeof got;
-    if (set(fd, SOL_SOCKET, force, bytes) != 0)
-        (void)set(fd, SOL_SOCKET, name, bytes);
+    if (set_socket_option(fd, SOL_SOCKET, force, bytes) != 0)
+        (void)set_socket_option(fd, SOL_SOCKET, name, bytes);
     return getsockopt(fd, SOL_SOCKET, name, &got, &size) == 0 ? (uint32_t)got : 0;
 }
 
@@ -78,14 +81,14 @@ int nd_udp_open(int fd, uint32_t features, uint32_t buffer_bytes, nd_udp **out)
     u->fd = fd;
     u->family = own.ss_family;
     u->buffer = buffer;
-    u->stats.receive_buffer = grow(fd, SO_RCVBUF, SO_RCVBUFFORCE, (int)buffer_bytes);
-    u->stats.send_buffer = grow(fd, SO_SNDBUF, SO_SNDBUFFORCE, (int)buffer_bytes);
+    u->stats.receive_buffer = grow_socket_buffer(fd, SO_RCVBUF, SO_RCVBUFFORCE, (int)buffer_bytes);
+    u->stats.send_buffer = grow_socket_buffer(fd, SO_SNDBUF, SO_SNDBUFFORCE, (int)buffer_bytes);
     /* Our own probing finds the MTU: never fragment, and do not believe the kernel's memory of it. An IPv6 socket speaks IPv4
      * too, and has options for both. */
-    (void)set(fd, IPPROTO_IP, IP_MTU_DISCOVER, IP_PMTUDISC_PROBE);
+    (void)set_socket_option(fd, IPPROTO_IP, IP_MTU_DISCOVER, IP_PMTUDISC_PROBE);
     if (u->family == AF_INET6)
-        (void)set(fd, IPPROTO_IPV6, IPV6_MTU_DISCOVER, IPV6_PMTUDISC_PROBE);
-    if ((features & ND_UDP_GRO) && set(fd, SOL_UDP, UDP_GRO, 1) == 0)
+        (void)set_socket_option(fd, IPPROTO_IPV6, IPV6_MTU_DISCOVER, IPV6_PMTUDISC_PROBE);
+    if ((features & ND_UDP_GRO) && set_socket_option(fd, SOL_UDP, UDP_GRO, 1) == 0)
         u->features |= ND_UDP_GRO;
     if (features & ND_UDP_GSO) { /* a kernel that knows the option knows the control message too */
         int now = 0;
@@ -93,8 +96,8 @@ int nd_udp_open(int fd, uint32_t features, uint32_t buffer_bytes, nd_udp **out)
         if (getsockopt(fd, SOL_UDP, UDP_SEGMENT, &now, &len) == 0)
             u->features |= ND_UDP_GSO;
     }
-    if ((features & ND_UDP_ERRQUEUE) && set(fd, IPPROTO_IP, IP_RECVERR, 1) == 0 &&
-        (u->family != AF_INET6 || set(fd, IPPROTO_IPV6, IPV6_RECVERR, 1) == 0))
+    if ((features & ND_UDP_ERRQUEUE) && set_socket_option(fd, IPPROTO_IP, IP_RECVERR, 1) == 0 &&
+        (u->family != AF_INET6 || set_socket_option(fd, IPPROTO_IPV6, IPV6_RECVERR, 1) == 0))
         u->features |= ND_UDP_ERRQUEUE;
     *out = u;
     return 0;
@@ -107,7 +110,7 @@ void nd_udp_close(nd_udp *u)
     free(u);
 }
 
-int nd_udp_divert(nd_udp *u, const uint8_t *prefix, uint32_t len)
+int nd_udp_divert_prefix(nd_udp *u, const uint8_t *prefix, uint32_t len)
 {
     ND_ASSERT(!u->diversion && len > 0 && len <= ND_UDP_PREFIX_MAX);
     u->diversion = calloc(1, sizeof *u->diversion);
@@ -119,7 +122,7 @@ int nd_udp_divert(nd_udp *u, const uint8_t *prefix, uint32_t len)
 }
 
 /* Moves the datagrams with the prefix into the queue. Returns how many others are left in `in`. */
-static uint32_t divert(struct diversion *d, nd_udp_datagram *in, uint32_t count, const nd_udp_addr *from)
+static uint32_t divert_by_prefix(struct diversion *d, nd_udp_datagram *in, uint32_t count, const nd_udp_addr *from)
 {
     uint32_t left = 0;
     for (uint32_t i = 0; i < count; i++) {
@@ -135,7 +138,7 @@ static uint32_t divert(struct diversion *d, nd_udp_datagram *in, uint32_t count,
     return left;
 }
 
-uint32_t nd_udp_diverted(nd_udp *u, uint8_t *data, nd_udp_addr *from)
+uint32_t nd_udp_next_diverted(nd_udp *u, uint8_t *data, nd_udp_addr *from)
 {
     struct diversion *d = u->diversion;
     if (!d || d->count == 0)
@@ -147,7 +150,7 @@ uint32_t nd_udp_diverted(nd_udp *u, uint8_t *data, nd_udp_addr *from)
     return d->queue[at].len;
 }
 
-static uint32_t segment_of(struct msghdr *msg, uint32_t len)
+static uint32_t gro_segment_size(struct msghdr *msg, uint32_t len)
 {
     for (struct cmsghdr *c = CMSG_FIRSTHDR(msg); c; c = CMSG_NXTHDR(msg, c))
         if (c->cmsg_level == SOL_UDP && c->cmsg_type == UDP_GRO) {
@@ -158,10 +161,10 @@ static uint32_t segment_of(struct msghdr *msg, uint32_t len)
     return len;
 }
 
-/* The socket or the call is wrong. All else tells of the network: an ICMP message, which anybody can forge, sets nearly any. */
-static int is_ours(int code) { return code == EBADF || code == ENOTSOCK || code == EFAULT; }
+/* Whether the error is about the socket or the call. Nearly any other can come from a forged ICMP message. */
+static int is_local_error(int code) { return code == EBADF || code == ENOTSOCK || code == EFAULT; }
 
-static int recv_some(nd_udp *u, uint8_t *buffer)
+static int receive_batch(nd_udp *u, uint8_t *buffer)
 {
     for (int i = 0; i < SLOTS; i++) {
         u->iov[i] = (struct iovec){buffer + (size_t)i * SLOT_BYTES, SLOT_BYTES};
@@ -179,9 +182,9 @@ static int recv_some(nd_udp *u, uint8_t *buffer)
         u->stats.calls_in++;
         return n;
     }
-    /* A pending ICMP error comes as the result of one call; the error queue has the details. Woken for nothing: likewise. */
+    /* A failed call, or a wakeup without data, may mean that an ICMP error waits in the error queue. */
     u->errors = 1;
-    return n < 0 && is_ours(errno) ? -errno : 0;
+    return n < 0 && is_local_error(errno) ? -errno : 0;
 }
 
 int nd_udp_recv(nd_udp *u, nd_udp_datagram *out, nd_udp_addr *from)
@@ -189,12 +192,12 @@ int nd_udp_recv(nd_udp *u, nd_udp_datagram *out, nd_udp_addr *from)
     uint32_t count = 0, senders = 0;
     for (int round = 0; round < ROUNDS && count + SLOTS * 64 <= ND_UDP_RECV_MAX; round++) {
         uint8_t *buffer = u->buffer + (size_t)round * SLOTS * SLOT_BYTES;
-        int n = recv_some(u, buffer);
+        int n = receive_batch(u, buffer);
         if (n < 0)
             return n;
         for (int i = 0; i < n; i++) {
             struct msghdr *msg = &u->in[i].msg_hdr;
-            uint32_t len = u->in[i].msg_len, segment = segment_of(msg, len);
+            uint32_t len = u->in[i].msg_len, segment = gro_segment_size(msg, len);
             memset(&from[senders], 0, sizeof from[senders]);
             memcpy(from[senders].raw, &u->names[i], msg->msg_namelen);
             from[senders].len = msg->msg_namelen;
@@ -211,14 +214,14 @@ int nd_udp_recv(nd_udp *u, nd_udp_datagram *out, nd_udp_addr *from)
             break;
     }
     u->stats.datagrams_in += count;
-    return (int)(u->diversion ? divert(u->diversion, out, count, from) : count);
+    return (int)(u->diversion ? divert_by_prefix(u->diversion, out, count, from) : count);
 }
 
-/* How a way out says that it cannot do GSO. */
-static int is_no_gso(int code) { return code == EIO || code == EINVAL || code == EOPNOTSUPP; }
+/* Whether the error means that the outgoing interface lacks GSO. */
+static int is_gso_unsupported(int code) { return code == EIO || code == EINVAL || code == EOPNOTSUPP; }
 
-/* One message. 0 sent, 1 dropped for its size, 2 dropped otherwise, -errno: of a broken socket, or of a way without GSO. */
-static int send_one(nd_udp *u, const nd_udp_addr *to, const uint8_t *data, uint32_t len, uint32_t segment)
+/* Sends one message. Returns 0, 1 if it was too large, 2 if dropped otherwise, or -errno (broken socket, or no GSO). */
+static int send_message(nd_udp *u, const nd_udp_addr *to, const uint8_t *data, uint32_t len, uint32_t segment)
 {
     struct iovec iov = {(void *)data, len};
     uint8_t control[CMSG_SPACE(sizeof(uint16_t))] = {0};
@@ -240,7 +243,7 @@ static int send_one(nd_udp *u, const nd_udp_addr *to, const uint8_t *data, uint3
         }
         u->errors |= errno != EINTR && errno != EAGAIN;
         if (errno == EAGAIN || errno == ENOBUFS || errno == ENOMEM)
-            break; /* all others may report the past, once: the datagram itself was not tried */
+            break; /* other errors may be left from an earlier datagram; this one was not tried */
     }
     switch (errno) {
     case EMSGSIZE:
@@ -251,19 +254,19 @@ static int send_one(nd_udp *u, const nd_udp_addr *to, const uint8_t *data, uint3
         u->stats.dropped_full++;
         return 2;
     default:
-        if (is_ours(errno) || (segment < len && is_no_gso(errno)))
+        if (is_local_error(errno) || (segment < len && is_gso_unsupported(errno)))
             return -errno;
         u->stats.dropped_error++;
         return 2;
     }
 }
 
-static int send_each(nd_udp *u, const nd_udp_addr *to, const uint8_t *data, uint32_t len, uint32_t segment)
+static int send_without_gso(nd_udp *u, const nd_udp_addr *to, const uint8_t *data, uint32_t len, uint32_t segment)
 {
     int dropped = 0;
     for (uint32_t at = 0; at < len; at += segment) {
         uint32_t size = len - at < segment ? len - at : segment;
-        int code = send_one(u, to, data + at, size, size);
+        int code = send_message(u, to, data + at, size, size);
         if (code < 0)
             return code;
         if (code == 1) {
@@ -282,27 +285,27 @@ int nd_udp_send(nd_udp *u, const nd_udp_addr *to, const uint8_t *data, uint32_t 
     uint32_t each = GSO_BYTES_MAX / segment;
     each = each > GSO_SEGMENTS_MAX ? GSO_SEGMENTS_MAX : each;
     if (each < 2 || len <= segment || !(u->features & ND_UDP_GSO))
-        return send_each(u, to, data, len, segment);
+        return send_without_gso(u, to, data, len, segment);
     int dropped = 0;
     for (uint32_t at = 0; at < len; at += each * segment) {
         uint32_t size = len - at < each * segment ? len - at : each * segment;
-        int code = send_one(u, to, data + at, size, segment);
+        int code = send_message(u, to, data + at, size, segment);
         if (code == 1 || code < 0) {
-            const bool no_gso = is_no_gso(-code);
+            const bool no_gso = is_gso_unsupported(-code);
             if (code < 0 && !no_gso)
                 return code;
-            code = send_each(u, to, data + at, size, segment);
+            code = send_without_gso(u, to, data + at, size, segment);
             if (code < 0)
                 return code;
-            if (no_gso && code == 0) /* where single ones are too large as well, the MTU was what it said no to */
-                u->features &= ~(uint32_t)ND_UDP_GSO; /* the way out cannot do it: never ask again */
+            if (no_gso && code == 0) /* if single datagrams are too large as well, the cause was the MTU */
+                u->features &= ~(uint32_t)ND_UDP_GSO; /* the interface lacks GSO, so never try it again */
             dropped += code;
         }
     }
     return dropped;
 }
 
-int nd_udp_unreachable(nd_udp *u, nd_udp_addr *to)
+int nd_udp_next_unreachable(nd_udp *u, nd_udp_addr *to)
 {
     if (!u->errors || !(u->features & ND_UDP_ERRQUEUE))
         return 0;
@@ -364,7 +367,7 @@ int nd_udp_route_mtu(const nd_udp_addr *to)
     return code;
 }
 
-int nd_udp_addr_of(const char *host, uint16_t port, nd_udp_addr *out)
+int nd_udp_parse_addr(const char *host, uint16_t port, nd_udp_addr *out)
 {
     struct sockaddr_in four = {.sin_family = AF_INET, .sin_port = htons(port)};
     struct sockaddr_in6 six = {.sin6_family = AF_INET6, .sin6_port = htons(port)};

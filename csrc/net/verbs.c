@@ -14,7 +14,7 @@
 #define DEPTH_PER_SLOT 4 /* a slot can be written again before its last completion was taken */
 #define ACK_TIMEOUT 15   /* 4.096 us << 15 = 134 ms; with the retries, a dead peer is noticed after a second */
 #define RETRIES 6        /* 7 means forever to soft-RoCE */
-#define RNR_RETRIES 6    /* and here to all devices */
+#define RNR_RETRIES 6    /* here 7 means forever on all devices */
 #define RNR_TIMER 24     /* 41 ms */
 #define HOP_LIMIT 64
 #define SEQUENCE_MASK 0xffffff
@@ -36,7 +36,7 @@ static int last_error(void) { return errno ? -errno : -EIO; }
 
 /* ---- devices ---- */
 
-static uint32_t port_gids(struct ibv_context *context, uint32_t port, nd_verbs_gid *out, uint32_t max)
+static uint32_t list_port_gids(struct ibv_context *context, uint32_t port, nd_verbs_gid *out, uint32_t max)
 {
     struct ibv_port_attr state;
     if (ibv_query_port(context, (uint8_t)port, &state) || state.state != IBV_PORT_ACTIVE)
@@ -80,7 +80,7 @@ int nd_verbs_gids(nd_verbs_gid *out, uint32_t max)
         struct ibv_device_attr about;
         const uint32_t ports = ibv_query_device(context, &about) ? 0 : about.phys_port_cnt;
         for (uint32_t port = 1; port <= ports; port++)
-            count += port_gids(context, port, out + count, max - count);
+            count += list_port_gids(context, port, out + count, max - count);
         ibv_close_device(context);
     }
     ibv_free_device_list(devices);
@@ -149,7 +149,7 @@ static int post_receive(nd_verbs_pair *p)
     return -ibv_post_recv(p->pair, &request, &bad);
 }
 
-static int describe(nd_verbs_pair *p)
+static int fill_local_address(nd_verbs_pair *p)
 {
     struct ibv_port_attr port;
     const int rc = ibv_query_port(p->context, (uint8_t)p->at.port, &port);
@@ -183,7 +183,7 @@ int nd_verbs_open(const nd_verbs_gid *at, uint32_t slots, uint32_t slot_bytes, i
     for (uint32_t i = 0; rc == 0 && receives && i < DEPTH_PER_SLOT * slots; i++)
         rc = post_receive(p);
     if (rc == 0)
-        rc = describe(p);
+        rc = fill_local_address(p);
     if (rc < 0) {
         nd_verbs_close(p);
         return rc;
@@ -229,7 +229,8 @@ int nd_verbs_stop(nd_verbs_pair *p)
     return -ibv_modify_qp(p->pair, &failed, IBV_QP_STATE);
 }
 
-/* The pair and the region go before the window, so that the device never writes into unmapped memory. */
+/* Destroys the queue pair and the memory region before the window, so that the device never writes into unmapped
+ * memory. */
 void nd_verbs_close(nd_verbs_pair *p)
 {
     if (p->pair)
@@ -276,7 +277,7 @@ int nd_verbs_write(nd_verbs_pair *p, uint32_t slot, uint32_t bytes)
 
 /* Acknowledges the channel's events and asks for the next one. This precedes the polling: a completion that comes in between
  * is then polled or announced, and never missed. */
-static int rearm(nd_verbs_pair *p)
+static int rearm_notifications(nd_verbs_pair *p)
 {
     struct ibv_cq *queue;
     void *context;
@@ -287,7 +288,7 @@ static int rearm(nd_verbs_pair *p)
 
 int nd_verbs_poll(nd_verbs_pair *p, nd_verbs_completion *out, uint32_t max)
 {
-    int rc = rearm(p);
+    int rc = rearm_notifications(p);
     uint32_t count = 0;
     while (rc == 0 && count < max) {
         struct ibv_wc done;

@@ -15,7 +15,7 @@ typedef struct nd_verbs_pair nd_verbs_pair;
 typedef struct nd_verbs_gid {
     char device[64];
     uint32_t port, index;
-    uint32_t version; /* of RoCE; 0 = InfiniBand */
+    uint32_t version; /* RoCE version; 0 = InfiniBand */
     uint8_t gid[16];
 } nd_verbs_gid;
 

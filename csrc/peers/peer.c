@@ -6,22 +6,21 @@
  *   REPLIES   u32 conn, u32 gen, u32 seq, u32 length, bytes
  *   TAKEN     u32 conn, u32 gen, u32 bytes: of replies that the client took, or that it has gone (window.c)
  *
- * conn, gen and seq come back as they were sent. A command sent to a process that died is answered UNKNOWN when it was a
- * write (it may or may not have been logged) and TRYAGAIN when it was a read; one that could not be sent was certainly not
- * done.
+ * conn, gen and seq come back as they were sent. A command sent to a process that died is answered UNKNOWN when it was
+ * a write (it may or may not have been logged) and TRYAGAIN when it was a read; one that could not be sent was
+ * certainly not done.
  *
- * Room. A worker goes on reading its rings whatever happens, or two that wait for each other's reading would wait for ever. So
- * the sender counts the bytes of commands that a peer has not answered, and above forward_bytes_max the connections that have
- * more for it are held: they are not read until half of that is answered (every command is, by its deadline). The peer keeps
- * commands that it has no room to do now, in order, as many as its senders may have outstanding. Commands beyond all that are
- * refused.
+ * Backpressure. A worker always reads its rings, or two workers could deadlock. So the sender counts the bytes of
+ * commands that a peer has not answered, and above forward_bytes_max the connections that have more for it are held:
+ * they are not read until half of that is answered (every command is, by its deadline). The peer keeps commands that it
+ * has no room to run yet, in order, as many as its senders may have outstanding. Commands beyond all that are refused.
  *
- * The log has room for gather_bytes_max of writes. Above it writes wait, those of clients here (held as above) and those of
- * peers, and reads go past them. While somebody waits there is room for half of that only: later ones would else take each
- * place that an append leaves. When half is free all go on, each time another first. A write that has waited as long as a
- * command may is refused, and so is every write after it until there is room again: the disk hangs, or is too slow. The same
- * holds for writes that need space when changed rows fill the memory: a checkpoint takes them to disk more slowly than clients
- * send them.
+ * The log has room for gather_bytes_max of writes. Above it writes wait, those of clients here (held as above) and
+ * those of peers, and reads overtake them. While any write waits the limit is halved, or newcomers would take all the
+ * space that each append frees. When half is free all resume, in rotating order. A write that has waited beyond the
+ * command deadline is refused, and so is every write after it until there is room again: the disk hangs, or is too
+ * slow. The same holds for writes that need space when changed rows fill the memory: a checkpoint takes them to disk
+ * more slowly than clients send them.
  */
 #include "peers/peer.h"
 
@@ -31,6 +30,7 @@
 #include "channels/pubsub.h"
 #include "channels/tracking.h"
 #include "clients/access.h"
+#include "clients/progress.h"
 #include "clients/window.h"
 #include "engine/entry.h"
 #include "groups/batch.h"
@@ -41,22 +41,22 @@
 #define PEER_MSG_BYTES 49152 /* commands or replies for a peer are cut into messages of about this size */
 #define COMMAND_PREFIX 20
 #define REPLY_PREFIX 16
-#define REPLIES_WAITING_MAX 8388608 /* more of these, and a peer's commands wait */
+#define REPLIES_WAITING_MAX 8388608 /* above this many unsent reply bytes, the peer's commands wait */
 #define BUFFER_KEEP 1048576         /* a larger buffer is freed when it is empty */
 #define WAITING_HEADER 8            /* u32 bytes of the command, u32 time in ms */
 #define MESSAGES_PER_POLL 256
-#define MESSAGES_FOR_ORDER 65536 /* the same, for a worker that has to read its rings to their end */
-#define INBOX_BYTES_MAX 16777216 /* of published messages that it reads before it delivers them */
+#define MESSAGES_FOR_ORDER 65536 /* messages per poll for a worker that must drain its rings */
+#define INBOX_BYTES_MAX 16777216 /* bytes of published messages to collect before delivering them */
 
-static uint8_t *add(bytes *b, size_t n)
+static uint8_t *extend_buffer(bytes *b, size_t n)
 {
-    uint8_t *p = bytes_room(b, n);
+    uint8_t *p = bytes_reserve(b, n);
     b->len += n;
     return p;
 }
 
-/* Bytes up to *at are done with. */
-static void consumed(bytes *b, size_t *at)
+/* Drops the bytes before *at, once they make up half of the buffer. */
+static void discard_consumed(bytes *b, size_t *at)
 {
     if (*at == 0 || *at < b->len / 2)
         return;
@@ -72,22 +72,22 @@ static void consumed(bytes *b, size_t *at)
 /* ---- notices: published messages and invalidations ---- */
 
 /* Whether some worker of the node may get notices. They must then reach the rings before the replies of their commands. */
-static bool sends_notices(const nd_engine *e) { return e->pubsub->n || tracking_listens(e->tracking); }
+static bool may_send_notifications(const nd_engine *e) { return e->pubsub->n || tracking_is_active(e->tracking); }
 
-static bool gets_notices(const nd_engine *e) { return e->pubsub->subscriptions || e->tracking->clients.n; }
+static bool may_receive_notifications(const nd_engine *e) { return e->pubsub->subscriptions || e->tracking->clients.n; }
 
-static void publish_notices(nd_engine *e)
+static void publish_notifications(nd_engine *e)
 {
     for (uint32_t w = 0; w < e->cfg.workers; w++)
         if (w != e->cfg.self) {
-            pubsub_push(e, w);
-            tracking_push(e, w);
+            pubsub_send_to_worker(e, w);
+            tracking_send_to_worker(e, w);
         }
-    if (sends_notices(e))
+    if (may_send_notifications(e))
         nd_ringset_publish_all(e->rings);
 }
 
-/* ---- room ---- */
+/* ---- backpressure ---- */
 
 size_t peer_command_bytes(const nd_arg *argv, uint32_t argc)
 {
@@ -97,11 +97,11 @@ size_t peer_command_bytes(const nd_arg *argv, uint32_t argc)
     return size;
 }
 
-static bool owes_much(const peer *p) { return p->replies.len - p->replies_at > REPLIES_WAITING_MAX; }
+static bool has_reply_backlog(const peer *p) { return p->replies.len - p->replies_at > REPLIES_WAITING_MAX; }
 
-static bool is_full(const nd_engine *e) { return e->gathered_bytes > e->gather_max || e->store_full; }
+static bool is_write_backlog_full(const nd_engine *e) { return e->gathered_bytes > e->gather_max || e->store_full; }
 
-void log_expire(nd_engine *e)
+void log_time_out_waiting_writes(nd_engine *e)
 {
     const uint64_t deadline_us = e->cfg.deadline_ms * 1000ull;
     const list *held = &e->backpressure[e->cfg.self].held;
@@ -112,19 +112,19 @@ void log_expire(nd_engine *e)
     for (uint32_t w = 0; w < e->cfg.workers && !e->late; w++) {
         const peer *p = &e->peers[w];
         uint32_t now_ms = (uint32_t)(e->now_us / 1000);
-        e->late = is_full(e) && p->waiting_n && !owes_much(p) &&
+        e->late = is_write_backlog_full(e) && p->waiting_n && !has_reply_backlog(p) &&
                   now_ms - get32(p->waiting.p + p->waiting_at + 4) > e->cfg.deadline_ms;
     }
     if (!e->late)
         return;
-    e->gather_max = e->cfg.gather_bytes_max / 2; /* until log_look finds room */
-    peer_release(e, e->cfg.self);                /* to be refused */
+    e->gather_max = e->cfg.gather_bytes_max / 2; /* until log_resume_writers finds room */
+    peer_resume_clients(e, e->cfg.self);         /* the held writes resume, and are refused */
 }
 
 /* ---- clients of a peer ---- */
 
-/* NULL: a call, or a connection that has ended since. */
-static origin *peer_origin(nd_engine *e, uint32_t worker, uint32_t conn_idx, uint32_t gen)
+/* Returns the state of a peer's connection, or NULL for an internal call or a connection that has closed. */
+static origin *peer_client_state(nd_engine *e, uint32_t worker, uint32_t conn_idx, uint32_t gen)
 {
     backpressure *r = &e->backpressure[worker];
     if (conn_idx & CONN_CALL)
@@ -142,13 +142,13 @@ static origin *peer_origin(nd_engine *e, uint32_t worker, uint32_t conn_idx, uin
     if (o->gen != gen && o->gen != 0 && (int32_t)(gen - o->gen) < 0)
         return NULL;
     if (o->gen != gen) {
-        window_forget(o);
+        window_drop_parked(o);
         *o = (origin){.gen = gen};
     }
     return o;
 }
 
-/* ---- out ---- */
+/* ---- sending ---- */
 
 static void push_commands(nd_engine *e, uint32_t worker)
 {
@@ -162,7 +162,7 @@ static void push_commands(nd_engine *e, uint32_t worker)
         for (size_t at = 0; at < p->commands.len;) {
             const uint8_t *q = p->commands.p + at;
             dest to = {.conn = get32(q), .gen = get32(q + 4), .seq = get32(q + 8), .src = SRC_LOCAL};
-            deliver_text(e, &to, e->texts[text]);
+            deliver_error(e, &to, e->texts[text]);
             size_t args = at + COMMAND_PREFIX;
             ND_ASSERT(decode_args(e, p->commands.p, p->commands.len, &args));
             at = args;
@@ -178,7 +178,7 @@ void peer_forward(nd_engine *e, uint32_t worker, const nd_cmdrow *row, uint32_t 
     size_t size = peer_command_bytes(argv, argc);
     if (p->commands.len && p->commands.len + size > PEER_MSG_BYTES)
         push_commands(e, worker);
-    uint8_t *q = add(&p->commands, size);
+    uint8_t *q = extend_buffer(&p->commands, size);
     memcpy(q, &to->conn, 4);
     memcpy(q + 4, &to->gen, 4);
     memcpy(q + 8, &to->seq, 4);
@@ -197,8 +197,8 @@ void peer_forward(nd_engine *e, uint32_t worker, const nd_cmdrow *row, uint32_t 
     e->m->commands_forwarded++;
 }
 
-/* Whole replies from *at on, of about PEER_MSG_BYTES or one; returns where they end. */
-static size_t replies_end(const bytes *b, size_t at)
+/* Returns the end of the next message: whole replies from `at` on, up to PEER_MSG_BYTES but at least one. */
+static size_t reply_batch_end_offset(const bytes *b, size_t at)
 {
     size_t end = at;
     do
@@ -207,33 +207,34 @@ static size_t replies_end(const bytes *b, size_t at)
     return end;
 }
 
-/* Replies that find no room are offered again. They leave the queue's other half to commands, which are refused when it is full. */
+/* Sends replies, and keeps those that do not fit. They leave half of the overflow queue to commands, which are refused
+ * when it is full. */
 static void push_replies(nd_engine *e, uint32_t worker)
 {
     peer *p = &e->peers[worker];
     while (p->replies_at < p->replies.len) {
-        size_t end = replies_end(&p->replies, p->replies_at);
+        size_t end = reply_batch_end_offset(&p->replies, p->replies_at);
         nd_arg part = {p->replies.p + p->replies_at, (uint32_t)(end - p->replies_at)};
-        uint64_t queued = nd_ringset_queued(e->rings, worker + 1);
+        uint64_t queued = nd_ringset_queued_bytes(e->rings, worker + 1);
         if (queued && queued + part.len > e->cfg.forward_bytes_max)
             break;
         if (nd_ringset_push(e->rings, worker + 1, MSG_REPLIES, 0, &part, 1) == 0)
             break;
-        p->replies_at = end; /* sent, or nobody is there to read it */
+        p->replies_at = end; /* sent, or dropped because the peer is down */
     }
-    consumed(&p->replies, &p->replies_at);
+    discard_consumed(&p->replies, &p->replies_at);
     e->backpressure[worker].behind = p->replies.len;
 }
 
 void peer_reply(nd_engine *e, const dest *to, const uint8_t *bytes_, size_t n)
 {
     peer *p = &e->peers[to->src - 1];
-    origin *from = peer_origin(e, to->src - 1u, to->conn, to->gen);
+    origin *from = peer_client_state(e, to->src - 1u, to->conn, to->gen);
     if (from)
         from->owed += n;
-    if (p->replies.len && p->replies.len + n > PEER_MSG_BYTES && !sends_notices(e))
+    if (p->replies.len && p->replies.len + n > PEER_MSG_BYTES && !may_send_notifications(e))
         push_replies(e, to->src - 1u);
-    uint8_t *q = add(&p->replies, REPLY_PREFIX + n);
+    uint8_t *q = extend_buffer(&p->replies, REPLY_PREFIX + n);
     memcpy(q, &to->conn, 4);
     memcpy(q + 4, &to->gen, 4);
     memcpy(q + 8, &to->seq, 4);
@@ -242,98 +243,116 @@ void peer_reply(nd_engine *e, const dest *to, const uint8_t *bytes_, size_t n)
     e->backpressure[to->src - 1].behind = p->replies.len;
 }
 
-/* Commands of the peer wait, and the first of them has room or is refused. */
-static bool can_serve(const nd_engine *e, const peer *p)
+/* Whether the peer has waiting commands, and the first can now be run or refused. */
+static bool can_serve_waiting_command(const nd_engine *e, const peer *p)
 {
-    return p->waiting_n && !owes_much(p) && (e->late || !is_full(e));
+    return p->waiting_n && !has_reply_backlog(p) && (e->late || !is_write_backlog_full(e));
 }
 
-bool peers_flush(nd_engine *e)
+bool peers_have_unsent_commands(const nd_engine *e)
 {
-    bool more = false;
-    publish_notices(e);
+    for (uint32_t w = 0; w < e->cfg.workers; w++)
+        if (e->peers[w].commands.len)
+            return true;
+    return false;
+}
+
+void peers_send(nd_engine *e)
+{
+    publish_notifications(e);
     for (uint32_t w = 0; w < e->cfg.workers; w++) {
         if (w == e->cfg.self)
             continue;
         push_commands(e, w);
         push_replies(e, w);
-        window_push(e, w);
-        blocking_push(e, w);
-        more |= can_serve(e, &e->peers[w]) || e->backpressure[w].reopened.n || e->backpressure[w].spent.n;
+        window_send_acknowledgements(e, w);
+        blocking_send_to_worker(e, w);
     }
     e->tells = false;
     nd_ringset_publish_all(e->rings);
+}
+
+bool peers_flush(nd_engine *e)
+{
+    bool more = false;
+    peers_send(e);
+    for (uint32_t w = 0; w < e->cfg.workers; w++)
+        if (w != e->cfg.self)
+            more |= can_serve_waiting_command(e, &e->peers[w]) || e->backpressure[w].reopened.n ||
+                    e->backpressure[w].spent.n;
     return nd_ringset_sleep(e->rings) == 0 || more;
 }
 
-/* ---- in ---- */
+/* ---- receiving ---- */
 
-/* Keep a command until there is room to do it. False: too many wait. */
-static bool keep_waiting(nd_engine *e, uint32_t worker, origin *from, const uint8_t *bytes_, size_t n)
+/* Queues a command until there is room to run it. Returns false if the queue is full. */
+static bool queue_waiting_command(nd_engine *e, uint32_t worker, origin *from, const uint8_t *bytes_, size_t n)
 {
     peer *p = &e->peers[worker];
     if (p->waiting.len - p->waiting_at + n > 2 * e->cfg.forward_bytes_max + ND_ENTRY_BYTES_MAX)
         return false;
     uint32_t head[2] = {(uint32_t)n, (uint32_t)(e->now_us / 1000)};
-    uint8_t *q = add(&p->waiting, WAITING_HEADER + n);
+    uint8_t *q = extend_buffer(&p->waiting, WAITING_HEADER + n);
     memcpy(q, head, WAITING_HEADER);
     memcpy(q + WAITING_HEADER, bytes_, n);
     p->waiting_n++;
     e->pending++;
     if (from)
         from->waiting++;
-    if (is_full(e))
+    if (is_write_backlog_full(e))
         e->gather_max = e->cfg.gather_bytes_max / 2;
     return true;
 }
 
-/* A read goes past writes, but not past what its own client sent before it. */
-static bool has_to_wait(const nd_engine *e, const peer *p, const origin *from, const nd_cmdrow *row)
+/* A read may overtake waiting writes, but not earlier commands of its own client. */
+static bool must_queue_command(const nd_engine *e, const peer *p, const origin *from, const nd_cmdrow *row)
 {
-    return owes_much(p) || (row->flags & ND_CMD_WRITE ? p->waiting_n || has_no_room(e, row) : from && from->waiting);
+    return has_reply_backlog(p) ||
+           (row->flags & ND_CMD_WRITE ? p->waiting_n || write_must_wait(e, row) : from && from->waiting);
 }
 
-enum past { NEW, WAITED, PARKED }; /* the past of a command: kept until its turn came; until its client read */
+enum past { NEW, WAITED, PARKED }; /* a command is new, has waited for room, or was parked */
 
-/* Returns true if the command waits until its client has read more. Those that waited for room were before those that are parked,
- * and new ones are behind both. */
-static bool parks(const nd_engine *e, origin *from, enum past past, const uint8_t *p, size_t n)
+/* Returns true if the command is parked until its client has read more. Commands that waited for room are older than
+ * parked ones, and new ones come after both. */
+static bool park_if_needed(const nd_engine *e, origin *from, enum past past, const uint8_t *p, size_t n)
 {
-    return from && past != PARKED && (past == WAITED || from->waiting == 0) && window_parks(e, from, p, n);
+    return from && past != PARKED && (past == WAITED || from->waiting == 0) && window_park_if_full(e, from, p, n);
 }
 
-/* Probes the first key of each of the client's next commands. */
+/* Prefetches for the client's next commands. */
 static void probe_pipeline(const probe *p, const origin *from)
 {
     const uint8_t *q;
-    size_t n;
-    for (size_t at = 0, seen = 0; seen < PARKING_LOOK_AHEAD && (q = window_peek(from, &at, &n)); seen++) {
-        const nd_cmdrow *row = nd_cmdtab_by_id(p->e->tab, get16(q + 14));
-        if (row->key_first != 1 || get32(q + COMMAND_PREFIX) < 2)
-            continue;
-        const uint8_t *key = q + COMMAND_PREFIX + 8 + get32(q + COMMAND_PREFIX + 4);
-        probe_key(p, &(nd_arg){key + 4, get32(key)});
+    size_t at = 0, n;
+    for (look_ahead_budget budget = {0};
+         parking_spend_lookahead_budget(&budget) && (q = window_peek_parked(from, &at, &n));) {
+        const uint32_t argc = get32(q + COMMAND_PREFIX);
+        nd_arg *argv = args_decode(q + COMMAND_PREFIX + 4, argc);
+        parking_probe_pipelined_command(p, nd_cmdtab_by_id(p->e->tab, get16(q + 14)), argv, argc);
+        free(argv);
     }
 }
 
 /* Returns true if the client's command, whose arguments are in e->argv, must wait for rows from disk. */
-static bool lacks_rows(nd_engine *e, origin *from, const nd_cmdrow *row, uint32_t vshard, uint32_t argc, const dest *to)
+static bool must_wait_for_disk(nd_engine *e, origin *from, const nd_cmdrow *row, uint32_t vshard, uint32_t argc,
+                               const dest *to)
 {
     probe p;
-    const bool needless = nd_cmdrow_arity_fits(row, argc) && parking_is_needless(e, row, vshard, e->argv);
-    nd_store_expect(e->store, &(nd_placed){0});
+    const bool needless = nd_cmdrow_arity_fits(row, argc) && parking_key_is_in_memory(e, row, vshard, e->argv);
+    nd_store_hint_next_key(e->store, &(nd_placed){0});
     if (needless)
         from->fetch.rounds = from->fetch.spent_ns = 0;
-    if (needless || !parking_begin(e, from, to, &p))
+    if (needless || !parking_begin_disk_probe(e, from, to, &p))
         return false;
     probe_command(&p, row, vshard, e->argv, argc);
-    if (parking_looks_ahead(&p))
+    if (parking_should_prefetch(&p))
         probe_pipeline(&p, from);
-    return parking_end(&p, to);
+    return parking_end_disk_probe(&p, to);
 }
 
-/* One command at data[*at..n), *at moves behind it; false = malformed. */
-static bool take_command(nd_engine *e, uint32_t worker, const uint8_t *data, size_t n, size_t *at, enum past past)
+/* Handles the command at data[*at..n), and advances *at. Returns false if it is malformed. */
+static bool handle_command(nd_engine *e, uint32_t worker, const uint8_t *data, size_t n, size_t *at, enum past past)
 {
     const uint8_t *q = data + *at;
     if (n - *at < COMMAND_PREFIX)
@@ -353,62 +372,63 @@ static bool take_command(nd_engine *e, uint32_t worker, const uint8_t *data, siz
     if (!argc || !row || !(row->fn || row->flags & (ND_CMD_TXN | ND_CMD_PYTHON)) || vshard >= ND_VSHARDS ||
         (!(to.conn & CONN_CALL) && to.conn >= e->cfg.connections_max))
         return false;
-    origin *from = peer_origin(e, worker, to.conn, to.gen);
-    if (parks(e, from, past, q, (size_t)(data + *at - q)))
+    origin *from = peer_client_state(e, worker, to.conn, to.gen);
+    if (park_if_needed(e, from, past, q, (size_t)(data + *at - q)))
         return true;
-    bool refused = e->late && (row->flags & ND_CMD_WRITE) && has_no_room(e, row);
-    if (!refused && past != WAITED && has_to_wait(e, &e->peers[worker], from, row)) {
-        if (keep_waiting(e, worker, from, q, (size_t)(data + *at - q)))
+    bool refused = e->late && (row->flags & ND_CMD_WRITE) && write_must_wait(e, row);
+    if (!refused && past != WAITED && must_queue_command(e, &e->peers[worker], from, row)) {
+        if (queue_waiting_command(e, worker, from, q, (size_t)(data + *at - q)))
             return true;
         refused = true;
     }
     if (refused) {
         e->m->overload_refusals++;
-        deliver_text(e, &to, e->texts[ND_TEXT_OVERLOAD]);
+        deliver_error(e, &to, e->texts[ND_TEXT_OVERLOAD]);
         return true;
     }
-    if (__builtin_expect(e->probes, 0) && from && lacks_rows(e, from, row, vshard, argc, &to)) {
+    if (__builtin_expect(e->probes, 0) && from && must_wait_for_disk(e, from, row, vshard, argc, &to)) {
         if (past == PARKED) /* otherwise nothing of this client is parked, so the command becomes the first */
-            window_put_back(from, n);
+            window_requeue_parked(from, n);
         else
-            ND_ASSERT(window_parks(e, from, q, (size_t)(data + *at - q)));
+            ND_ASSERT(window_park_if_full(e, from, q, (size_t)(data + *at - q)));
         return true;
     }
+    if (past == PARKED && from && window_renew_deadline(e, from, n))
+        progress_send(e, &to, PROGRESS_MADE);
     e->m->commands_served_for_peers++;
     const uint64_t busy_ns = e->busy_ns;
     if (vshard < e->vshard_first || vshard > e->vshard_last)
-        deliver_text(e, &to, e->texts[ND_TEXT_TRYAGAIN]); /* sent by an older table */
-    else if (from || !parking_holds(e, row, vshard, e->argv, argc, &to, NULL, NULL))
+        deliver_error(e, &to, e->texts[ND_TEXT_TRYAGAIN]); /* the sender's routes were stale */
+    else if (from || !parking_delays_command(e, row, vshard, e->argv, argc, &to, NULL, NULL))
         submit(e, row, vshard, e->argv, argc, &to, from);
     if (from && e->busy_ns != busy_ns)
-        window_spend(e, worker, to.conn, from, e->busy_ns - busy_ns);
+        window_charge_run_time(e, worker, to.conn, from, e->busy_ns - busy_ns);
     return true;
 }
 
-/* Does the commands that were kept, oldest first, while there is room. One past its deadline was answered by its own
- * worker. */
-static void serve_waiting(nd_engine *e, uint32_t worker)
+/* Runs waiting commands, oldest first, while there is room. Skips expired ones, which their own worker has answered. */
+static void serve_waiting_commands(nd_engine *e, uint32_t worker)
 {
     peer *p = &e->peers[worker];
-    while (can_serve(e, p) && !e->fatal) {
+    while (can_serve_waiting_command(e, p) && !e->fatal) {
         const uint8_t *q = p->waiting.p + p->waiting_at;
         size_t n = get32(q), at = 0;
-        origin *from = peer_origin(e, worker, get32(q + WAITING_HEADER), get32(q + WAITING_HEADER + 4));
+        origin *from = peer_client_state(e, worker, get32(q + WAITING_HEADER), get32(q + WAITING_HEADER + 4));
         if (from)
             from->waiting--;
         p->waiting_at += WAITING_HEADER + n;
         p->waiting_n--;
         e->pending--;
         if ((uint32_t)(e->now_us / 1000) - get32(q + 4) < e->cfg.deadline_ms)
-            ND_ASSERT(take_command(e, worker, q + WAITING_HEADER, n, &at, WAITED));
+            ND_ASSERT(handle_command(e, worker, q + WAITING_HEADER, n, &at, WAITED));
         if (from)
             window_reopen(e, worker, get32(q + WAITING_HEADER), from);
     }
-    consumed(&p->waiting, &p->waiting_at);
+    discard_consumed(&p->waiting, &p->waiting_at);
 }
 
-/* Go on for clients that have read what they were owed. */
-static void serve_parked(nd_engine *e, uint32_t worker)
+/* Resumes the parked commands of clients that have read their replies. */
+static void serve_parked_commands(nd_engine *e, uint32_t worker)
 {
     backpressure *r = &e->backpressure[worker];
     for (uint32_t i = 0; i < r->reopened.n; i++) {
@@ -417,13 +437,13 @@ static void serve_parked(nd_engine *e, uint32_t worker)
         size_t n;
         while (!e->fatal && (q = window_unpark(e, from, &n))) {
             size_t at = 0;
-            ND_ASSERT(take_command(e, worker, q, n, &at, PARKED));
+            ND_ASSERT(handle_command(e, worker, q, n, &at, PARKED));
         }
     }
     r->reopened.n = 0;
 }
 
-static bool take_reply(nd_engine *e, uint32_t worker, const nd_ring_msg *msg, size_t *at)
+static bool handle_reply(nd_engine *e, uint32_t worker, const nd_ring_msg *msg, size_t *at)
 {
     const uint8_t *q = msg->data + *at;
     if (msg->len - *at < REPLY_PREFIX || msg->len - *at - REPLY_PREFIX < get32(q + 12))
@@ -433,55 +453,55 @@ static bool take_reply(nd_engine *e, uint32_t worker, const nd_ring_msg *msg, si
         return false;
     uint32_t n = get32(q + 12);
     conn *c = to.conn & CONN_CALL ? NULL : e->conns[to.conn];
-    if (c && c->origin.gen == to.gen && !conn_awaits(c, to.seq))
-        window_owe(e, c, worker, n);                 /* it was told something else meanwhile: this goes nowhere */
-    if (!(to.conn & CONN_CALL) || to.gen == e->life) /* the number of a former life's call may be in use again */
-        deliver(e, &to, q + REPLY_PREFIX, n);
+    if (c && c->origin.gen == to.gen && !conn_slot_is_pending(c, to.seq))
+        window_add_unacknowledged(e, c, worker, n);  /* the slot was already answered, so this reply is dropped */
+    if (!(to.conn & CONN_CALL) || to.gen == e->life) /* a previous process's call token may have been reused */
+        deliver_reply(e, &to, q + REPLY_PREFIX, n);
     *at += REPLY_PREFIX + n;
     return true;
 }
 
-static bool take_taken(nd_engine *e, uint32_t worker, const nd_ring_msg *msg, size_t *at)
+static bool handle_acknowledgement(nd_engine *e, uint32_t worker, const nd_ring_msg *msg, size_t *at)
 {
     const uint8_t *q = msg->data + *at;
     if (msg->len - *at < TAKEN_BYTES || get32(q) >= e->cfg.connections_max)
         return false;
     *at += TAKEN_BYTES;
-    origin *from = peer_origin(e, worker, get32(q), get32(q + 4));
+    origin *from = peer_client_state(e, worker, get32(q), get32(q + 4));
     uint32_t n = get32(q + 8);
     if (!from)
         return true;
     if (n == TAKEN_GONE)
-        window_forget(from);
+        window_drop_parked(from);
     from->owed -= n < from->owed ? n : from->owed;
     window_reopen(e, worker, get32(q), from);
     return true;
 }
 
-static void take(nd_engine *e, uint32_t worker, const nd_ring_msg *msg)
+static void handle_message(nd_engine *e, uint32_t worker, const nd_ring_msg *msg)
 {
     if (msg->type == MSG_WAKE)
         return;
     bool good = msg->type >= MSG_COMMANDS && msg->type <= MSG_TRACKING;
     if (msg->type == MSG_TRACKING)
-        good = tracking_take(e, worker, msg->data, msg->len);
+        good = tracking_receive_from_worker(e, worker, msg->data, msg->len);
     else if (msg->type >= MSG_LINE)
-        good = good && blocking_take(e, worker, msg->type, msg->data, msg->len);
+        good = good && blocking_receive_from_worker(e, worker, msg->type, msg->data, msg->len);
     else if (msg->type >= MSG_TOPICS)
-        good = good && pubsub_take(e, worker, msg->type, msg->data, msg->len);
+        good = good && pubsub_receive_from_worker(e, worker, msg->type, msg->data, msg->len);
     for (size_t at = 0; good && msg->type < MSG_TOPICS && at < msg->len;)
-        good = msg->type == MSG_COMMANDS  ? take_command(e, worker, msg->data, msg->len, &at, NEW)
-               : msg->type == MSG_REPLIES ? take_reply(e, worker, msg, &at)
-                                          : take_taken(e, worker, msg, &at);
-    if (!good) { /* the ring's checksum held: its writer is broken, and nothing after this can be trusted */
-        nd_engine_note(e, ND_EVENT_RING_CORRUPT, worker, msg->type, "message");
+        good = msg->type == MSG_COMMANDS  ? handle_command(e, worker, msg->data, msg->len, &at, NEW)
+               : msg->type == MSG_REPLIES ? handle_reply(e, worker, msg, &at)
+                                          : handle_acknowledgement(e, worker, msg, &at);
+    if (!good) { /* the checksum was valid, so the sender is broken and nothing later can be trusted */
+        nd_engine_log_event(e, ND_EVENT_RING_CORRUPT, worker, msg->type, "message");
         e->fatal = -EBADMSG;
     }
 }
 
 /* ---- a peer that died ---- */
 
-static void fail_slots(nd_engine *e, conn *c, uint32_t worker)
+static void fail_pending_replies(nd_engine *e, conn *c, uint32_t worker)
 {
     for (uint32_t q = c->head; q != c->tail; q++) {
         slot *s = &c->slots[q & (c->slots_cap - 1)];
@@ -490,7 +510,7 @@ static void fail_slots(nd_engine *e, conn *c, uint32_t worker)
         nd_reply *r = &e->reply;
         r->len = 0;
         nd_reply_error(r, e->texts[s->write ? ND_TEXT_UNKNOWN : ND_TEXT_TRYAGAIN]);
-        conn_complete(e, c, q, r->buf, r->len);
+        conn_complete_slot(e, c, q, r->buf, r->len);
     }
 }
 
@@ -503,14 +523,14 @@ static void peer_died(nd_engine *e, uint32_t worker, uint64_t generation)
     e->pending -= p->waiting_n;
     p->waiting_n = 0;
     for (uint32_t i = 0; i < r->origins_cap; i++) {
-        window_forget(&r->origins[i]);
+        window_drop_parked(&r->origins[i]);
         r->origins[i] = (origin){0};
     }
     for (uint32_t i = 0; i < e->cfg.connections_max; i++) {
         if (e->conns[i])
-            fail_slots(e, e->conns[i], worker);
-        if (e->conns[i] && e->conns[i]->owing)
-            e->conns[i]->owing[worker] = 0;
+            fail_pending_replies(e, e->conns[i], worker);
+        if (e->conns[i] && e->conns[i]->unacknowledged)
+            e->conns[i]->unacknowledged[worker] = 0;
     }
     for (uint32_t i = 0; i < e->calls_n;) {
         call k = e->calls[i];
@@ -519,21 +539,21 @@ static void peer_died(nd_engine *e, uint32_t worker, uint64_t generation)
             continue;
         }
         const char *text = e->texts[k.write ? ND_TEXT_UNKNOWN : ND_TEXT_TRYAGAIN];
-        deliver_text(e, &(dest){.src = SRC_LOCAL, .conn = CONN_CALL | k.token}, text); /* takes it off the list */
+        deliver_error(e, &(dest){.src = SRC_LOCAL, .conn = CONN_CALL | k.token}, text); /* takes it off the list */
     }
     pubsub_peer_died(e, worker);
     tracking_peer_died(e, worker);
     blocking_peer_died(e, worker);
     coordinator_peer_died(e, worker);
-    nd_engine_note(e, ND_EVENT_PEER_RESTARTED, worker, generation, "");
+    nd_engine_log_event(e, ND_EVENT_PEER_RESTARTED, worker, generation, "");
 }
 
-void peers_serve(nd_engine *e)
+void peers_serve_queued_commands(nd_engine *e)
 {
     for (uint32_t i = 0; i < e->cfg.workers; i++) {
-        serve_waiting(e, (e->rounds / 2 + i) % e->cfg.workers);
-        window_next_turn(e, (e->rounds / 2 + i) % e->cfg.workers);
-        serve_parked(e, (e->rounds / 2 + i) % e->cfg.workers);
+        serve_waiting_commands(e, (e->rounds / 2 + i) % e->cfg.workers);
+        window_reset_time_budgets(e, (e->rounds / 2 + i) % e->cfg.workers);
+        serve_parked_commands(e, (e->rounds / 2 + i) % e->cfg.workers);
     }
 }
 
@@ -541,8 +561,8 @@ static void read_rings(nd_engine *e)
 {
     nd_ring_msg msg;
     uint32_t from;
-    const uint32_t most = gets_notices(e) ? MESSAGES_FOR_ORDER : MESSAGES_PER_POLL;
-    pubsub_collect(e->pubsub);
+    const uint32_t most = may_receive_notifications(e) ? MESSAGES_FOR_ORDER : MESSAGES_PER_POLL;
+    pubsub_begin_buffering_messages(e->pubsub);
     for (uint32_t i = 0; i < most && e->pubsub->inbox.messages.len < INBOX_BYTES_MAX && !e->fatal; i++) {
         const int rc = nd_ringset_next(e->rings, &from, &msg);
         if (rc == 0)
@@ -550,16 +570,16 @@ static void read_rings(nd_engine *e)
         if (rc < 0)
             e->fatal = rc;
         else if (from > 0)
-            take(e, from - 1, &msg);
+            handle_message(e, from - 1, &msg);
         else
-            access_mail_in(e, &msg);
+            access_queue_control_message(e, &msg);
     }
-    pubsub_deliver(e);
+    pubsub_deliver_inbox(e);
 }
 
-void peers_catch_up(nd_engine *e)
+void peers_read_preceding_messages(nd_engine *e)
 {
-    if (__builtin_expect(gets_notices(e), 0) && e->rings)
+    if (__builtin_expect(may_receive_notifications(e), 0) && e->rings)
         read_rings(e);
 }
 
@@ -573,12 +593,12 @@ void peers_poll(nd_engine *e, uint32_t rung)
             if (ev.peer > 0)
                 peer_died(e, ev.peer - 1, ev.generation);
             else
-                access_mail_in(e, &(nd_ring_msg){.type = 0, .generation = (uint32_t)ev.generation});
+                access_queue_control_message(e, &(nd_ring_msg){.type = 0, .generation = (uint32_t)ev.generation});
         }
         if (ev.peer > 0 && ev.state != ND_PROC_DOWN) {
-            pubsub_greet(e, ev.peer - 1);
-            tracking_greet(e, ev.peer - 1);
-            blocking_greet(e, ev.peer - 1);
+            pubsub_peer_started(e, ev.peer - 1);
+            tracking_peer_started(e, ev.peer - 1);
+            blocking_peer_started(e, ev.peer - 1);
         }
     }
     if (rc < 0)

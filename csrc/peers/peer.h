@@ -3,10 +3,10 @@
 #define ND_PEER_H
 #include "clients/backpressure.h"
 
-struct peer {       /* of each worker */
-    bytes commands; /* of this turn, not yet in the ring */
-    bytes replies;  /* not yet in the ring, from replies_at on */
-    bytes waiting;  /* its commands that we have no room for yet, from waiting_at on */
+struct peer {       /* one for each other worker */
+    bytes commands; /* this turn's commands for the peer, not yet in the ring */
+    bytes replies;  /* replies for the peer; those from replies_at on are not yet in the ring */
+    bytes waiting;  /* the peer's commands that are held back by backpressure, from waiting_at on */
     size_t replies_at, waiting_at;
     uint32_t waiting_n;
 };
@@ -16,10 +16,13 @@ void peer_forward(nd_engine *e, uint32_t worker, const nd_cmdrow *row, uint32_t 
                   uint32_t argc, const dest *to);
 void peer_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t n);
 void peers_poll(nd_engine *e, uint32_t rung);
-void peers_serve(nd_engine *e); /* commands that waited, as far as there is room */
-bool peers_flush(nd_engine *e); /* true: something arrived meanwhile, poll again */
-void log_expire(nd_engine *e);  /* refuses those that wait for room in the log longer than a command may */
+void peers_serve_queued_commands(nd_engine *e); /* runs held-back commands while there is room */
+bool peers_have_unsent_commands(const nd_engine *e);
+void peers_send(nd_engine *e);  /* puts all output for other workers into the rings, and wakes them */
+bool peers_flush(nd_engine *e); /* sends and prepares to sleep; returns true if there is new work, so poll again */
+void log_time_out_waiting_writes(
+    nd_engine *e); /* refuses writes that have waited for log space beyond their deadline */
 /* Call it between reading a client's bytes and running them: takes in the messages and invalidations that precede them. */
-void peers_catch_up(nd_engine *e);
+void peers_read_preceding_messages(nd_engine *e);
 void peers_free(nd_engine *e);
 #endif

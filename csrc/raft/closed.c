@@ -3,7 +3,7 @@
 
 #include <string.h>
 
-const nd_closed_mark *nd_closed_reached(nd_closed *c, uint64_t applied)
+const nd_closed_mark *nd_closed_timestamp_latest_applied(nd_closed *c, uint64_t applied)
 {
     uint32_t passed = 0;
     while (passed + 1 < c->n && c->marks[passed + 1].index <= applied)
@@ -13,12 +13,12 @@ const nd_closed_mark *nd_closed_reached(nd_closed *c, uint64_t applied)
     return c->n && c->marks[0].index <= applied ? &c->marks[0] : NULL;
 }
 
-void nd_closed_note(nd_closed *c, uint64_t applied, const nd_closed_mark *mark)
+void nd_closed_timestamp_add(nd_closed *c, uint64_t applied, const nd_closed_mark *mark)
 {
-    (void)nd_closed_reached(c, applied);
+    (void)nd_closed_timestamp_latest_applied(c, applied);
     if (c->n && mark->asked_us <= c->marks[c->n - 1].asked_us)
         return;
-    /* Without room the newest gives way, as those before it are reached sooner. */
+    /* When the array is full, replace the newest mark, because the older ones are reached sooner. */
     if (c->n && (c->n == ND_CLOSED_MARKS || c->marks[c->n - 1].index == mark->index))
         c->n--;
     c->marks[c->n++] = *mark;

@@ -1,8 +1,8 @@
-/* closed.h: up to which moment a member's copy of a group is complete, so that it may answer reads of that age. Pure.
+/* closed.h: tracks the time up to which a follower's replica is complete, so that it can serve stale reads. Pure.
  *
- * The member asks the leader, and remembers when. The answer names the last entry that the leader had applied while nobody else
- * could lead: every write that some client was told of before the question stands there or earlier. A member that has applied this
- * entry too has all of them. The moment is one of the member's own clock: how far other clocks are off changes nothing.
+ * The follower sends the leader a request, and records the time. The reply names the last entry that the leader had
+ * applied while no other node could lead, so it covers every write acknowledged before the request. A follower that has
+ * applied this entry has all those writes. Only the follower's own clock is used, so clock skew does not matter.
  */
 #ifndef ND_CLOSED_H
 #define ND_CLOSED_H
@@ -12,16 +12,16 @@
 
 typedef struct nd_closed_mark {
     uint64_t asked_us, index;
-    int64_t now_ms; /* by which the leader judged expiry */
+    int64_t now_ms; /* the leader's time for deciding expiry */
 } nd_closed_mark;
 
-typedef struct nd_closed { /* of one group */
+typedef struct nd_closed { /* one per group */
     uint32_t n;
-    nd_closed_mark marks[ND_CLOSED_MARKS]; /* the oldest first, which may be reached */
+    nd_closed_mark marks[ND_CLOSED_MARKS]; /* oldest first; the first may already be reached */
 } nd_closed;
 
-/* An answer; one to an older question than the newest known says nothing. */
-void nd_closed_note(nd_closed *c, uint64_t applied, const nd_closed_mark *mark);
-/* The newest mark that a member has reached which has applied so much; NULL = none. */
-const nd_closed_mark *nd_closed_reached(nd_closed *c, uint64_t applied);
+/* Records the leader's reply. One to an older request than the newest known is ignored. */
+void nd_closed_timestamp_add(nd_closed *c, uint64_t applied, const nd_closed_mark *mark);
+/* Returns the newest mark at or below the applied index, or NULL. */
+const nd_closed_mark *nd_closed_timestamp_latest_applied(nd_closed *c, uint64_t applied);
 #endif

@@ -5,13 +5,13 @@
 
 typedef struct held {
     nd_fast_path_state state;
-    uint32_t *sizes; /* of the entries forgotten + 1 .. state.last */
+    uint32_t *sizes; /* sizes of the entries forgotten + 1 .. state.last */
     uint64_t forgotten;
     uint32_t sizes_cap;
     uint64_t uncommitted; /* bytes of the entries commit + 1 .. last */
-    uint64_t full;        /* the turn in which they were too many: what comes behind is not taken before */
-    bool busy;            /* in `busy`: there may be something to commit or to tell */
-    bool writing;         /* in `writing`: some entries are not durable */
+    uint64_t full;        /* the turn in which the limit on uncommitted bytes was hit; it accepts no further entries */
+    bool busy;            /* the group is in the `busy` list: commits or messages may be pending */
+    bool writing;         /* the group is in the `writing` list: some entries are not durable */
 } held;
 
 typedef struct list {
@@ -44,11 +44,14 @@ void nd_fast_path_free(nd_fast_path *s)
 
 /* ---- held groups ---- */
 
-static held *held_of(const nd_fast_path *s, uint32_t group) { return group < ND_GROUPS_MAX ? s->groups[group] : NULL; }
+static held *find_group(const nd_fast_path *s, uint32_t group)
+{
+    return group < ND_GROUPS_MAX ? s->groups[group] : NULL;
+}
 
-bool nd_fast_path_busy(const nd_fast_path *s) { return s->busy.n > 0; }
+bool nd_fast_path_has_work(const nd_fast_path *s) { return s->busy.n > 0; }
 
-static void make_busy(nd_fast_path *s, held *h)
+static void add_to_busy_list(nd_fast_path *s, held *h)
 {
     h->state.changes++;
     if (!h->busy)
@@ -56,14 +59,14 @@ static void make_busy(nd_fast_path *s, held *h)
     h->busy = true;
 }
 
-static void make_writing(nd_fast_path *s, held *h)
+static void add_to_writing_list(nd_fast_path *s, held *h)
 {
     if (!h->writing)
         s->writing.groups[s->writing.n++] = h->state.group;
     h->writing = true;
 }
 
-static void strike(list *l, uint32_t group)
+static void list_remove(list *l, uint32_t group)
 {
     for (uint32_t i = 0; i < l->n; i++)
         if (l->groups[i] == group) {
@@ -72,17 +75,17 @@ static void strike(list *l, uint32_t group)
         }
 }
 
-static uint32_t size_of(const held *h, uint64_t index) { return h->sizes[index - h->forgotten - 1]; }
+static uint32_t entry_size(const held *h, uint64_t index) { return h->sizes[index - h->forgotten - 1]; }
 
-static uint64_t bytes_of(const held *h, uint64_t after, uint64_t last)
+static uint64_t sum_entry_sizes(const held *h, uint64_t after, uint64_t last)
 {
     uint64_t total = 0;
     for (uint64_t index = after + 1; index <= last; index++)
-        total += size_of(h, index);
+        total += entry_size(h, index);
     return total;
 }
 
-static void add_sizes(held *h, const uint32_t *sizes, uint64_t n)
+static void add_entry_sizes(held *h, const uint32_t *sizes, uint64_t n)
 {
     uint64_t have = h->state.last - h->forgotten;
     ND_ASSERT(have + n < UINT32_MAX);
@@ -98,7 +101,7 @@ static void add_sizes(held *h, const uint32_t *sizes, uint64_t n)
     h->state.last += n;
 }
 
-void nd_fast_path_hold(nd_fast_path *s, const nd_fast_path_state *state, const uint32_t *sizes)
+void nd_fast_path_adopt_group(nd_fast_path *s, const nd_fast_path_state *state, const uint32_t *sizes)
 {
     ND_ASSERT(state->group < ND_GROUPS_MAX && !s->groups[state->group]);
     ND_ASSERT(state->members_n <= ND_FAST_PATH_MEMBERS && state->turns_n <= ND_FAST_PATH_TURNS);
@@ -107,29 +110,29 @@ void nd_fast_path_hold(nd_fast_path *s, const nd_fast_path_state *state, const u
     ND_ASSERT(h);
     h->state = *state;
     h->state.last = h->forgotten = state->commit;
-    add_sizes(h, sizes, state->last - state->commit);
+    add_entry_sizes(h, sizes, state->last - state->commit);
     s->groups[state->group] = h;
-    make_busy(s, h);
+    add_to_busy_list(s, h);
     if (state->turns_n)
-        make_writing(s, h);
+        add_to_writing_list(s, h);
 }
 
-const nd_fast_path_state *nd_fast_path_look(const nd_fast_path *s, uint32_t group)
+const nd_fast_path_state *nd_fast_path_get_state(const nd_fast_path *s, uint32_t group)
 {
-    const held *h = held_of(s, group);
+    const held *h = find_group(s, group);
     return h ? &h->state : NULL;
 }
 
-const uint32_t *nd_fast_path_sizes(const nd_fast_path *s, uint32_t group, uint64_t first)
+const uint32_t *nd_fast_path_entry_sizes(const nd_fast_path *s, uint32_t group, uint64_t first)
 {
-    const held *h = held_of(s, group);
+    const held *h = find_group(s, group);
     ND_ASSERT(h && first > h->forgotten);
     return h->sizes + (first - h->forgotten - 1);
 }
 
-void nd_fast_path_forget(nd_fast_path *s, uint32_t group, uint64_t index)
+void nd_fast_path_drop_entry_sizes(nd_fast_path *s, uint32_t group, uint64_t index)
 {
-    held *h = held_of(s, group);
+    held *h = find_group(s, group);
     ND_ASSERT(h);
     if (index > h->state.commit)
         index = h->state.commit;
@@ -144,12 +147,12 @@ void nd_fast_path_forget(nd_fast_path *s, uint32_t group, uint64_t index)
 
 void nd_fast_path_release(nd_fast_path *s, uint32_t group)
 {
-    held *h = held_of(s, group);
+    held *h = find_group(s, group);
     ND_ASSERT(h);
     if (h->busy)
-        strike(&s->busy, group);
+        list_remove(&s->busy, group);
     if (h->writing)
-        strike(&s->writing, group);
+        list_remove(&s->writing, group);
     free(h->sizes);
     free(h);
     s->groups[group] = NULL;
@@ -161,13 +164,13 @@ static void commit_to(nd_fast_path *s, held *h, uint64_t index)
 {
     if (index <= h->state.commit)
         return;
-    h->uncommitted -= bytes_of(h, h->state.commit, index);
+    h->uncommitted -= sum_entry_sizes(h, h->state.commit, index);
     h->state.commit = index;
-    make_busy(s, h);
+    add_to_busy_list(s, h);
 }
 
-/* The largest index that a majority has durably: what makes one is nodedb_node/raft/quorum.py's to say. */
-static uint64_t reached(const nd_fast_path_state *state)
+/* Returns the highest index that is durable on a majority, as nodedb_node/raft/quorum.py defines it. */
+static uint64_t majority_index(const nd_fast_path_state *state)
 {
     uint64_t have[ND_FAST_PATH_MEMBERS + 1] = {state->durable};
     uint32_t n = 1;
@@ -182,17 +185,17 @@ static uint64_t reached(const nd_fast_path_state *state)
     return have[(n - 1) / 2];
 }
 
-static void add_turn(nd_fast_path *s, held *h, uint64_t turn, uint64_t request)
+static void record_pending_sync(nd_fast_path *s, held *h, uint64_t turn, uint64_t request)
 {
     nd_fast_path_state *state = &h->state;
-    /* Too many: the newest two become durable together, with the later one. */
+    /* If the array is full, merge with the newest item, whose entries then count as durable with this later turn. */
     if (!state->turns_n || (state->turns[state->turns_n - 1].turn != turn && state->turns_n < ND_FAST_PATH_TURNS))
         state->turns_n++;
     state->turns[state->turns_n - 1] = (nd_fast_path_turn){turn, state->last, request};
-    make_writing(s, h);
+    add_to_writing_list(s, h);
 }
 
-void nd_fast_path_durable(nd_fast_path *s, uint64_t turn)
+void nd_fast_path_mark_durable(nd_fast_path *s, uint64_t turn)
 {
     for (uint32_t i = 0; i < s->writing.n;) {
         held *h = s->groups[s->writing.groups[i]];
@@ -207,8 +210,8 @@ void nd_fast_path_durable(nd_fast_path *s, uint64_t turn)
             state->turns_n -= done;
             memmove(state->turns, state->turns + done, state->turns_n * sizeof *state->turns);
             if (state->leads)
-                commit_to(s, h, reached(state));
-            make_busy(s, h);
+                commit_to(s, h, majority_index(state));
+            add_to_busy_list(s, h);
         }
         if (state->turns_n) {
             i++;
@@ -219,17 +222,17 @@ void nd_fast_path_durable(nd_fast_path *s, uint64_t turn)
     }
 }
 
-static uint64_t deliverable(const nd_fast_path_state *state)
+static uint64_t last_applicable_index(const nd_fast_path_state *state)
 {
     return state->commit < state->durable ? state->commit : state->durable;
 }
 
-uint32_t nd_fast_path_commits(nd_fast_path *s, nd_commit *out)
+uint32_t nd_fast_path_take_committed_ranges(nd_fast_path *s, nd_commit *out)
 {
     uint32_t n = 0;
     for (uint32_t i = 0; i < s->busy.n; i++) {
         nd_fast_path_state *state = &s->groups[s->busy.groups[i]]->state;
-        uint64_t last = deliverable(state);
+        uint64_t last = last_applicable_index(state);
         if (last > state->delivered) {
             out[n++] = (nd_commit){state->group, state->delivered + 1, last};
             state->delivered = last;
@@ -239,11 +242,11 @@ uint32_t nd_fast_path_commits(nd_fast_path *s, nd_commit *out)
     return n;
 }
 
-/* ---- in ---- */
+/* ---- proposals and incoming messages ---- */
 
-bool nd_fast_path_has_room(const nd_fast_path *s, uint32_t group, uint64_t bytes, uint64_t turn)
+bool nd_fast_path_can_propose_bytes(const nd_fast_path *s, uint32_t group, uint64_t bytes, uint64_t turn)
 {
-    const held *h = held_of(s, group);
+    const held *h = find_group(s, group);
     return h && h->state.leads && h->full != turn && h->uncommitted + bytes <= s->limits.uncommitted_bytes;
 }
 
@@ -251,23 +254,23 @@ uint32_t nd_fast_path_propose(nd_fast_path *s, nd_wal_rec *recs, uint32_t n, uin
 {
     uint32_t left_n = 0;
     for (uint32_t i = 0; i < n; i++) {
-        held *h = held_of(s, recs[i].group);
+        held *h = find_group(s, recs[i].group);
         if (h && h->uncommitted && h->uncommitted + recs[i].len > s->limits.uncommitted_bytes)
             h->full = turn;
         if (!h || !h->state.leads || h->full == turn) {
             left[left_n++] = i;
             continue;
         }
-        add_sizes(h, &recs[i].len, 1);
-        add_turn(s, h, turn, 0);
+        add_entry_sizes(h, &recs[i].len, 1);
+        record_pending_sync(s, h, turn, 0);
         recs[i].index = h->state.last;
         recs[i].term = h->state.term;
-        make_busy(s, h);
+        add_to_busy_list(s, h);
     }
     return left_n;
 }
 
-static bool take_append(nd_fast_path *s, held *h, const nd_fast_path_msg *m, const uint32_t *sizes, uint64_t turn)
+static bool handle_append(nd_fast_path *s, held *h, const nd_fast_path_msg *m, const uint32_t *sizes, uint64_t turn)
 {
     nd_fast_path_state *state = &h->state;
     bool from_leader = !state->leads && m->peer == state->leader && m->sender_replica == state->leader_replica;
@@ -275,19 +278,19 @@ static bool take_append(nd_fast_path *s, held *h, const nd_fast_path_msg *m, con
         !m->request)
         return false;
     if (m->entries) {
-        add_sizes(h, sizes, m->entries);
-        add_turn(s, h, turn, m->request);
+        add_entry_sizes(h, sizes, m->entries);
+        record_pending_sync(s, h, turn, m->request);
     } else if (state->turns_n) {
         state->turns[state->turns_n - 1].request = m->request;
     } else {
         state->owed = m->request;
     }
     commit_to(s, h, m->commit < state->last ? m->commit : state->last);
-    make_busy(s, h);
+    add_to_busy_list(s, h);
     return true;
 }
 
-static nd_fast_path_member *member_of(nd_fast_path_state *state, uint32_t node)
+static nd_fast_path_member *find_member(nd_fast_path_state *state, uint32_t node)
 {
     for (uint32_t i = 0; i < state->members_n; i++)
         if (state->members[i].node == node)
@@ -295,8 +298,8 @@ static nd_fast_path_member *member_of(nd_fast_path_state *state, uint32_t node)
     return NULL;
 }
 
-/* An answer says that all appends before it have arrived too. */
-static void land(nd_fast_path_member *member, uint64_t request, uint64_t now_us)
+/* A reply also acknowledges all earlier appends. */
+static void acknowledge_appends(nd_fast_path_member *member, uint64_t request, uint64_t now_us)
 {
     uint32_t n = 0;
     for (; n < member->flights_n && member->flights[n].request <= request; n++) {
@@ -309,38 +312,38 @@ static void land(nd_fast_path_member *member, uint64_t request, uint64_t now_us)
     memmove(member->flights, member->flights + n, member->flights_n * sizeof *member->flights);
 }
 
-static bool take_answer(nd_fast_path *s, held *h, const nd_fast_path_msg *m, uint64_t now_us)
+static bool handle_append_reply(nd_fast_path *s, held *h, const nd_fast_path_msg *m, uint64_t now_us)
 {
     nd_fast_path_state *state = &h->state;
-    nd_fast_path_member *member = state->leads ? member_of(state, m->peer) : NULL;
+    nd_fast_path_member *member = state->leads ? find_member(state, m->peer) : NULL;
     if (!member || !member->reachable || member->replica != m->sender_replica || m->last > state->last ||
         m->request <= member->request_floor || m->request > member->request)
         return false;
-    land(member, m->request, now_us);
+    acknowledge_appends(member, m->request, now_us);
     if (m->last > member->match) {
         member->match = m->last;
         if (m->last > member->acked)
             member->acked = m->last;
         if (member->next <= m->last)
             member->next = m->last + 1;
-        commit_to(s, h, reached(state));
+        commit_to(s, h, majority_index(state));
     }
-    make_busy(s, h); /* there may be room for more */
+    add_to_busy_list(s, h); /* the reply may have made room for more appends */
     return true;
 }
 
-bool nd_fast_path_take(nd_fast_path *s, const nd_fast_path_msg *m, const uint32_t *sizes, uint64_t turn,
-                       uint64_t now_us)
+bool nd_fast_path_handle_message(nd_fast_path *s, const nd_fast_path_msg *m, const uint32_t *sizes, uint64_t turn,
+                                 uint64_t now_us)
 {
-    held *h = held_of(s, m->group);
+    held *h = find_group(s, m->group);
     if (!h || m->term != h->state.term || m->receiver_replica != h->state.replica)
         return false;
-    return m->kind == ND_FAST_PATH_APPEND ? take_append(s, h, m, sizes, turn) : take_answer(s, h, m, now_us);
+    return m->kind == ND_FAST_PATH_APPEND ? handle_append(s, h, m, sizes, turn) : handle_append_reply(s, h, m, now_us);
 }
 
-/* ---- out ---- */
+/* ---- outgoing messages ---- */
 
-static nd_fast_path_msg head(const nd_fast_path_state *state, uint32_t kind, uint32_t peer, uint64_t replica)
+static nd_fast_path_msg message_header(const nd_fast_path_state *state, uint32_t kind, uint32_t peer, uint64_t replica)
 {
     return (nd_fast_path_msg){.group = state->group,
                               .kind = kind,
@@ -350,14 +353,15 @@ static nd_fast_path_msg head(const nd_fast_path_state *state, uint32_t kind, uin
                               .term = state->term};
 }
 
-static void fly(nd_fast_path *s, held *h, nd_fast_path_member *member, uint64_t now_us, nd_fast_path_msg *out)
+static void record_in_flight(nd_fast_path *s, held *h, nd_fast_path_member *member, uint64_t now_us,
+                             nd_fast_path_msg *out)
 {
     nd_fast_path_state *state = &h->state;
     uint64_t last = member->next - 1, bytes = 0;
     state->changes++;
-    while (last < state->last && (last < member->next || bytes + size_of(h, last + 1) <= s->limits.batch_bytes))
-        bytes += size_of(h, ++last);
-    *out = head(state, ND_FAST_PATH_APPEND, member->node, member->replica);
+    while (last < state->last && (last < member->next || bytes + entry_size(h, last + 1) <= s->limits.batch_bytes))
+        bytes += entry_size(h, ++last);
+    *out = message_header(state, ND_FAST_PATH_APPEND, member->node, member->replica);
     out->entries = (uint32_t)(last + 1 - member->next);
     out->request = ++member->request;
     out->prev = member->next - 1;
@@ -372,27 +376,27 @@ static void fly(nd_fast_path *s, held *h, nd_fast_path_member *member, uint64_t 
     member->commit_sent = state->commit < last ? state->commit : last;
 }
 
-static bool has_room(const nd_fast_path *s, const nd_fast_path_member *member)
+static bool can_send_append(const nd_fast_path *s, const nd_fast_path_member *member)
 {
     return !member->flights_n ||
            (member->flights_n < s->limits.flights && member->flight_bytes < s->limits.flight_bytes);
 }
 
-/* Whether the member lacks the news of a commit of what it was sent. */
-static bool lacks_news(const nd_fast_path_state *state, const nd_fast_path_member *member)
+/* Whether the member has yet to learn that entries sent to it are committed. */
+static bool lacks_commit_index(const nd_fast_path_state *state, const nd_fast_path_member *member)
 {
     return member->reachable && member->commit_sent < state->commit && member->commit_sent + 1 < member->next;
 }
 
-uint32_t nd_fast_path_next(nd_fast_path *s, uint32_t peer, uint64_t now_us, nd_fast_path_msg *out, uint32_t cap,
-                           uint32_t *answers)
+uint32_t nd_fast_path_next_messages(nd_fast_path *s, uint32_t peer, uint64_t now_us, nd_fast_path_msg *out,
+                                    uint32_t cap, uint32_t *answers)
 {
     uint32_t n = 0;
     for (uint32_t i = 0; i < s->busy.n && n < cap; i++) {
         nd_fast_path_state *state = &s->groups[s->busy.groups[i]]->state;
         if (!state->owed || state->leader != peer)
             continue;
-        out[n] = head(state, ND_FAST_PATH_ANSWER, peer, state->leader_replica);
+        out[n] = message_header(state, ND_FAST_PATH_ANSWER, peer, state->leader_replica);
         out[n].request = state->owed;
         out[n++].last = state->durable;
         state->owed = 0;
@@ -400,37 +404,37 @@ uint32_t nd_fast_path_next(nd_fast_path *s, uint32_t peer, uint64_t now_us, nd_f
     *answers = n;
     for (uint32_t i = 0; i < s->busy.n && n < cap; i++) {
         held *h = s->groups[s->busy.groups[i]];
-        nd_fast_path_member *member = h->state.leads ? member_of(&h->state, peer) : NULL;
+        nd_fast_path_member *member = h->state.leads ? find_member(&h->state, peer) : NULL;
         if (!member || !member->reachable)
             continue;
-        while (n < cap && member->next <= h->state.last && has_room(s, member))
-            fly(s, h, member, now_us, &out[n++]);
-        if (n < cap && h->state.news_us && h->state.news_us <= now_us && lacks_news(&h->state, member) &&
-            has_room(s, member))
-            fly(s, h, member, now_us, &out[n++]);
+        while (n < cap && member->next <= h->state.last && can_send_append(s, member))
+            record_in_flight(s, h, member, now_us, &out[n++]);
+        if (n < cap && h->state.news_us && h->state.news_us <= now_us && lacks_commit_index(&h->state, member) &&
+            can_send_append(s, member))
+            record_in_flight(s, h, member, now_us, &out[n++]);
     }
     return n;
 }
 
-/* Members hear of a commit with the next entries; where none come, after a while. */
-static void plan_news(const nd_fast_path *s, nd_fast_path_state *state, uint64_t now_us)
+/* The commit index travels with the next entries, or alone after a delay if there are none. */
+static void schedule_commit_notice(const nd_fast_path *s, nd_fast_path_state *state, uint64_t now_us)
 {
     bool lacks = false;
     for (uint32_t i = 0; i < state->members_n; i++)
-        lacks |= lacks_news(state, &state->members[i]);
+        lacks |= lacks_commit_index(state, &state->members[i]);
     if (!lacks)
         state->news_us = 0;
     else if (state->news_us <= now_us)
         state->news_us = now_us + s->limits.news_us;
 }
 
-void nd_fast_path_told(nd_fast_path *s, uint64_t now_us)
+void nd_fast_path_on_messages_sent(nd_fast_path *s, uint64_t now_us)
 {
     uint32_t kept = 0;
     for (uint32_t i = 0; i < s->busy.n; i++) {
         held *h = s->groups[s->busy.groups[i]];
-        plan_news(s, &h->state, now_us);
-        h->busy = deliverable(&h->state) > h->state.delivered;
+        schedule_commit_notice(s, &h->state, now_us);
+        h->busy = last_applicable_index(&h->state) > h->state.delivered;
         if (h->busy)
             s->busy.groups[kept++] = h->state.group;
     }
@@ -439,7 +443,7 @@ void nd_fast_path_told(nd_fast_path *s, uint64_t now_us)
 
 /* ---- time ---- */
 
-static uint64_t answer_due(const nd_fast_path *s, const nd_fast_path_state *state)
+static uint64_t reply_deadline(const nd_fast_path *s, const nd_fast_path_state *state)
 {
     uint64_t due_us = UINT64_MAX;
     for (uint32_t i = 0; i < state->members_n; i++) {
@@ -450,14 +454,14 @@ static uint64_t answer_due(const nd_fast_path *s, const nd_fast_path_state *stat
     return due_us;
 }
 
-uint64_t nd_fast_path_due(const nd_fast_path *s)
+uint64_t nd_fast_path_next_deadline(const nd_fast_path *s)
 {
     uint64_t due_us = UINT64_MAX;
     for (uint32_t group = 0; group < ND_GROUPS_MAX; group++) {
         const held *h = s->groups[group];
         if (!h)
             continue;
-        uint64_t answer_us = answer_due(s, &h->state);
+        uint64_t answer_us = reply_deadline(s, &h->state);
         if (answer_us < due_us)
             due_us = answer_us;
         if (h->state.news_us && h->state.news_us < due_us)
@@ -472,8 +476,8 @@ uint32_t nd_fast_path_tick(nd_fast_path *s, uint64_t now_us, uint32_t *groups)
     for (uint32_t group = 0; group < ND_GROUPS_MAX; group++) {
         held *h = s->groups[group];
         if (h && h->state.news_us && h->state.news_us <= now_us)
-            make_busy(s, h);
-        if (h && answer_due(s, &h->state) <= now_us)
+            add_to_busy_list(s, h);
+        if (h && reply_deadline(s, &h->state) <= now_us)
             groups[n++] = group;
     }
     return n;

@@ -12,20 +12,20 @@
 
 #include "search/query.h"
 
-#define STEPS 127.0f  /* of a number, to each side */
+#define STEPS 127.0f  /* quantization steps on each side of zero */
 #define TRIES 8       /* vectors of the sample whose neighbours are compared */
-#define NEIGHBOURS 10 /* of each */
-#define MISSED_MAX 4  /* neighbours that may be missing among twice as many, of all tries */
-#define BLOCK 32      /* numbers that are looked at together */
+#define NEIGHBOURS 10 /* nearest neighbours compared for each sampled vector */
+#define MISSED_MAX 4  /* most true neighbours, over all tries, that the codes may rank outside the top 2 * NEIGHBOURS */
+#define BLOCK 32      /* components processed together */
 
-typedef struct code { /* a copy, when it is not whole */
+typedef struct code { /* a quantized vector */
     float bias, scale;
     int8_t number[];
 } code;
 
 #if defined(__x86_64__)
-/* Products of bytes: those of a without signs, those of b with both signs. Two of them stay below 32768. */
-static int32_t inner_sse(const int8_t *a, const int8_t *b, uint32_t n)
+/* Inner product of bytes. It multiplies |a| by b with both signs, so the sum of two products stays below 32768. */
+static int32_t inner_product_sse(const int8_t *a, const int8_t *b, uint32_t n)
 {
     const __m128i ones = _mm_set1_epi16(1);
     __m128i sum = _mm_setzero_si128();
@@ -53,10 +53,13 @@ __attribute__((target("avx2"))) static int32_t inner_avx2(const int8_t *a, const
     return _mm_cvtsi128_si32(_mm_add_epi32(half, _mm_shuffle_epi32(half, 0xB1)));
 }
 
-static void choose_inner(codes *c) { c->inner = __builtin_cpu_supports("avx2") ? inner_avx2 : inner_sse; }
+static void select_inner_product(codes *c)
+{
+    c->inner = __builtin_cpu_supports("avx2") ? inner_avx2 : inner_product_sse;
+}
 #else
-/* Two products of bytes stay below 32768. */
-static int32_t inner_neon(const int8_t *a, const int8_t *b, uint32_t n)
+/* Inner product of bytes. The sum of two products stays below 32768. */
+static int32_t inner_product_neon(const int8_t *a, const int8_t *b, uint32_t n)
 {
     int32x4_t sum = vdupq_n_s32(0);
     for (uint32_t i = 0; i < n; i += 16) {
@@ -66,19 +69,19 @@ static int32_t inner_neon(const int8_t *a, const int8_t *b, uint32_t n)
     return vaddvq_s32(sum);
 }
 
-static void choose_inner(codes *c) { c->inner = inner_neon; }
+static void select_inner_product(codes *c) { c->inner = inner_product_neon; }
 #endif
 
-static uint32_t numbers(const codes *c) { return (c->dimension + BLOCK - 1) / BLOCK * BLOCK; }
+static uint32_t padded_dimension(const codes *c) { return (c->dimension + BLOCK - 1) / BLOCK * BLOCK; }
 
-/* Equal vectors are at 0 by squares, to the last bit. */
+/* The squared distance between equal vectors is exactly 0. */
 float codes_distance(const codes *c, const uint8_t *a, const uint8_t *b)
 {
     if (c->whole)
         return (float)vector_distance(c->metric, (const float *)(const void *)a, (const float *)(const void *)b,
                                       c->dimension);
     const code *x = (const code *)(const void *)a, *y = (const code *)(const void *)b;
-    return x->bias + y->bias - x->scale * y->scale * (float)c->inner(x->number, y->number, numbers(c));
+    return x->bias + y->bias - x->scale * y->scale * (float)c->inner(x->number, y->number, padded_dimension(c));
 }
 
 bool codes_is_zero(const codes *c, const float *v)
@@ -86,9 +89,9 @@ bool codes_is_zero(const codes *c, const float *v)
     return c->metric == ND_METRIC_COSINE && vector_distance(ND_METRIC_IP, v, v, c->dimension) == 1;
 }
 
-/* Cosines are compared as squares of the distance, which order vectors of length 1 in the same way. The square between a vector of zeros and
- * any other is 1, but its cosine is that of a right angle, whose square is 2: its bias makes up for that. */
-void codes_make(const codes *c, const float *v, uint8_t *out)
+/* The cosine metric uses squared distances, which order unit vectors in the same way. A zero vector is at squared
+ * distance 1 from all others, but counts as orthogonal (distance 2), so it gets a bias. */
+void codes_quantize(const codes *c, const float *v, uint8_t *out)
 {
     const bool zero = codes_is_zero(c, v);
     memset(out, 0, c->size);
@@ -100,41 +103,41 @@ void codes_make(const codes *c, const float *v, uint8_t *out)
     float most = 0, aside = 0;
     to->bias = zero;
     for (uint32_t i = 0; i < c->dimension; i++) {
-        const float step = (zero ? 0 : v[i]) - c->middle[i];
+        const float step = (zero ? 0 : v[i]) - c->mean[i];
         most = fabsf(step) > most ? fabsf(step) : most;
-        aside += step * c->middle[i];
+        aside += step * c->mean[i];
     }
     if (!(most > 1e-30f && most < 1e30f))
         return;
     for (uint32_t i = 0; i < c->dimension; i++)
-        to->number[i] = (int8_t)lrintf(((zero ? 0 : v[i]) - c->middle[i]) * (STEPS / most));
+        to->number[i] = (int8_t)lrintf(((zero ? 0 : v[i]) - c->mean[i]) * (STEPS / most));
     to->scale = most / STEPS;
     if (c->metric == ND_METRIC_IP) {
         to->bias = -aside;
         return;
     }
     to->scale *= (float)M_SQRT2;
-    to->bias += to->scale * to->scale * (float)c->inner(to->number, to->number, numbers(c)) / 2;
+    to->bias += to->scale * to->scale * (float)c->inner(to->number, to->number, padded_dimension(c)) / 2;
 }
 
 /* ---- whether a byte is enough ---- */
 
-typedef struct far {
+typedef struct distance_pair {
     double exact;
     float coded;
-} far;
+} distance_pair;
 
-static int by_exact(const void *a, const void *b)
+static int compare_exact_distances(const void *a, const void *b)
 {
-    const far *x = a, *y = b;
+    const distance_pair *x = a, *y = b;
     return (x->exact > y->exact) - (x->exact < y->exact);
 }
 
-/* How many of a vector's nearest ones are not among the first ones by their codes. */
-static uint32_t missed(far *all, uint32_t n)
+/* Counts the true nearest neighbours that the quantized distances do not rank near the top. */
+static uint32_t count_missed_neighbours(distance_pair *all, uint32_t n)
 {
     uint32_t gone = 0;
-    qsort(all, n, sizeof *all, by_exact);
+    qsort(all, n, sizeof *all, compare_exact_distances);
     for (uint32_t i = 0; i < NEIGHBOURS && i < n; i++) {
         uint32_t nearer = 0;
         for (uint32_t k = 0; k < n; k++)
@@ -144,14 +147,14 @@ static uint32_t missed(far *all, uint32_t n)
     return gone;
 }
 
-static bool is_enough(const codes *c, const float *sample, uint32_t n)
+static bool is_precise_enough(const codes *c, const float *sample, uint32_t n)
 {
     uint8_t *copies = malloc((uint64_t)n * c->size);
-    far *all = malloc(n * sizeof *all);
+    distance_pair *all = malloc(n * sizeof *all);
     uint32_t gone = 0;
     ND_ASSERT(copies && all);
     for (uint32_t i = 0; i < n; i++)
-        codes_make(c, sample + (uint64_t)i * c->dimension, copies + (uint64_t)i * c->size);
+        codes_quantize(c, sample + (uint64_t)i * c->dimension, copies + (uint64_t)i * c->size);
     for (uint32_t t = 0; t < TRIES && t < n; t++) {
         const uint64_t of = (uint64_t)t * n / TRIES;
         for (uint32_t i = 0; i < n; i++) {
@@ -159,44 +162,44 @@ static bool is_enough(const codes *c, const float *sample, uint32_t n)
                                            c->dimension);
             all[i].coded = codes_distance(c, copies + of * c->size, copies + (uint64_t)i * c->size);
         }
-        gone += missed(all, n);
+        gone += count_missed_neighbours(all, n);
     }
     free(copies);
     free(all);
     return gone <= MISSED_MAX;
 }
 
-static void keep_whole(codes *c)
+static void disable_quantization(codes *c)
 {
     c->whole = true;
     c->size = c->dimension * (uint32_t)sizeof(float);
 }
 
-static void begin(codes *c, uint32_t metric, uint32_t dimension)
+static void init_quantizer(codes *c, uint32_t metric, uint32_t dimension)
 {
     *c = (codes){.dimension = dimension, .metric = metric};
-    choose_inner(c);
-    c->size = (uint32_t)sizeof(code) + numbers(c);
-    c->middle = calloc(dimension, sizeof(float));
-    ND_ASSERT(c->middle);
+    select_inner_product(c);
+    c->size = (uint32_t)sizeof(code) + padded_dimension(c);
+    c->mean = calloc(dimension, sizeof(float));
+    ND_ASSERT(c->mean);
 }
 
-void codes_open(codes *c, uint32_t metric, uint32_t dimension, const float *sample, uint32_t n)
+void codes_train(codes *c, uint32_t metric, uint32_t dimension, const float *sample, uint32_t n)
 {
-    begin(c, metric, dimension);
+    init_quantizer(c, metric, dimension);
     for (uint32_t i = 0; i < n; i++)
         for (uint32_t k = 0; k < dimension; k++)
-            c->middle[k] += sample[(uint64_t)i * dimension + k] / (float)n;
-    if (dimension < CODES_SHORT_MIN || !is_enough(c, sample, n))
-        keep_whole(c);
+            c->mean[k] += sample[(uint64_t)i * dimension + k] / (float)n;
+    if (dimension < CODES_SHORT_MIN || !is_precise_enough(c, sample, n))
+        disable_quantization(c);
 }
 
-void codes_restore(codes *c, uint32_t metric, uint32_t dimension, bool whole, const void *middle)
+void codes_restore(codes *c, uint32_t metric, uint32_t dimension, bool whole, const void *mean)
 {
-    begin(c, metric, dimension);
-    memcpy(c->middle, middle, dimension * sizeof(float));
+    init_quantizer(c, metric, dimension);
+    memcpy(c->mean, mean, dimension * sizeof(float));
     if (whole)
-        keep_whole(c);
+        disable_quantization(c);
 }
 
-void codes_close(codes *c) { free(c->middle); }
+void quantizer_free(codes *c) { free(c->mean); }

@@ -12,11 +12,11 @@ typedef struct texts {
     uint8_t *valid, *bytes;
     int32_t *offsets;
     uint64_t len, cap;
-    uint32_t rows; /* that have their text, or none */
+    uint32_t rows; /* rows filled so far, with a text or NULL */
 } texts;
 
 struct nd_columns {
-    uint32_t n; /* with the key */
+    uint32_t n; /* number of columns, including the key */
     texts *columns;
     nd_sip secret;
     uint32_t changes, rows, cap;
@@ -41,7 +41,7 @@ static uint32_t u32_at(const uint8_t *p)
     return v;
 }
 
-static void *resized(void *p, uint64_t n)
+static void *realloc_or_abort(void *p, uint64_t n)
 {
     p = realloc(p, n);
     ND_ASSERT(p);
@@ -75,23 +75,23 @@ void nd_columns_free(nd_columns *c)
     free(c);
 }
 
-static void grow(nd_columns *c)
+static void grow_columns(nd_columns *c)
 {
     const uint32_t cap = c->cap * 2 + 64;
-    c->hashes = resized(c->hashes, cap * sizeof *c->hashes);
-    c->has_row = resized(c->has_row, cap);
-    c->refused = resized(c->refused, cap);
-    c->vshards = resized(c->vshards, cap * sizeof *c->vshards);
-    c->expires = resized(c->expires, cap * sizeof *c->expires);
+    c->hashes = realloc_or_abort(c->hashes, cap * sizeof *c->hashes);
+    c->has_row = realloc_or_abort(c->has_row, cap);
+    c->refused = realloc_or_abort(c->refused, cap);
+    c->vshards = realloc_or_abort(c->vshards, cap * sizeof *c->vshards);
+    c->expires = realloc_or_abort(c->expires, cap * sizeof *c->expires);
     for (uint32_t i = 0; i < c->n; i++) {
-        c->columns[i].valid = resized(c->columns[i].valid, cap / 8 + 1);
-        c->columns[i].offsets = resized(c->columns[i].offsets, (cap + 1ull) * sizeof *c->columns[i].offsets);
+        c->columns[i].valid = realloc_or_abort(c->columns[i].valid, cap / 8 + 1);
+        c->columns[i].offsets = realloc_or_abort(c->columns[i].offsets, (cap + 1ull) * sizeof *c->columns[i].offsets);
     }
     c->cap = cap;
 }
 
-/* The next row's text of a column; NULL: it has none. */
-static void add(nd_columns *c, uint32_t column, const uint8_t *p, uint32_t len)
+/* Appends a text to a column, or NULL if p is NULL. */
+static void append_cell(nd_columns *c, uint32_t column, const uint8_t *p, uint32_t len)
 {
     texts *t = &c->columns[column];
     const uint32_t at = t->rows++;
@@ -105,7 +105,7 @@ static void add(nd_columns *c, uint32_t column, const uint8_t *p, uint32_t len)
     if (p) {
         if (t->len + len > t->cap) {
             t->cap = t->cap * 2 + len;
-            t->bytes = resized(t->bytes, t->cap);
+            t->bytes = realloc_or_abort(t->bytes, t->cap);
         }
         memcpy(t->bytes + t->len, p, len);
         t->len += len;
@@ -118,36 +118,36 @@ static void add_row(nd_columns *c, const uint8_t *record, const uint8_t *fields,
     c->vshards[c->rows] = u16_at(record + 6) & (uint16_t)~RECORD_SCANNED;
     memcpy(&c->expires[c->rows], record + 8, 8);
     c->refused[c->rows++] = 0;
-    add(c, 0, record + RECORD_HEADER, u32_at(record + 16));
+    append_cell(c, 0, record + RECORD_HEADER, u32_at(record + 16));
     for (const uint8_t *p = fields; end - p >= RECORD_FIELD_HEADER;) {
         const uint32_t column = p[0] + 1u, len = u32_at(p + 4);
         if (len > (uint64_t)(end - p - RECORD_FIELD_HEADER))
             break;
-        if (column < c->n && c->columns[column].rows < c->rows) /* a path may have found several */
-            add(c, column, p + RECORD_FIELD_HEADER, len);
+        if (column < c->n && c->columns[column].rows < c->rows) /* keep only a JSON path's first match */
+            append_cell(c, column, p + RECORD_FIELD_HEADER, len);
         p += RECORD_FIELD_HEADER + len;
     }
     for (uint32_t i = 1; i < c->n; i++)
         if (c->columns[i].rows < c->rows)
-            add(c, i, NULL, 0);
+            append_cell(c, i, NULL, 0);
 }
 
-static void clear(nd_columns *c)
+static void clear_columns(nd_columns *c)
 {
     c->changes = c->rows = 0;
     if (!c->cap)
-        grow(c);
+        grow_columns(c);
     for (uint32_t i = 0; i < c->n; i++) {
         c->columns[i].len = c->columns[i].rows = 0;
         c->columns[i].offsets[0] = 0;
     }
 }
 
-uint64_t nd_columns_take(nd_columns *c, uint32_t place, const uint8_t *records, uint64_t len, nd_batch *out)
+uint64_t nd_columns_read_records(nd_columns *c, uint32_t place, const uint8_t *records, uint64_t len, nd_batch *out)
 {
     uint64_t at = 0;
     int32_t emptied = -1;
-    clear(c);
+    clear_columns(c);
     while (len - at >= RECORD_HEADER && emptied < 0) {
         const uint8_t *p = records + at;
         const uint64_t size = u32_at(p), key_len = u32_at(p + 16);
@@ -159,7 +159,7 @@ uint64_t nd_columns_take(nd_columns *c, uint32_t place, const uint8_t *records, 
         if (u16_at(p + 4) != place)
             continue;
         if (c->changes == c->cap)
-            grow(c);
+            grow_columns(c);
         c->hashes[c->changes] = nd_sip13(&c->secret, p + RECORD_HEADER, (uint32_t)key_len);
         c->has_row[c->changes] = size > RECORD_HEADER + key_len;
         if (c->has_row[c->changes++])
@@ -169,7 +169,7 @@ uint64_t nd_columns_take(nd_columns *c, uint32_t place, const uint8_t *records, 
     return at;
 }
 
-uint32_t nd_columns_places(const uint8_t *records, uint64_t len, uint16_t *places, bool *empties)
+uint32_t nd_columns_list_tables(const uint8_t *records, uint64_t len, uint16_t *places, bool *empties)
 {
     uint8_t seen[(UINT16_MAX + 1) / 8] = {0};
     uint32_t n = 0;
@@ -186,7 +186,7 @@ uint32_t nd_columns_places(const uint8_t *records, uint64_t len, uint16_t *place
     return n;
 }
 
-void nd_columns_texts(const nd_columns *c, uint32_t column, nd_texts *out)
+void nd_columns_get_text_column(const nd_columns *c, uint32_t column, nd_texts *out)
 {
     const texts *t = &c->columns[column];
     *out = (nd_texts){t->valid, t->offsets, t->bytes, t->len};

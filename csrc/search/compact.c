@@ -1,12 +1,12 @@
-/* compact.c: leaves dead documents out of an index, with what only they had. */
+/* compact.c: removes dead documents from an index, together with the terms and values that only they used. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "search/index_impl.h"
 
-/* The living documents' new numbers; the others have none. */
-static uint32_t *renumber(const nd_index *x)
+/* Returns a table of the new numbers of the live documents. */
+static uint32_t *renumber_documents(const nd_index *x)
 {
     uint32_t *to = malloc((x->documents_n + 1ull) * sizeof *to), n = 0;
     ND_ASSERT(to);
@@ -15,7 +15,7 @@ static uint32_t *renumber(const nd_index *x)
     return to;
 }
 
-/* Writes what is left of each entry over those before it: it never takes more bytes than were passed. */
+/* Rewrites a posting list in place. The output never overtakes the input. */
 static void compact_term(term *t, const uint32_t *to)
 {
     const buffer posts = t->posts;
@@ -26,12 +26,12 @@ static void compact_term(term *t, const uint32_t *to)
     t->entries = 0;
     t->skips.len = 0;
     while (at < posts.len) {
-        number += search_step(&posts, &at);
+        number += search_read_varint(&posts, &at);
         const uint8_t field = posts.p[at], many = posts.p[at + 1];
         at += 2;
         if (to[number] != NONE) {
             if (t->entries && t->entries % SKIP_EVERY == 0)
-                search_add(&t->skips, &(skip){t->last, (uint32_t)out, placed}, sizeof(skip));
+                search_buffer_append(&t->skips, &(skip){t->last, (uint32_t)out, placed}, sizeof(skip));
             uint32_t step = to[number] - (t->last == NONE ? 0 : t->last);
             for (; step > 127; step >>= 7)
                 posts.p[out++] = (uint8_t)(step | 128);
@@ -52,7 +52,7 @@ static void compact_term(term *t, const uint32_t *to)
 }
 
 /* Frees the unused part of a buffer that is less than half full. */
-static void trim(buffer *b)
+static void shrink_buffer(buffer *b)
 {
     if (b->len == 0 || 2 * b->len + 8 >= b->cap)
         return;
@@ -61,7 +61,7 @@ static void trim(buffer *b)
     ND_ASSERT(b->p);
 }
 
-/* Terms that no document has any more go, with their texts. */
+/* Removes the terms that no document has any more, with their texts. */
 static void compact_terms(nd_index *x, const uint32_t *to)
 {
     uint32_t n = 0;
@@ -77,9 +77,9 @@ static void compact_terms(nd_index *x, const uint32_t *to)
             free(t.skips.p);
             continue;
         }
-        trim(&t.posts);
-        trim(&t.places);
-        trim(&t.skips);
+        shrink_buffer(&t.posts);
+        shrink_buffer(&t.places);
+        shrink_buffer(&t.skips);
         x->bytes += t.posts.cap + t.places.cap + t.skips.cap;
         memmove(x->texts.p + texts, x->texts.p + t.text, t.len);
         t.text = texts;
@@ -88,7 +88,7 @@ static void compact_terms(nd_index *x, const uint32_t *to)
     }
     x->terms_n = n;
     x->texts.len = texts;
-    trim(&x->texts);
+    shrink_buffer(&x->texts);
     uint64_t cap = TERMS_MIN;
     while (cap < n)
         cap *= 2;
@@ -96,12 +96,12 @@ static void compact_terms(nd_index *x, const uint32_t *to)
 }
 
 /* Copies kept bytes to the new buffer, and returns where they are now. */
-static uint64_t move_kept(const nd_index *x, uint64_t was, buffer *kept)
+static uint64_t move_stored_text(const nd_index *x, uint64_t was, buffer *kept)
 {
     const uint64_t at = kept->len, len = was & 0xFFFFFF;
     if (!was)
         return 0;
-    search_add(kept, x->kept.p + (was >> 24), len);
+    search_buffer_append(kept, x->kept.p + (was >> 24), len);
     return at << 24 | len;
 }
 
@@ -126,18 +126,18 @@ static void compact_columns(nd_index *x, const uint32_t *to, buffer *kept)
             if (c->node)
                 c->node[to[i]] = c->node[i];
             if (c->kept)
-                c->kept[to[i]] = move_kept(x, c->kept[i], kept);
+                c->kept[to[i]] = move_stored_text(x, c->kept[i], kept);
             if (c->more)
-                c->more[to[i]] = move_kept(x, c->more[i], kept);
+                c->more[to[i]] = move_stored_text(x, c->more[i], kept);
         }
     }
 }
 
 void index_compact(nd_index *x)
 {
-    uint32_t *to = renumber(x);
+    uint32_t *to = renumber_documents(x);
     buffer keys = {0}, kept = {0};
-    search_add(&kept, "", 1);
+    search_buffer_append(&kept, "", 1);
     compact_terms(x, to);
     compact_columns(x, to, &kept);
     index_renumber_nodes(x, to);
@@ -149,7 +149,7 @@ void index_compact(nd_index *x)
             continue;
         document d = x->documents[i];
         const uint64_t key = keys.len;
-        search_add(&keys, x->keys.p + d.key, d.key_len);
+        search_buffer_append(&keys, x->keys.p + d.key, d.key_len);
         d.key = key;
         x->documents[to[i]] = d;
         x->words[to[i]] = x->words[i];
@@ -164,11 +164,11 @@ void index_compact(nd_index *x)
     free(x->kept.p);
     x->keys = keys;
     x->kept = kept;
-    x->documents_n = x->living;
+    x->documents_n = x->live_count;
     x->dead_size = 0;
-    if (x->documents_cap > x->living + x->living / 2 + 4ull)
-        index_resize(x, x->living + x->living / 4 + 4ull);
+    if (x->documents_cap > x->live_count + x->live_count / 2 + 4ull)
+        index_resize(x, x->live_count + x->live_count / 4 + 4ull);
     x->compactions++;
-    x->buried++;
+    x->deletions++;
     free(to);
 }

@@ -1,8 +1,8 @@
-/* hnsw.h: the neighbours of many vectors, found by going from one to nearer ones: a hierarchical navigable small world.
+/* hnsw.h: approximate nearest-neighbour search in a hierarchical navigable small world (HNSW) graph.
  *
- * Each vector is a node with links to near ones that lie in different directions. Some nodes are in higher levels too, where steps are long: a
- * search begins there. Nodes whose documents have gone still lead to others, until hnsw_tend has given everybody links around them. So a
- * graph stays as good as a new one whatever is changed. Pure; the levels come from a sequence of its own.
+ * Each vector is a node, linked to near nodes in different directions. Some nodes are also in higher levels, where
+ * links are long and searches begin. Nodes of deleted documents still route searches until hnsw_repair_step has linked their
+ * neighbours around them, so changes do not degrade a graph. Pure; it draws levels from its own random sequence.
  */
 #ifndef ND_HNSW_H
 #define ND_HNSW_H
@@ -10,7 +10,7 @@
 #include <stdint.h>
 
 #define HNSW_LINKS_MAX 512
-#define HNSW_COMPARED_EACH 16 /* vectors that a search compares for each near one that it keeps */
+#define HNSW_COMPARED_EACH 16 /* vectors that a search compares for each result */
 
 /* cffi:begin */
 typedef struct hnsw hnsw;
@@ -18,30 +18,32 @@ void hnsw_free(hnsw *g);
 /* cffi:end */
 
 typedef struct hnsw_near {
-    float far;
-    uint32_t node; /* hnsw_search says the document here */
+    float distance;
+    uint32_t node; /* in results of hnsw_search, this is the document */
 } hnsw_near;
 
-/* links: of a node in each level above the lowest one, which has twice as many; tries: how many near ones a new node chooses among. sample: see
- * codes.h. */
+/* `links` (M) is a node's number of links in each level, doubled in the lowest. `tries` (efConstruction) is the number
+ * of candidates for a new node's links. For `sample`, see codes.h. */
 hnsw *hnsw_new(uint32_t metric, uint32_t dimension, uint32_t links, uint32_t tries, const float *sample, uint32_t n);
 uint64_t hnsw_bytes(const hnsw *g);
-/* The bytes that a graph of so many vectors takes. */
+/* Returns the memory that a graph with this many nodes needs. */
 uint64_t hnsw_bytes_for(uint32_t dimension, uint32_t links, uint64_t nodes);
-/* The bytes that the next node may take. */
-uint64_t hnsw_needs(const hnsw *g);
-uint32_t hnsw_size(const hnsw *g); /* nodes, with those whose documents have gone, but without vacant ones */
-/* Returns the node of the document. */
+/* Returns the memory that adding the next node may allocate. */
+uint64_t hnsw_next_node_bytes(const hnsw *g);
+uint32_t hnsw_size(const hnsw *g); /* counts nodes, including deleted but not vacant ones */
+/* Inserts a document's vector, and returns its node. */
 uint32_t hnsw_add(hnsw *g, const float *v, uint32_t document);
-void hnsw_move(hnsw *g, uint32_t node, uint32_t document); /* the document has another number now */
-/* Documents have new numbers; UINT32_MAX: it has gone. False: most have gone, and a new graph would be better and quicker. */
+void hnsw_set_document(hnsw *g, uint32_t node, uint32_t document); /* gives a node its document's new number */
+/* Renumbers documents; UINT32_MAX means deleted. Returns false if most are deleted, so that rebuilding is better. */
 bool hnsw_renumber(hnsw *g, const uint32_t *to);
-/* The vacant nodes (hnsw_file.h) count as gone from now on. False: most stayed vacant, and a new graph would be better. */
-bool hnsw_settle(hnsw *g);
-/* Some of the work that documents leave that have gone. False: there is none, and others may be added. */
-bool hnsw_tend(hnsw *g);
+/* Marks the loaded nodes that are still vacant (hnsw_file.h) as deleted. Returns false if most are, so that rebuilding
+ * is better. */
+bool hnsw_drop_vacant_nodes(hnsw *g);
+/* Does one step of repair after deletions. Returns false if none is left, and nodes may be added again. */
+bool hnsw_repair_step(hnsw *g);
 typedef bool hnsw_wanted(void *ctx, uint32_t document);
-/* At most `most` wanted documents near v, in no order. Returns how many, or -1 once it has compared more than `compared_max` vectors. */
+/* Finds up to `most` documents near v that pass the filter, in no order. Returns how many, or -1 once it has compared
+ * more than `compared_max` vectors. */
 int64_t hnsw_search(hnsw *g, const float *v, uint32_t most, hnsw_wanted *wanted, void *ctx, uint64_t compared_max,
                     const hnsw_near **out);
 #endif

@@ -9,24 +9,24 @@
 #define DIMENSIONS_MAX 65536 /* so that the head, and a node, fit into a piece */
 #define SPARE_NODES 4096
 
-typedef struct head { /* `dimension` floats follow: the middle of the codes */
+typedef struct file_header { /* followed by `dimension` floats: the quantizer's mean vector */
     uint32_t metric, dimension, links, tries;
     uint32_t whole, nodes, entry, top;
-} head;
+} file_header;
 
 void nd_hnsw_stats_get(const hnsw *g, nd_hnsw_stats *out)
 {
     *out = (nd_hnsw_stats){.bytes = g->bytes, .unsaved = g->unsaved, .size = hnsw_size(g), .vacant = g->vacant};
 }
 
-bool hnsw_is_for(const hnsw *g, uint32_t metric, uint32_t dimension, uint32_t links, uint32_t tries)
+bool hnsw_has_parameters(const hnsw *g, uint32_t metric, uint32_t dimension, uint32_t links, uint32_t tries)
 {
     return g->codes.metric == metric && g->codes.dimension == dimension && g->links == links && g->tries == tries;
 }
 
 /* ---- writing ---- */
 
-static uint8_t *put(uint8_t *to, const void *p, size_t n) { return (uint8_t *)memcpy(to, p, n) + n; }
+static uint8_t *write_bytes(uint8_t *to, const void *p, size_t n) { return (uint8_t *)memcpy(to, p, n) + n; }
 
 static uint8_t *put_node(const hnsw *g, uint32_t i, uint8_t *to)
 {
@@ -34,20 +34,20 @@ static uint8_t *put_node(const hnsw *g, uint32_t i, uint8_t *to)
     *to++ = level;
     if (level == FREE)
         return to;
-    to = put(to, copy(g, i), g->codes.size);
+    to = write_bytes(to, node_code(g, i), g->codes.size);
     for (uint32_t l = 0; l <= level; l++)
-        to = put(to, links_of(g, i, l), (links_of(g, i, l)[0] + 1ull) * 4);
+        to = write_bytes(to, node_links(g, i, l), (node_links(g, i, l)[0] + 1ull) * 4);
     return to;
 }
 
 uint32_t nd_hnsw_write(hnsw *g, uint32_t *cursor, uint8_t out[ND_HNSW_PIECE_BYTES])
 {
     const codes *c = &g->codes;
-    const uint64_t node_max = 1 + c->size + (LEVELS_MAX + 1) * row(g) * 4;
+    const uint64_t node_max = 1 + c->size + (LEVELS_MAX + 1) * level0_row_length(g) * 4;
     uint8_t *to = out;
     if (*cursor == 0) {
-        const head h = {c->metric, c->dimension, g->links, g->tries, c->whole, g->nodes_n, g->entry, g->top};
-        to = put(put(to, &h, sizeof h), c->middle, c->dimension * sizeof *c->middle);
+        const file_header h = {c->metric, c->dimension, g->links, g->tries, c->whole, g->nodes_n, g->entry, g->top};
+        to = write_bytes(write_bytes(to, &h, sizeof h), c->mean, c->dimension * sizeof *c->mean);
         *cursor = 1;
         return (uint32_t)(to - out);
     }
@@ -61,7 +61,7 @@ uint32_t nd_hnsw_write(hnsw *g, uint32_t *cursor, uint8_t out[ND_HNSW_PIECE_BYTE
 
 hnsw *nd_hnsw_read_head(const uint8_t *p, uint32_t n, uint64_t bytes_max)
 {
-    head h;
+    file_header h;
     if (n < sizeof h)
         return NULL;
     memcpy(&h, p, sizeof h);
@@ -70,9 +70,9 @@ hnsw *nd_hnsw_read_head(const uint8_t *p, uint32_t n, uint64_t bytes_max)
         return NULL;
     codes c;
     codes_restore(&c, h.metric, h.dimension, h.whole, p + sizeof h);
-    hnsw *g = hnsw_of_codes(&c, h.links, h.tries);
+    hnsw *g = hnsw_new_with_codes(&c, h.links, h.tries);
     const uint64_t cap = h.nodes + (h.nodes < SPARE_NODES ? h.nodes : SPARE_NODES);
-    if (cap * (c.size + row(g) * 4 + 64) > bytes_max) {
+    if (cap * (c.size + level0_row_length(g) * 4 + 64) > bytes_max) {
         hnsw_free(g);
         return NULL;
     }
@@ -83,7 +83,7 @@ hnsw *nd_hnsw_read_head(const uint8_t *p, uint32_t n, uint64_t bytes_max)
     return g;
 }
 
-static bool take(nd_arg *from, void *to, uint64_t n)
+static bool read_bytes(nd_arg *from, void *to, uint64_t n)
 {
     if (from->len < n)
         return false;
@@ -95,19 +95,20 @@ static bool take(nd_arg *from, void *to, uint64_t n)
 bool nd_hnsw_read_nodes(hnsw *g, const uint8_t *p, uint32_t n)
 {
     nd_arg from = {p, n};
-    for (uint8_t level; take(&from, &level, 1); g->unread--) {
+    for (uint8_t level; read_bytes(&from, &level, 1); g->unread--) {
         if (!g->unread || (level > LEVELS_MAX && level != FREE))
             return false;
-        const uint32_t i = hnsw_take_node(g, NONE, level == FREE ? 0 : level);
+        const uint32_t i = hnsw_alloc_node(g, NONE, level == FREE ? 0 : level);
         if (level == FREE)
             continue;
         g->nodes[i].vacant = true;
         g->vacant++;
-        if (!take(&from, g->copies + (uint64_t)i * g->codes.size, g->codes.size))
+        if (!read_bytes(&from, g->copies + (uint64_t)i * g->codes.size, g->codes.size))
             return false;
         for (uint32_t l = 0; l <= level; l++) {
-            uint32_t *links = links_of(g, i, l);
-            if (!take(&from, links, 4) || links[0] > room(g, l) || !take(&from, links + 1, links[0] * 4ull))
+            uint32_t *links = node_links(g, i, l);
+            if (!read_bytes(&from, links, 4) || links[0] > max_links(g, l) ||
+                !read_bytes(&from, links + 1, links[0] * 4ull))
                 return false;
         }
     }
@@ -125,9 +126,9 @@ bool nd_hnsw_read_end(hnsw *g)
         return false;
     for (uint32_t i = 0; i < g->nodes_n; i++)
         for (uint32_t l = 0; l <= g->nodes[i].level; l++)
-            for (uint32_t k = 1; k <= links_of(g, i, l)[0]; k++)
-                if (!is_in_level(g, links_of(g, i, l)[k], l))
+            for (uint32_t k = 1; k <= node_links(g, i, l)[0]; k++)
+                if (!is_in_level(g, node_links(g, i, l)[k], l))
                     return false;
-    hnsw_list_vacant(g);
+    hnsw_index_vacant_nodes(g);
     return true;
 }

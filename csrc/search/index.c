@@ -1,4 +1,4 @@
-/* index.c: see index.h. Takes documents in, and lets them go. */
+/* index.c: see index.h. Adds and removes documents. */
 #include "search/index_impl.h"
 
 #include <errno.h>
@@ -11,13 +11,13 @@
 #include "search/record.h"
 
 #define FIELD_GAP 2           /* positions between two fields: no phrase goes from one to the next */
-#define DEAD_MIN 8192         /* fewer dead documents are not worth a compaction, */
-#define DEAD_SIZE_MIN 1048576 /* unless their records had this many bytes */
+#define DEAD_MIN 8192         /* fewest dead documents that are worth a compaction */
+#define DEAD_SIZE_MIN 1048576 /* dead records of this total size are also worth a compaction */
 #define KEPT_BYTES_MAX ((1u << 24) - 1)
 
 /* ---- memory ---- */
 
-static void *more(nd_index *x, void *p, uint64_t before, uint64_t after)
+static void *realloc_counted(nd_index *x, void *p, uint64_t before, uint64_t after)
 {
     p = realloc(p, after);
     ND_ASSERT(p);
@@ -25,7 +25,7 @@ static void *more(nd_index *x, void *p, uint64_t before, uint64_t after)
     return p;
 }
 
-void search_add(buffer *b, const void *p, uint64_t n)
+void search_buffer_append(buffer *b, const void *p, uint64_t n)
 {
     if (b->len + n > b->cap) {
         b->cap += b->cap / 2 + n + 5;
@@ -48,7 +48,7 @@ nd_index *nd_index_new(const nd_index_field *fields, uint32_t n)
     x->fields_n = n;
     for (uint32_t i = 0, texts = 0; i < n; i++) {
         if (fields[i].kind == ND_INDEX_VECTOR && fields[i].flags & ND_INDEX_MULTI)
-            x->columns[i].copied = more(x, NULL, 0, fields[i].dimension * sizeof(float));
+            x->columns[i].copied = realloc_counted(x, NULL, 0, fields[i].dimension * sizeof(float));
         if (fields[i].kind != ND_INDEX_TEXT)
             continue;
         ND_ASSERT(texts < ND_INDEX_TEXTS_MAX);
@@ -57,7 +57,7 @@ nd_index *nd_index_new(const nd_index_field *fields, uint32_t n)
     }
     memset(x->vshards, 0xFF, sizeof x->vshards);
     x->soonest_ms = INT64_MAX;
-    search_add(&x->kept, "", 1); /* 0 is none */
+    search_buffer_append(&x->kept, "", 1); /* reserves offset 0 for "none" */
     return x;
 }
 
@@ -79,7 +79,7 @@ void nd_index_free(nd_index *x)
         free(x->columns[i].node);
         hnsw_free(x->columns[i].hnsw);
     }
-    best_free(x);
+    free_champion_lists(x);
     free(x->terms);
     free(x->term_table);
     free(x->texts.p);
@@ -97,10 +97,10 @@ void nd_index_free(nd_index *x)
     free(x);
 }
 
-static uint64_t *resized_bitmap(nd_index *x, uint64_t *bits, uint64_t cap)
+static uint64_t *resize_bitmap(nd_index *x, uint64_t *bits, uint64_t cap)
 {
     const uint64_t before = bitmap_bytes(x->documents_cap), after = bitmap_bytes(cap);
-    bits = more(x, bits, before, after);
+    bits = realloc_counted(x, bits, before, after);
     if (after > before)
         memset(bits + before / 8, 0, after - before);
     return bits;
@@ -109,45 +109,46 @@ static uint64_t *resized_bitmap(nd_index *x, uint64_t *bits, uint64_t cap)
 void index_resize(nd_index *x, uint64_t cap)
 {
     const uint64_t old = x->documents_cap;
-    x->documents = more(x, x->documents, old * sizeof(document), cap * sizeof(document));
-    x->alive = resized_bitmap(x, x->alive, cap);
-    x->served = resized_bitmap(x, x->served, cap);
-    x->timed = resized_bitmap(x, x->timed, cap);
-    x->words = more(x, x->words, old * sizeof *x->words, cap * sizeof *x->words);
-    x->most = more(x, x->most, old * sizeof *x->most, cap * sizeof *x->most);
+    x->documents = realloc_counted(x, x->documents, old * sizeof(document), cap * sizeof(document));
+    x->alive = resize_bitmap(x, x->alive, cap);
+    x->served = resize_bitmap(x, x->served, cap);
+    x->timed = resize_bitmap(x, x->timed, cap);
+    x->words = realloc_counted(x, x->words, old * sizeof *x->words, cap * sizeof *x->words);
+    x->most = realloc_counted(x, x->most, old * sizeof *x->most, cap * sizeof *x->most);
     for (uint32_t i = 0; i < x->fields_n; i++) {
         const nd_index_field *f = &x->fields[i];
         column *c = &x->columns[i];
         if (f->kind == ND_INDEX_NUMERIC || f->kind == ND_INDEX_GEO)
-            c->number = more(x, c->number, old * sizeof(double), cap * sizeof(double));
+            c->number = realloc_counted(x, c->number, old * sizeof(double), cap * sizeof(double));
         if (f->kind == ND_INDEX_GEO)
-            c->latitude = more(x, c->latitude, old * sizeof(double), cap * sizeof(double));
+            c->latitude = realloc_counted(x, c->latitude, old * sizeof(double), cap * sizeof(double));
         if (f->kind == ND_INDEX_TEXT)
-            c->given = resized_bitmap(x, c->given, cap);
+            c->given = resize_bitmap(x, c->given, cap);
         if (f->flags & ND_INDEX_KEPT)
-            c->kept = more(x, c->kept, old * sizeof(uint64_t), cap * sizeof(uint64_t));
+            c->kept = realloc_counted(x, c->kept, old * sizeof(uint64_t), cap * sizeof(uint64_t));
         if (f->flags & ND_INDEX_MULTI)
-            c->more = more(x, c->more, old * sizeof(uint64_t), cap * sizeof(uint64_t));
+            c->more = realloc_counted(x, c->more, old * sizeof(uint64_t), cap * sizeof(uint64_t));
         if (f->kind == ND_INDEX_VECTOR)
-            c->vector = more(x, c->vector, old * f->dimension * sizeof(float), cap * f->dimension * sizeof(float));
+            c->vector =
+                realloc_counted(x, c->vector, old * f->dimension * sizeof(float), cap * f->dimension * sizeof(float));
         if (f->links)
-            c->node = more(x, c->node, old * 4, cap * 4);
+            c->node = realloc_counted(x, c->node, old * 4, cap * 4);
     }
     x->documents_cap = (uint32_t)cap;
 }
 
 /* ---- terms ---- */
 
-/* By addresses, which nobody who sends words and keys can know. */
-static uint64_t hash_of(const nd_index *x, const uint8_t *p, uint32_t len)
+/* The hash is keyed by addresses, which clients cannot know. */
+static uint64_t keyed_hash(const nd_index *x, const uint8_t *p, uint32_t len)
 {
-    return nd_sip13(&(nd_sip){(uintptr_t)x, (uintptr_t)&hash_of}, p, len);
+    return nd_sip13(&(nd_sip){(uintptr_t)x, (uintptr_t)&keyed_hash}, p, len);
 }
 
-/* Where the term's number stands in the table, or would. */
+/* Returns the term's slot in the table, or where it would go. */
 static uint32_t *term_slot(const nd_index *x, const uint8_t *text, uint32_t len)
 {
-    for (uint64_t h = hash_of(x, text, len);; h++) {
+    for (uint64_t h = keyed_hash(x, text, len);; h++) {
         uint32_t *slot = &x->term_table[h & x->term_mask];
         if (*slot == NONE)
             return slot;
@@ -157,7 +158,7 @@ static uint32_t *term_slot(const nd_index *x, const uint8_t *text, uint32_t len)
     }
 }
 
-uint32_t search_term(const nd_index *x, const uint8_t *text, uint32_t len)
+uint32_t index_find_term(const nd_index *x, const uint8_t *text, uint32_t len)
 {
     return x->term_table ? *term_slot(x, text, len) : NONE;
 }
@@ -165,8 +166,8 @@ uint32_t search_term(const nd_index *x, const uint8_t *text, uint32_t len)
 void index_resize_terms(nd_index *x, uint64_t cap)
 {
     const uint64_t old = x->terms_cap;
-    x->terms = more(x, x->terms, old * sizeof(term), cap * sizeof(term));
-    x->term_table = more(x, x->term_table, old * 2 * 4, cap * 2 * 4); /* half full at most */
+    x->terms = realloc_counted(x, x->terms, old * sizeof(term), cap * sizeof(term));
+    x->term_table = realloc_counted(x, x->term_table, old * 2 * 4, cap * 2 * 4); /* half full at most */
     x->term_mask = (uint32_t)(cap * 2 - 1);
     x->terms_cap = (uint32_t)cap;
     memset(x->term_table, 0xFF, cap * 2 * sizeof *x->term_table);
@@ -174,56 +175,60 @@ void index_resize_terms(nd_index *x, uint64_t cap)
         *term_slot(x, x->texts.p + x->terms[i].text, x->terms[i].len) = i;
 }
 
-static term *term_of(nd_index *x, const uint8_t *text, uint32_t len)
+static term *intern_term(nd_index *x, const uint8_t *text, uint32_t len)
 {
     if (x->terms_n == x->terms_cap)
         index_resize_terms(x, x->terms_cap ? 2ull * x->terms_cap : TERMS_MIN);
     uint32_t *slot = term_slot(x, text, len);
     if (*slot == NONE) {
-        x->terms[x->terms_n] =
-            (term){.text = x->texts.len, .len = len, .last = NONE, .counted.last = NONE, .counted.buried = x->buried};
-        search_add(&x->texts, text, len);
+        x->terms[x->terms_n] = (term){
+            .text = x->texts.len, .len = len, .last = NONE, .counted.last = NONE, .counted.deletions = x->deletions};
+        search_buffer_append(&x->texts, text, len);
         x->bytes += len;
         *slot = x->terms_n++;
     }
     return &x->terms[*slot];
 }
 
-void nd_index_stop(nd_index *x, const uint8_t *word, uint32_t len) { term_of(x, word, len)->stopped = true; }
+void nd_index_add_stop_word(nd_index *x, const uint8_t *word, uint32_t len)
+{
+    intern_term(x, word, len)->stopped = true;
+}
 
 static void add_position(term *t, uint32_t position)
 {
     if (position > UINT16_MAX && !t->wide) {
         buffer wide = {0};
         for (uint32_t i = 0; i < t->places.len / 2; i++)
-            search_add(&wide, &(uint32_t){position_at(t, i)}, 4);
+            search_buffer_append(&wide, &(uint32_t){position_at(t, i)}, 4);
         free(t->places.p);
         t->places = wide;
         t->wide = true;
     }
     if (t->wide)
-        search_add(&t->places, &position, 4);
+        search_buffer_append(&t->places, &position, 4);
     else
-        search_add(&t->places, &(uint16_t){(uint16_t)position}, 2);
+        search_buffer_append(&t->places, &(uint16_t){(uint16_t)position}, 2);
 }
 
-/* The term stands in the document once more. place < 0: positions do not matter. False: it is one that is passed over. */
-static bool occurs(nd_index *x, const uint8_t *text, uint32_t len, uint32_t number, uint8_t field, int32_t place)
+/* Records an occurrence of a term in the document, without a position if place < 0. Returns false for a stop word. */
+static bool add_occurrence(nd_index *x, const uint8_t *text, uint32_t len, uint32_t number, uint8_t field,
+                           int32_t place)
 {
-    term *t = term_of(x, text, len);
+    term *t = intern_term(x, text, len);
     if (t->stopped)
         return false;
     const uint64_t before = t->posts.cap + t->places.cap + t->skips.cap;
-    t->often = (t->last == number ? t->often : 0) + (float)x->text_weight[field];
-    if (place >= 0 && t->often > x->most[number])
-        x->most[number] = t->often;
+    t->term_freq = (t->last == number ? t->term_freq : 0) + (float)x->text_weight[field];
+    if (place >= 0 && t->term_freq > x->most[number])
+        x->most[number] = t->term_freq;
     if (t->last == number && t->last_field == field && t->posts.p[t->posts.len - 1] < 255) {
         t->posts.p[t->posts.len - 1]++;
     } else {
         if (t->entries && t->entries % SKIP_EVERY == 0)
-            search_add(&t->skips,
-                       &(skip){t->last, (uint32_t)t->posts.len, (uint32_t)(t->places.len / position_bytes(t))},
-                       sizeof(skip));
+            search_buffer_append(
+                &t->skips, &(skip){t->last, (uint32_t)t->posts.len, (uint32_t)(t->places.len / position_bytes(t))},
+                sizeof(skip));
         uint8_t entry[8], n = 0;
         uint32_t step = number - (t->last == NONE ? 0 : t->last);
         for (; step > 127; step >>= 7)
@@ -231,7 +236,7 @@ static bool occurs(nd_index *x, const uint8_t *text, uint32_t len, uint32_t numb
         entry[n++] = (uint8_t)step;
         entry[n++] = field;
         entry[n++] = 1;
-        search_add(&t->posts, entry, n);
+        search_buffer_append(&t->posts, entry, n);
         t->entries++;
     }
     t->last = number;
@@ -246,7 +251,7 @@ static bool occurs(nd_index *x, const uint8_t *text, uint32_t len, uint32_t numb
 
 static uint32_t *key_slot(const nd_index *x, const uint8_t *key, uint32_t len)
 {
-    for (uint64_t h = hash_of(x, key, len);; h++) {
+    for (uint64_t h = keyed_hash(x, key, len);; h++) {
         uint32_t *slot = &x->key_table[h & x->key_mask];
         if (*slot == NONE)
             return slot;
@@ -256,66 +261,67 @@ static uint32_t *key_slot(const nd_index *x, const uint8_t *key, uint32_t len)
     }
 }
 
-uint32_t search_document(const nd_index *x, const uint8_t *key, uint32_t len)
+uint32_t index_find_document(const nd_index *x, const uint8_t *key, uint32_t len)
 {
     return x->key_table ? *key_slot(x, key, len) : NONE;
 }
 
-/* Dead documents keep their places until then: their keys are likely to come again. */
-static void grow_keys(nd_index *x)
+/* Rebuilds the key table. Dead documents keep their slots until then, because their keys are likely to return. */
+static void rebuild_key_table(nd_index *x)
 {
     uint64_t slots = 64;
-    while (slots < 4ull * x->living + 4)
+    while (slots < 4ull * x->live_count + 4)
         slots *= 2;
-    x->key_table = more(x, x->key_table, x->key_table ? (x->key_mask + 1ull) * 4 : 0, slots * 4);
+    x->key_table = realloc_counted(x, x->key_table, x->key_table ? (x->key_mask + 1ull) * 4 : 0, slots * 4);
     x->key_mask = (uint32_t)slots - 1;
-    x->key_used = x->living;
+    x->key_used = x->live_count;
     memset(x->key_table, 0xFF, slots * 4);
     for (uint32_t i = 0; i < x->documents_n; i++)
         if (has_bit(x->alive, i))
             *key_slot(x, x->keys.p + x->documents[i].key, x->documents[i].key_len) = i;
 }
 
-static void bury(nd_index *x, uint32_t number)
+static void mark_deleted(nd_index *x, uint32_t number)
 {
     const document *d = &x->documents[number];
     x->alive[number / 64] &= ~(1ull << number % 64);
     x->served[number / 64] &= ~(1ull << number % 64);
-    x->living--;
-    x->living_size -= d->size;
+    x->live_count--;
+    x->live_size -= d->size;
     x->dead_size += d->size;
-    x->buried++;
+    x->deletions++;
     x->in_vshard[d->vshard]--;
     x->words_in_vshard[d->vshard] -= x->words[number];
 }
 
-static void compact(nd_index *x)
+static void compact_and_rehash(nd_index *x)
 {
     index_compact(x);
-    grow_keys(x);
+    rebuild_key_table(x);
 }
 
 /* Compacts once a quarter of the documents, or of their bytes, is dead. */
 static void compact_if_due(nd_index *x)
 {
-    if (x->documents_n - x->living > x->living / 3 + DEAD_MIN || x->dead_size > x->living_size / 3 + DEAD_SIZE_MIN)
-        compact(x);
+    if (x->documents_n - x->live_count > x->live_count / 3 + DEAD_MIN ||
+        x->dead_size > x->live_size / 3 + DEAD_SIZE_MIN)
+        compact_and_rehash(x);
 }
 
-static void forget(nd_index *x, uint32_t vshard)
+static void drop_vshard_documents(nd_index *x, uint32_t vshard)
 {
     for (uint32_t i = 0; i < x->documents_n && x->in_vshard[vshard]; i++)
         if (has_bit(x->alive, i) && x->documents[i].vshard == vshard)
-            bury(x, i);
+            mark_deleted(x, i);
     compact_if_due(x);
 }
 
-void nd_index_serve(nd_index *x, const uint8_t vshards[128])
+void nd_index_set_served_vshards(nd_index *x, const uint8_t vshards[128])
 {
     if (memcmp(x->vshards, vshards, sizeof x->vshards) == 0)
         return;
     memcpy(x->vshards, vshards, sizeof x->vshards);
-    x->buried++;
+    x->deletions++;
     x->serves++;
     for (uint32_t i = 0; i < x->documents_n; i++) {
         const uint32_t v = x->documents[i].vshard;
@@ -329,7 +335,7 @@ void nd_index_serve(nd_index *x, const uint8_t vshards[128])
 
 /* ---- records ---- */
 
-typedef struct value { /* of one field */
+typedef struct value { /* one field's value in a record */
     const uint8_t *p;
     uint32_t len;
     uint8_t kind;
@@ -352,44 +358,44 @@ static bool next_value(const uint8_t *record, uint32_t size, uint32_t *at, uint3
     return true;
 }
 
-static bool take_number(const value *v, double *out)
+static bool parse_number(const value *v, double *out)
 {
     if (v->kind != RECORD_NUMBERS)
-        return text_number(v->p, v->len, out);
+        return text_parse_number(v->p, v->len, out);
     memcpy(out, v->p, v->len == 8 ? 8 : 0);
     return v->len == 8;
 }
 
-/* "longitude,latitude" */
-static bool take_place(const value *v, double *longitude, double *latitude)
+/* Parses "longitude,latitude" */
+static bool parse_location(const value *v, double *longitude, double *latitude)
 {
     const uint8_t *comma = v->kind == RECORD_TEXT ? memchr(v->p, ',', v->len) : NULL;
     if (!comma)
         return false;
     const uint32_t head = (uint32_t)(comma - v->p);
-    return text_number(v->p, head, longitude) && text_number(comma + 1, v->len - head - 1, latitude) &&
+    return text_parse_number(v->p, head, longitude) && text_parse_number(comma + 1, v->len - head - 1, latitude) &&
            fabs(*longitude) <= 180 && fabs(*latitude) <= 90;
 }
 
-static bool take_vector(const nd_index_field *f, const value *v, float *out)
+static bool parse_vector(const nd_index_field *f, const value *v, float *out)
 {
     const bool numbers = v->kind == RECORD_NUMBERS;
     if (v->len != f->dimension * (numbers ? sizeof(double) : nd_vector_width(f->type)) ||
         !(numbers ? vector_from_json : nd_vector_read)(f->type, v->p, f->dimension, out))
         return false;
     if (f->metric == ND_METRIC_COSINE)
-        nd_vector_norm(out, f->dimension);
+        nd_vector_normalize(out, f->dimension);
     return true;
 }
 
 /* Adds a further value to the next document. The values of a field follow each other in a record, so they lie side by side in x->kept. */
-static bool add_more(nd_index *x, column *c, const void *p, uint32_t size)
+static bool add_extra_value(nd_index *x, column *c, const void *p, uint32_t size)
 {
     const uint32_t n = x->documents_n;
     if ((c->more[n] & KEPT_BYTES_MAX) + size > KEPT_BYTES_MAX)
         return false;
     c->more[n] = (c->more[n] ? c->more[n] : x->kept.len << 24) + size;
-    search_add(&x->kept, p, size);
+    search_buffer_append(&x->kept, p, size);
     x->bytes += size;
     return true;
 }
@@ -398,17 +404,17 @@ static bool add_vector(nd_index *x, const nd_index_field *f, column *c, const va
 {
     float *first = c->vector + (uint64_t)x->documents_n * f->dimension;
     if (isnan(*first) || !c->copied)
-        return take_vector(f, v, first);
-    return take_vector(f, v, c->copied) && add_more(x, c, c->copied, f->dimension * (uint32_t)sizeof(float));
+        return parse_vector(f, v, first);
+    return parse_vector(f, v, c->copied) && add_extra_value(x, c, c->copied, f->dimension * (uint32_t)sizeof(float));
 }
 
-uint32_t index_more_vectors(const nd_index *x, uint32_t field, uint32_t number)
+uint32_t index_extra_vector_count(const nd_index *x, uint32_t field, uint32_t number)
 {
     const uint64_t *kept = x->columns[field].more;
     return kept ? (uint32_t)((kept[number] & KEPT_BYTES_MAX) / (x->fields[field].dimension * sizeof(float))) : 0;
 }
 
-const float *index_more_vector(const nd_index *x, uint32_t field, uint32_t number, uint32_t i)
+const float *index_extra_vector(const nd_index *x, uint32_t field, uint32_t number, uint32_t i)
 {
     const column *c = &x->columns[field];
     const size_t size = x->fields[field].dimension * sizeof(float);
@@ -416,7 +422,7 @@ const float *index_more_vector(const nd_index *x, uint32_t field, uint32_t numbe
 }
 
 /* Adds a number, or a place, to the next document. The first one goes into the column, where sorting reads it. */
-static bool add_to_several(nd_index *x, column *c, const double numbers[2])
+static bool add_multi_value(nd_index *x, column *c, const double numbers[2])
 {
     const uint32_t n = x->documents_n, size = c->latitude ? 16 : 8;
     if (isnan(c->number[n])) {
@@ -425,26 +431,26 @@ static bool add_to_several(nd_index *x, column *c, const double numbers[2])
             c->latitude[n] = numbers[1];
         return true;
     }
-    return add_more(x, c, numbers, size);
+    return add_extra_value(x, c, numbers, size);
 }
 
-static bool take_several(nd_index *x, column *c, const value *v)
+static bool parse_multi_values(nd_index *x, column *c, const value *v)
 {
     double numbers[2] = {0};
     if (c->latitude)
-        return take_place(v, &numbers[0], &numbers[1]) && add_to_several(x, c, numbers);
+        return parse_location(v, &numbers[0], &numbers[1]) && add_multi_value(x, c, numbers);
     if (v->kind != RECORD_NUMBERS)
-        return take_number(v, numbers) && add_to_several(x, c, numbers);
+        return parse_number(v, numbers) && add_multi_value(x, c, numbers);
     for (uint32_t at = 0; at + 8 <= v->len; at += 8) {
         memcpy(numbers, v->p + at, 8);
-        if (!add_to_several(x, c, numbers))
+        if (!add_multi_value(x, c, numbers))
             return false;
     }
     return true;
 }
 
-/* Values that are columns, of the document that comes next. False: one does not fit. */
-static bool take_columns(nd_index *x, const uint8_t *record, uint32_t size, uint32_t at)
+/* Stores the next document's column values. Returns false if one does not fit its field. */
+static bool store_column_values(nd_index *x, const uint8_t *record, uint32_t size, uint32_t at)
 {
     const uint32_t n = x->documents_n;
     uint32_t field;
@@ -469,9 +475,9 @@ static bool take_columns(nd_index *x, const uint8_t *record, uint32_t size, uint
         if (v.kind == RECORD_NONE)
             continue;
         const bool fits = f->kind == ND_INDEX_VECTOR    ? add_vector(x, f, c, &v)
-                          : f->flags & ND_INDEX_MULTI   ? take_several(x, c, &v)
-                          : f->kind == ND_INDEX_NUMERIC ? take_number(&v, &c->number[n])
-                          : f->kind == ND_INDEX_GEO     ? take_place(&v, &c->number[n], &c->latitude[n])
+                          : f->flags & ND_INDEX_MULTI   ? parse_multi_values(x, c, &v)
+                          : f->kind == ND_INDEX_NUMERIC ? parse_number(&v, &c->number[n])
+                          : f->kind == ND_INDEX_GEO     ? parse_location(&v, &c->number[n], &c->latitude[n])
                                                         : v.kind == RECORD_TEXT;
         if (!fits)
             return false;
@@ -479,18 +485,18 @@ static bool take_columns(nd_index *x, const uint8_t *record, uint32_t size, uint
     return true;
 }
 
-static void keep_text(nd_index *x, uint64_t *kept, const value *v)
+static void store_text(nd_index *x, uint64_t *kept, const value *v)
 {
     const uint32_t len = v->len < KEPT_BYTES_MAX ? v->len : KEPT_BYTES_MAX;
-    if (*kept) /* the first of several values stands for all */
+    if (*kept) /* only the first of several values is stored */
         return;
     *kept = x->kept.len << 24 | len;
-    search_add(&x->kept, v->p, len);
+    search_buffer_append(&x->kept, v->p, len);
     x->bytes += len;
 }
 
-/* Texts and tags; returns how many words there are. */
-static uint32_t take_terms(nd_index *x, const uint8_t *record, uint32_t size, uint32_t at)
+/* Indexes the record's texts and tags. Returns the number of words. */
+static uint32_t index_terms(nd_index *x, const uint8_t *record, uint32_t size, uint32_t at)
 {
     uint8_t *text = malloc(2 + (uint64_t)ND_TEXT_GROWTH * size);
     ND_ASSERT(text);
@@ -505,33 +511,33 @@ static uint32_t take_terms(nd_index *x, const uint8_t *record, uint32_t size, ui
             continue;
         x->columns[field].had_arrays |= v.in_array;
         if (f->flags & ND_INDEX_KEPT)
-            keep_text(x, &x->columns[field].kept[x->documents_n], &v);
+            store_text(x, &x->columns[field].kept[x->documents_n], &v);
         if (x->columns[field].given)
             x->columns[field].given[x->documents_n / 64] |= 1ull << x->documents_n % 64;
         if (f->flags & ND_INDEX_SILENT)
             continue;
         text[1] = (uint8_t)(field + 1);
-        if (v.len == 0) /* found as an empty tag, also a text */
-            occurs(x, text, 2, x->documents_n, 0, -1);
+        if (v.len == 0) /* an empty text is also indexed as an empty tag */
+            add_occurrence(x, text, 2, x->documents_n, 0, -1);
         place += FIELD_GAP;
         nd_span span = {0};
-        while (f->kind == ND_INDEX_TEXT && (len = nd_text_word(v.p, v.len, f->flags, &span, text + 2)) != 0) {
-            if (occurs(x, text + 2, len, x->documents_n, x->columns[field].text, place)) {
+        while (f->kind == ND_INDEX_TEXT && (len = nd_text_next_word(v.p, v.len, f->flags, &span, text + 2)) != 0) {
+            if (add_occurrence(x, text + 2, len, x->documents_n, x->columns[field].text, place)) {
                 place++;
                 words++;
             }
         }
         for (uint32_t i = 0; f->kind == ND_INDEX_TAG && i <= v.len;) {
-            len = text_tag(v.p, v.len, &i, f->separator, f->flags, text + 2);
+            len = text_next_tag(v.p, v.len, &i, f->separator, f->flags, text + 2);
             if (len)
-                occurs(x, text, len + 2, x->documents_n, 0, -1);
+                add_occurrence(x, text, len + 2, x->documents_n, 0, -1);
         }
     }
     free(text);
     return words;
 }
 
-static bool is_record(const nd_index *x, const uint8_t *p, uint32_t size, uint32_t key_len)
+static bool is_valid_record(const nd_index *x, const uint8_t *p, uint32_t size, uint32_t key_len)
 {
     uint32_t at = RECORD_HEADER + key_len, field = 0;
     value v;
@@ -543,9 +549,10 @@ static bool is_record(const nd_index *x, const uint8_t *p, uint32_t size, uint32
     return true;
 }
 
-/* Takes one record. Returns 1 if the document is in the index, 0 if it is not, or -EBADMSG. A value that does not fit its field keeps
- * the document out, and is counted. only_deletes: the old version of the document goes, and the new one is left out. */
-static int take(nd_index *x, const uint8_t *p, uint32_t size, bool only_deletes)
+/* Applies one record. Returns 1 if the document is in the index, 0 if it is not, or -EBADMSG. A value that does not fit
+ * its field keeps the document out, and is counted. only_deletes: the old version of the document goes, and the new one
+ * is left out. */
+static int apply_record(nd_index *x, const uint8_t *p, uint32_t size, bool only_deletes)
 {
     uint32_t key_len = 0;
     uint16_t vshard = ND_VSHARDS;
@@ -554,23 +561,23 @@ static int take(nd_index *x, const uint8_t *p, uint32_t size, bool only_deletes)
         memcpy(&key_len, p + 16, 4);
         vshard &= (uint16_t)~RECORD_SCANNED;
     }
-    if (vshard >= ND_VSHARDS || !is_record(x, p, size, key_len))
+    if (vshard >= ND_VSHARDS || !is_valid_record(x, p, size, key_len))
         return -EBADMSG;
     const uint8_t *key = p + RECORD_HEADER;
     const uint32_t fields = RECORD_HEADER + key_len;
     if (2ull * x->key_used >= x->key_mask)
-        grow_keys(x);
+        rebuild_key_table(x);
     uint32_t *slot = key_slot(x, key, key_len);
     const uint32_t gone = *slot != NONE && has_bit(x->alive, *slot) ? *slot : NONE;
     if (gone != NONE)
-        bury(x, gone);
+        mark_deleted(x, gone);
     x->full |= only_deletes && fields < size;
     if (fields == size || only_deletes)
         return 0;
     if (x->documents_n == x->documents_cap)
         index_resize(x, x->documents_cap + x->documents_cap / 4 + 4ull);
     const uint64_t kept = x->kept.len;
-    if (!take_columns(x, p, size, fields)) {
+    if (!store_column_values(x, p, size, fields)) {
         x->bytes -= x->kept.len - kept;
         x->kept.len = kept;
         x->refused++;
@@ -584,13 +591,13 @@ static int take(nd_index *x, const uint8_t *p, uint32_t size, bool only_deletes)
                     .vshard = vshard};
     memcpy(&d->expire_ms, p + 8, 8);
     if (*slot == NONE) {
-        search_add(&x->keys, key, key_len);
+        search_buffer_append(&x->keys, key, key_len);
         x->bytes += key_len;
         x->key_used++;
     }
     if (gone != NONE)
-        index_keep_nodes(x, gone, n);
-    x->words[n] = take_terms(x, p, size, fields);
+        index_reuse_nodes(x, gone, n);
+    x->words[n] = index_terms(x, p, size, fields);
     x->timed[n / 64] |= (uint64_t)(d->expire_ms != 0) << n % 64;
     if (d->expire_ms && d->expire_ms < x->soonest_ms)
         x->soonest_ms = d->expire_ms;
@@ -598,8 +605,8 @@ static int take(nd_index *x, const uint8_t *p, uint32_t size, bool only_deletes)
     x->alive[n / 64] |= 1ull << n % 64;
     if (x->vshards[vshard / 8] >> vshard % 8 & 1)
         x->served[n / 64] |= 1ull << n % 64;
-    x->living++;
-    x->living_size += size;
+    x->live_count++;
+    x->live_size += size;
     x->in_vshard[vshard]++;
     x->words_in_vshard[vshard] += x->words[n];
     return 1;
@@ -613,13 +620,13 @@ uint64_t nd_indexes_bytes(nd_index *const *places, uint32_t n)
     return bytes;
 }
 
-/* Gives up dead documents, then spare capacity and graphs, until the indexes fit. Returns their bytes. The lower bounds keep an index
- * at its limit from being rewritten for every record. */
-static uint64_t reclaim(nd_index *const *places, uint32_t n, uint64_t bytes_max)
+/* Frees dead documents, then spare capacity and graphs, until the indexes fit. Returns their bytes. The lower bounds
+ * keep an index at its limit from being rewritten for every record. */
+static uint64_t reclaim_memory(nd_index *const *places, uint32_t n, uint64_t bytes_max)
 {
     for (uint32_t i = 0; i < n; i++)
-        if (places[i] && places[i]->dead_size > places[i]->living_size / 32)
-            compact(places[i]);
+        if (places[i] && places[i]->dead_size > places[i]->live_size / 32)
+            compact_and_rehash(places[i]);
     if (nd_indexes_bytes(places, n) > bytes_max)
         for (uint32_t i = 0; i < n; i++) {
             nd_index *x = places[i];
@@ -632,7 +639,7 @@ static uint64_t reclaim(nd_index *const *places, uint32_t n, uint64_t bytes_max)
     return nd_indexes_bytes(places, n);
 }
 
-int nd_indexes_take(nd_index *const *places, uint32_t n, const uint8_t *p, uint64_t len, uint64_t bytes_max)
+int nd_indexes_apply_records(nd_index *const *places, uint32_t n, const uint8_t *p, uint64_t len, uint64_t bytes_max)
 {
     uint64_t bytes = nd_indexes_bytes(places, n);
     while (len >= RECORD_HEADER) {
@@ -647,19 +654,20 @@ int nd_indexes_take(nd_index *const *places, uint32_t n, const uint8_t *p, uint6
         if (place == RECORD_ALL) {
             for (uint32_t i = 0; i < n; i++)
                 if (places[i])
-                    forget(places[i], vshard);
+                    drop_vshard_documents(places[i], vshard);
             bytes = nd_indexes_bytes(places, n);
         }
         nd_index *x = place < n ? places[place] : NULL;
         if (x) {
             if (bytes > bytes_max)
-                bytes = reclaim(places, n, bytes_max);
+                bytes = reclaim_memory(places, n, bytes_max);
             const uint64_t before = x->bytes;
-            if (take(x, p, size, bytes > bytes_max) < 0)
+            if (apply_record(x, p, size, bytes > bytes_max) < 0)
                 return -EBADMSG;
             compact_if_due(x);
-            if (x->full && x->dead_size > x->living_size / 8) /* so that its owner sees when there is room again */
-                compact(x);
+            /* Compact, so that the caller sees when there is room again. */
+            if (x->full && x->dead_size > x->live_size / 8)
+                compact_and_rehash(x);
             bytes += x->bytes - before;
         }
         p += size;
@@ -676,11 +684,11 @@ int nd_indexes_full(nd_index *const *places, uint32_t n)
     return 0;
 }
 
-void nd_index_retry(nd_index *x) { x->full = false; }
+void nd_index_clear_full(nd_index *x) { x->full = false; }
 
 void nd_index_stats_get(const nd_index *x, nd_index_stats *out)
 {
-    *out = (nd_index_stats){.held = x->living,
+    *out = (nd_index_stats){.held = x->live_count,
                             .terms = x->terms_n,
                             .bytes = x->bytes,
                             .refused = x->refused,

@@ -4,12 +4,12 @@
 #include "search/hnsw.h"
 #include "search/index.h"
 
-#define WINDOW 4096u  /* documents that a query looks at in one go */
+#define WINDOW 4096u  /* documents that a query evaluates at a time */
 #define TERMS_MIN 64u /* the initial capacity for terms */
 #define SKIP_EVERY 128
 #define NONE UINT32_MAX
-#define EXACT_MAX \
-    10000u /* vectors that are compared one by one: with fewer there is no graph, and more than a filter leaves is not asked of one */
+/* Limit of exact search: a graph is built, or used after a filter, only for more vectors. */
+#define EXACT_MAX 10000u
 #define TAG_MARK 1 /* a tag's text begins with this and the field's number + 1 */
 
 typedef struct buffer {
@@ -17,50 +17,50 @@ typedef struct buffer {
     uint64_t len, cap;
 } buffer;
 
-typedef struct skip { /* the entry at `at` follows one of `doc` */
+typedef struct skip { /* a skip pointer: the entry at `at` follows one of `doc` */
     uint32_t doc, at, place;
 } skip;
 
-typedef struct frequency { /* of a term, up to an entry: it holds while no document has gone */
-    uint32_t found, at, last, buried;
+typedef struct frequency { /* a term's cached document count up to an entry; valid until a deletion */
+    uint32_t found, at, last, deletions;
 } frequency;
 
 /* posts: {varint step of the document's number, u8 text field, u8 how often}; places: the positions of all of these, in their order. */
 typedef struct term {
-    uint64_t text; /* in index.texts */
+    uint64_t text; /* offset in index.texts */
     uint32_t len;
-    uint32_t last, entries; /* last document */
+    uint32_t last, entries; /* the last document with the term; the number of postings */
     uint8_t last_field;
-    float often;  /* how often it stands in the last document, by the fields' weights */
-    bool stopped; /* a word that is passed over */
-    bool wide;    /* its positions are u32; they are u16 until one needs more */
+    float term_freq; /* the term's frequency in the last document, weighted by field */
+    bool stopped;    /* a stop word */
+    bool wide;       /* its positions are u32; they are u16 until one needs more */
     frequency counted;
     buffer posts, places, skips;
 } term;
 
 typedef struct document {
-    uint64_t key; /* in index.keys */
+    uint64_t key; /* offset in index.keys */
     uint32_t key_len;
-    uint32_t size; /* of its record, as a measure of the memory that it takes */
+    uint32_t size; /* size of the document's record, as an estimate of its memory */
     int64_t expire_ms;
     uint32_t vshard;
 } document;
 
-typedef struct column { /* of a field, by document */
+typedef struct column { /* one field's values, by document */
     double *number;     /* also a place's longitude; NaN = none */
     double *latitude;
-    uint64_t *kept; /* in index.kept: where the text is << 24 | its length; 0 = none */
+    uint64_t *kept; /* a stored text: its offset in index.kept << 24 | its length; 0 = none */
     uint64_t
         *more; /* like `kept`, of ND_INDEX_MULTI: further numbers, or pairs of them, as doubles; or further vectors */
-    uint64_t *given;     /* of texts, as bits: documents that have one */
-    float *vector;       /* `dimension` numbers each, the first one NaN = none */
-    hnsw *hnsw;          /* of vectors; NULL = there are few, or no memory for it */
-    uint32_t *node;      /* in the graph; NONE = it is not there */
-    uint32_t drawn;      /* documents below it that have a vector are in the graph, those from it on may be */
-    uint32_t drawn_more; /* further vectors of the document `drawn` that are in the graph */
-    float *copied;       /* room for one further vector, since index.kept is not aligned */
-    bool had_arrays;     /* a text has come from a JSON array */
-    uint8_t text;        /* the number among text fields */
+    uint64_t *given;         /* text fields: bitmap of the documents that have a value */
+    float *vector;           /* `dimension` numbers each, the first one NaN = none */
+    hnsw *hnsw;              /* the vectors' graph; NULL if they are few, or memory is short */
+    uint32_t *node;          /* each document's node in the graph, or NONE */
+    uint32_t drawn;          /* build progress: the vectors of all lower document numbers are in the graph */
+    uint32_t extra_in_graph; /* further vectors of the document `drawn` that are in the graph */
+    float *copied;           /* room for one further vector, since index.kept is not aligned */
+    bool had_arrays;         /* a text has come from a JSON array */
+    uint8_t text;            /* the number among text fields */
 } column;
 
 typedef struct champions champions;
@@ -74,32 +74,33 @@ struct nd_index {
     uint32_t terms_n, terms_cap;
     uint32_t *term_table, term_mask;
     buffer texts, keys, kept;
-    uint64_t living_size, dead_size; /* sums of the documents' sizes */
+    uint64_t live_size, dead_size; /* sums of the documents' sizes */
     document *documents;
-    uint32_t *words; /* of each document */
-    float *most;     /* how often a word stands in each that stands there most often */
+    uint32_t *words; /* by document: its length in words */
+    float *most;     /* by document: its highest term frequency */
     uint64_t *alive, *served,
         *timed; /* bits; served: those of the vShards that queries are about; timed: they expire */
     uint32_t documents_n, documents_cap;
     uint32_t *key_table, key_mask, key_used;
-    uint32_t buried;      /* how often documents went, or others were served */
-    uint32_t serves;      /* how often others were */
+    uint32_t deletions;   /* counts deletions, and changes of the served vShards */
+    uint32_t serves;      /* counts changes of the served vShards */
     int64_t soonest_ms;   /* no document that is there expires before this */
-    champions *champions; /* best.c */
-    uint64_t asked;       /* how often it was looked at */
-    uint32_t living, in_vshard[ND_VSHARDS];
+    champions *champions; /* cached top documents of frequent words (best.c) */
+    uint64_t asked;       /* counts uses of the champion lists */
+    uint32_t live_count, in_vshard[ND_VSHARDS];
     uint64_t words_in_vshard[ND_VSHARDS];
     uint8_t vshards[ND_VSHARDS / 8];
     uint64_t refused, bytes, compactions;
     bool full;
 };
 
-void search_add(buffer *b, const void *p, uint64_t n);
-uint32_t search_term(const nd_index *x, const uint8_t *text, uint32_t len);    /* NONE */
-uint32_t search_document(const nd_index *x, const uint8_t *key, uint32_t len); /* NONE; it may be dead */
-uint32_t search_step(const buffer *posts, uint32_t *at);
+void search_buffer_append(buffer *b, const void *p, uint64_t n);
+uint32_t index_find_term(const nd_index *x, const uint8_t *text, uint32_t len); /* returns NONE if absent */
+/* Returns the number of the key's document, which may be dead, or NONE. */
+uint32_t index_find_document(const nd_index *x, const uint8_t *key, uint32_t len);
+uint32_t search_read_varint(const buffer *posts, uint32_t *at);
 static inline bool has_bit(const uint64_t *bits, uint32_t i) { return bits[i / 64] >> (i % 64) & 1; }
-/* The bytes of a bitmap over this many documents. Queries read whole windows of it. */
+/* Returns the size of a bitmap over this many documents. Queries read whole windows of it. */
 static inline uint64_t bitmap_bytes(uint64_t documents) { return (documents + WINDOW - 1) / WINDOW * (WINDOW / 8); }
 static inline uint32_t position_bytes(const term *t) { return t->wide ? 4 : 2; }
 static inline uint32_t position_at(const term *t, uint32_t i)
@@ -107,19 +108,19 @@ static inline uint32_t position_at(const term *t, uint32_t i)
     const void *p = t->places.p;
     return t->wide ? ((const uint32_t *)p)[i] : ((const uint16_t *)p)[i];
 }
-/* How many vectors a document has besides its first one. */
-uint32_t index_more_vectors(const nd_index *x, uint32_t field, uint32_t number);
-/* One of these, valid until the next call. */
-const float *index_more_vector(const nd_index *x, uint32_t field, uint32_t number, uint32_t i);
+/* Returns how many vectors a document has besides its first one. */
+uint32_t index_extra_vector_count(const nd_index *x, uint32_t field, uint32_t number);
+/* Returns one of a document's additional vectors, valid until the next call. */
+const float *index_extra_vector(const nd_index *x, uint32_t field, uint32_t number, uint32_t i);
 /* Changes the capacity of everything that is indexed by document number. */
 void index_resize(nd_index *x, uint64_t cap);
 /* Changes the capacity for terms, a power of two, and rebuilds the table that finds them. */
 void index_resize_terms(nd_index *x, uint64_t cap);
-void best_free(nd_index *x);
-/* Graphs of vectors (hnsw_build.c): a document with the vector of another one that has gone takes its node; */
-void index_keep_nodes(nd_index *x, uint32_t gone, uint32_t number);
+void free_champion_lists(nd_index *x);
+/* Graphs (hnsw_build.c). A new document takes over the node of a deleted one with the same vector. */
+void index_reuse_nodes(nd_index *x, uint32_t gone, uint32_t number);
 void index_renumber_nodes(nd_index *x, const uint32_t *to);
 void index_drop_graphs(nd_index *x);
-/* Documents from which dead ones are left out get new numbers. */
+/* Removes dead documents, and renumbers the rest. */
 void index_compact(nd_index *x);
 #endif

@@ -1,9 +1,10 @@
-/* record.h: how a changed row travels from the worker to its index process: the fields that indexes have declared, as bytes.
+/* record.h: how a changed row travels from the worker to its index process: the fields that indexes have declared, as
+ * bytes.
  *
  * A record:  u32 bytes of all of it, u16 place of the index, u16 vShard, i64 expiry in ms (0 = never), u32 length of the key, key, fields
  * A field:   u8 number, u8 kind, u8 whether it is a string within a JSON array, u8 0, u32 length, bytes
  *
- * The vShard has the bit RECORD_SCANNED when the row is told because all rows are, and may be as it was.
+ * The vShard has the bit RECORD_SCANNED when the row comes from a full scan, and may be unchanged.
  * A record says how the row is now. Without fields the document is gone, or its key has another type.
  */
 #ifndef ND_RECORD_H
@@ -14,9 +15,9 @@
 #define RECORD_FIELD_HEADER 8
 
 #define RECORD_SCANNED 0x8000
-#define RECORD_ALL 0xFFFF /* in the place of the index: all documents of the vShard are gone from all indexes */
+#define RECORD_ALL 0xFFFF /* as the index's place: removes the vShard's documents from all indexes */
 
-#define RECORD_TEXT 1    /* as it stands in a hash, or a string of a JSON document */
+#define RECORD_TEXT 1    /* a hash value, or a string of a JSON document */
 #define RECORD_NUMBERS 2 /* doubles: a number of a JSON document, or an array of them */
 #define RECORD_WRONG 3   /* a JSON value of a type that no field takes */
 #define RECORD_NONE 4    /* the only field of a document that exists, but has none of the declared ones */

@@ -17,7 +17,7 @@ typedef enum char_class {
     SINGLE,   /* is a word by itself */
 } char_class;
 
-uint32_t text_character(const uint8_t *p, uint32_t len, int32_t *code)
+uint32_t text_decode_character(const uint8_t *p, uint32_t len, int32_t *code)
 {
     *code = p[0];
     if (p[0] < 128)
@@ -29,7 +29,7 @@ uint32_t text_character(const uint8_t *p, uint32_t len, int32_t *code)
     return 1;
 }
 
-static char_class class_of(int32_t code, uint32_t rules)
+static char_class classify_character(int32_t code, uint32_t rules)
 {
     if (code < 0)
         return LETTER;
@@ -74,20 +74,20 @@ uint32_t nd_text_fold(const uint8_t *p, uint32_t len, uint32_t rules, uint8_t *o
         return n;
     }
     for (uint32_t i = 0; i < len; n += put_folded(code, out + n))
-        i += text_character(p + i, len - i, &code);
+        i += text_decode_character(p + i, len - i, &code);
     return n;
 }
 
-uint32_t nd_text_word(const uint8_t *p, uint32_t len, uint32_t rules, nd_span *span, uint8_t *out)
+uint32_t nd_text_next_word(const uint8_t *p, uint32_t len, uint32_t rules, nd_span *span, uint8_t *out)
 {
     if (rules & ND_TEXT_LEGACY)
-        return legacy_word(p, len, rules & ND_TEXT_IDEOGRAPHS, span, out);
+        return legacy_next_word(p, len, rules & ND_TEXT_IDEOGRAPHS, span, out);
     uint32_t i = span->end, n = 0;
     while (i < len) {
         int32_t code;
         const uint32_t escaped = p[i] == '\\' && i + 1 < len && p[i + 1] >= ' ';
-        const uint32_t size = escaped + text_character(p + i + escaped, len - i - escaped, &code);
-        const char_class class = escaped ? LETTER : class_of(code, rules);
+        const uint32_t size = escaped + text_decode_character(p + i + escaped, len - i - escaped, &code);
+        const char_class class = escaped ? LETTER : classify_character(code, rules);
         if (n && (class == SEPARATOR || class == SINGLE))
             break;
         if (n == 0)
@@ -102,7 +102,7 @@ uint32_t nd_text_word(const uint8_t *p, uint32_t len, uint32_t rules, nd_span *s
     return n;
 }
 
-uint32_t text_tag(const uint8_t *p, uint32_t len, uint32_t *at, uint8_t separator, uint32_t rules, uint8_t *out)
+uint32_t text_next_tag(const uint8_t *p, uint32_t len, uint32_t *at, uint8_t separator, uint32_t rules, uint8_t *out)
 {
     uint32_t from = *at, end = from;
     while (end < len && (p[end] != separator || !separator))
@@ -115,20 +115,20 @@ uint32_t text_tag(const uint8_t *p, uint32_t len, uint32_t *at, uint8_t separato
     return nd_text_fold(p + from, end - from, rules, out);
 }
 
-typedef struct folder { /* yields the bytes of a folded text */
+typedef struct fold_iterator { /* yields the bytes of a folded text */
     const uint8_t *p, *end;
     uint8_t bytes[4];
     uint32_t at, n;
-} folder;
+} fold_iterator;
 
 /* Returns -1 at the end. */
-static int next_folded(folder *f)
+static int next_folded_byte(fold_iterator *f)
 {
     if (f->at == f->n) {
         int32_t code;
         if (f->p == f->end)
             return -1;
-        f->p += text_character(f->p, (uint32_t)(f->end - f->p), &code);
+        f->p += text_decode_character(f->p, (uint32_t)(f->end - f->p), &code);
         f->n = put_folded(code, f->bytes);
         f->at = 0;
     }
@@ -137,15 +137,15 @@ static int next_folded(folder *f)
 
 int text_compare_folded(const uint8_t *a, uint32_t a_len, const uint8_t *b, uint32_t b_len)
 {
-    folder left = {.p = a, .end = a + a_len}, right = {.p = b, .end = b + b_len};
+    fold_iterator left = {.p = a, .end = a + a_len}, right = {.p = b, .end = b + b_len};
     for (;;) {
-        const int l = next_folded(&left), r = next_folded(&right);
+        const int l = next_folded_byte(&left), r = next_folded_byte(&right);
         if (l != r || l < 0)
             return l - r;
     }
 }
 
-bool text_number(const uint8_t *p, uint32_t len, double *out)
+bool text_parse_number(const uint8_t *p, uint32_t len, double *out)
 {
     char text[NUMBER_CHARS], *end;
     if (len == 0 || len >= sizeof text)

@@ -7,7 +7,7 @@
 #include "base/nd.h"
 
 /* cffi:begin */
-/* Rules. They share their bits with the flags of a field (index.h). */
+/* Tokenizer flags. They share their bits with the flags of a field (index.h). */
 #define ND_TEXT_EXACT 2      /* nd_text_fold keeps the case */
 #define ND_TEXT_IDEOGRAPHS 8 /* each Chinese, Japanese or Korean character is a word */
 #define ND_TEXT_LEGACY 16    /* the rules of text_legacy.h */
@@ -23,15 +23,16 @@ uint32_t nd_text_fold(const uint8_t *p, uint32_t len, uint32_t rules, uint8_t *o
  *
  * A word consists of letters, digits, combining marks, underscores and characters that follow a backslash. A symbol outside ASCII, such
  * as an emoji, is a word by itself. Control characters are never part of a word, because the terms of tags begin with one. */
-uint32_t nd_text_word(const uint8_t *p, uint32_t len, uint32_t rules, nd_span *span, uint8_t *out);
+uint32_t nd_text_next_word(const uint8_t *p, uint32_t len, uint32_t rules, nd_span *span, uint8_t *out);
 /* cffi:end */
 
 /* Writes the next tag to `out`: the text up to the separator, trimmed of spaces and folded. *at exceeds len after the last one. */
-uint32_t text_tag(const uint8_t *p, uint32_t len, uint32_t *at, uint8_t separator, uint32_t rules, uint8_t *out);
+uint32_t text_next_tag(const uint8_t *p, uint32_t len, uint32_t *at, uint8_t separator, uint32_t rules, uint8_t *out);
 /* Compares two texts as memcmp would compare them after folding. */
 int text_compare_folded(const uint8_t *a, uint32_t a_len, const uint8_t *b, uint32_t b_len);
-/* The size in bytes of the first character; len must be positive. *code is negative for a byte that is not UTF-8. */
-uint32_t text_character(const uint8_t *p, uint32_t len, int32_t *code);
+/* Returns the size in bytes of the first character; len must be positive. *code is negative for a byte that is not
+ * UTF-8. */
+uint32_t text_decode_character(const uint8_t *p, uint32_t len, int32_t *code);
 /* Parses the whole text as a number. Returns false if it is not one. */
-bool text_number(const uint8_t *p, uint32_t len, double *out);
+bool text_parse_number(const uint8_t *p, uint32_t len, double *out);
 #endif

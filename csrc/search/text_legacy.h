@@ -11,6 +11,6 @@
 
 /* Lowercases in place; the length stays the same. */
 void legacy_fold(uint8_t *p, uint32_t len);
-/* As nd_text_word. signs: each Chinese or Japanese character is a word. */
-uint32_t legacy_word(const uint8_t *p, uint32_t len, bool signs, nd_span *span, uint8_t *word);
+/* As nd_text_next_word. signs: each Chinese or Japanese character is a word. */
+uint32_t legacy_next_word(const uint8_t *p, uint32_t len, bool signs, nd_span *span, uint8_t *word);
 #endif

@@ -7,9 +7,9 @@
 
 #define SLOTS_MIN 256u
 
-bool nd_index_had_arrays(const nd_index *x, uint32_t field) { return x->columns[field].had_arrays; }
+bool nd_index_field_had_arrays(const nd_index *x, uint32_t field) { return x->columns[field].had_arrays; }
 
-void nd_hits_numbers(const nd_index *x, const nd_hit *hits, uint32_t n, uint32_t field, double *out)
+void nd_hits_numeric_values(const nd_index *x, const nd_hit *hits, uint32_t n, uint32_t field, double *out)
 {
     const double *numbers = x->columns[field].number;
     ND_ASSERT(numbers || !n);
@@ -31,12 +31,12 @@ typedef struct dictionary { /* the distinct texts of a field */
     uint32_t mask, n;
 } dictionary;
 
-/* Where the code of a kept text stands in the table, or would. The hash is keyed by addresses, which no client knows. */
-static uint32_t *code_slot(const dictionary *d, uint64_t kept)
+/* Returns a kept text's slot, or where it would go. The hash is keyed by addresses, which no client knows. */
+static uint32_t *find_dictionary_slot(const dictionary *d, uint64_t kept)
 {
     const uint8_t *all = d->x->kept.p, *text = all + (kept >> 24);
     const uint32_t len = kept & 0xFFFFFF;
-    for (uint64_t h = nd_sip13(&(nd_sip){(uintptr_t)d->x, (uintptr_t)&code_slot}, text, len);; h++) {
+    for (uint64_t h = nd_sip13(&(nd_sip){(uintptr_t)d->x, (uintptr_t)&find_dictionary_slot}, text, len);; h++) {
         uint32_t *slot = &d->codes[h & d->mask];
         if (!*slot)
             return slot;
@@ -46,48 +46,49 @@ static uint32_t *code_slot(const dictionary *d, uint64_t kept)
     }
 }
 
-static void resize(dictionary *d, uint32_t slots)
+static void resize_dictionary(dictionary *d, uint32_t slots)
 {
     free(d->codes);
     d->codes = calloc(slots, sizeof *d->codes);
     ND_ASSERT(d->codes);
     d->mask = slots - 1;
     for (uint32_t i = 0; i < d->n; i++)
-        *code_slot(d, d->kept[d->firsts[i].document]) = i + 1;
+        *find_dictionary_slot(d, d->kept[d->firsts[i].document]) = i + 1;
 }
 
-uint32_t nd_hits_distinct(const nd_index *x, const nd_hit *hits, uint32_t n, uint32_t field, uint32_t *codes,
-                          nd_hit *firsts)
+uint32_t nd_hits_dictionary_encode(const nd_index *x, const nd_hit *hits, uint32_t n, uint32_t field, uint32_t *codes,
+                                   nd_hit *firsts)
 {
     dictionary d = {.x = x, .kept = x->columns[field].kept, .firsts = firsts};
     ND_ASSERT(d.kept || !n);
-    resize(&d, SLOTS_MIN);
+    resize_dictionary(&d, SLOTS_MIN);
     for (uint32_t i = 0; i < n; i++) {
         const uint64_t kept = d.kept[hits[i].document];
         codes[i] = 0;
         if (!kept)
             continue;
-        uint32_t *slot = code_slot(&d, kept);
+        uint32_t *slot = find_dictionary_slot(&d, kept);
         if (!*slot) {
             firsts[d.n++] = hits[i];
             *slot = d.n;
         }
         codes[i] = *slot;
         if (d.n > d.mask / 2)
-            resize(&d, 4 * (d.mask + 1));
+            resize_dictionary(&d, 4 * (d.mask + 1));
     }
     free(d.codes);
     return d.n;
 }
 
-uint64_t nd_hits_texts(const nd_index *x, const nd_hit *hits, uint32_t n, int32_t field, uint64_t *ends, uint8_t *out)
+uint64_t nd_hits_text_values(const nd_index *x, const nd_hit *hits, uint32_t n, int32_t field, uint64_t *ends,
+                             uint8_t *out)
 {
     uint64_t end = 0;
     for (uint32_t i = 0; i < n; i++) {
         const uint8_t *text = NULL;
         const uint32_t document = hits[i].document;
-        const int64_t len =
-            field < 0 ? (int64_t)nd_index_key(x, document, &text) : nd_index_kept(x, document, (uint32_t)field, &text);
+        const int64_t len = field < 0 ? (int64_t)nd_index_key(x, document, &text)
+                                      : nd_index_stored_text(x, document, (uint32_t)field, &text);
         if (out && len > 0)
             memcpy(out + end, text, (size_t)len);
         ends[i] = end += len > 0 ? (uint64_t)len : 0;

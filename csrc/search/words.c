@@ -4,24 +4,24 @@
 
 #include "search/query_impl.h"
 
-#define K1 1.2 /* how much another mention counts, and how much a long document takes from it */
+#define K1 1.2 /* BM25's parameters: term frequency saturation and length normalization */
 #define B 0.75
-#define FREQUENT 8 /* a word is frequent that has more entries than an eighth of the documents, */
+#define FREQUENT 8 /* a word is frequent if it has more postings than an eighth of the documents */
 #define FREQUENT_MIN 8192
 #define GAINS_WORDS 256u
 #define GAINS_TIMES 24u
 
-/* Entries of earlier windows are passed over in one go. */
-static cursor catch_up(const nd_query *q, const term *t, cursor c)
+/* Skips the entries of earlier windows. */
+static cursor skip_to_window(const nd_query *q, const term *t, cursor c)
 {
     const skip *skips = (const skip *)(const void *)t->skips.p;
     const uint64_t n = t->skips.len / sizeof(skip);
     for (uint32_t k = c.entry / SKIP_EVERY; k < n && skips[k].doc < q->first; k++)
-        c = (cursor){skips[k].doc, skips[k].at, skips[k].place, (k + 1) * SKIP_EVERY, c.term, NULL, c.gains};
+        c = (cursor){skips[k].doc, skips[k].at, skips[k].place, (k + 1) * SKIP_EVERY, c.term, NULL, c.score_table};
     return c;
 }
 
-static inline uint32_t read_step(const uint8_t *p, const uint8_t **next)
+static inline uint32_t read_document_delta(const uint8_t *p, const uint8_t **next)
 {
     uint32_t step = *p & 127;
     for (uint32_t shift = 7; *p++ > 127; shift += 7)
@@ -30,68 +30,70 @@ static inline uint32_t read_step(const uint8_t *p, const uint8_t **next)
     return step;
 }
 
-/* The score that a word adds by one of the other scorers. */
-static double other_gain(const nd_query *q, const nd_node *n, double often, uint32_t number)
+/* Returns a word's score under a scorer other than standard BM25. */
+static double score_with_nondefault_scorer(const nd_query *q, const nd_node *n, double term_freq, uint32_t number)
 {
     const nd_index *x = q->x;
     switch (q->wanted.scorer) {
     case ND_SCORER_TFIDF:
-        return n->weight * often / x->most[number];
+        return n->weight * term_freq / x->most[number];
     case ND_SCORER_DOCNORM:
-        return n->weight * often / x->words[number];
+        return n->weight * term_freq / x->words[number];
     case ND_SCORER_BM25:
-        return n->weight * often / (often + K1 * (0.5 + 0.5 * q->wanted.average));
+        return n->weight * term_freq / (term_freq + K1 * (0.5 + 0.5 * q->wanted.average));
     default:
-        return n->weight * often;
+        return n->weight * term_freq;
     }
 }
 
-double word_gain(const nd_query *q, const nd_node *n, double often, uint32_t words)
+double word_score(const nd_query *q, const nd_node *n, double term_freq, uint32_t words)
 {
-    return n->weight * often * (K1 + 1) / (often + K1 * (1 - B) + K1 * B * q->per_average * words);
+    return n->weight * term_freq * (K1 + 1) / (term_freq + K1 * (1 - B) + K1 * B * q->per_average * words);
 }
 
-static inline void count_word(const nd_query *q, uint32_t i, uint32_t number, double often, double *scores)
+static inline void add_word_score(const nd_query *q, uint32_t i, uint32_t number, double term_freq, double *scores)
 {
     if (q->only && !has_bit(q->only, number - q->first))
         return;
     if (q->wanted.scorer) {
-        scores[number - q->first] += often > 0 ? other_gain(q, &q->nodes[i], often, number) : 0;
+        scores[number - q->first] +=
+            term_freq > 0 ? score_with_nondefault_scorer(q, &q->nodes[i], term_freq, number) : 0;
         return;
     }
-    const uint32_t words = q->x->words[number], times = (uint32_t)often;
-    const double *gains = q->cursors[i].gains;
-    const bool known = gains && words < GAINS_WORDS && often < GAINS_TIMES && often == times;
-    scores[number - q->first] += known ? gains[times * GAINS_WORDS + words] : word_gain(q, &q->nodes[i], often, words);
+    const uint32_t words = q->x->words[number], times = (uint32_t)term_freq;
+    const double *score_table = q->cursors[i].score_table;
+    const bool known = score_table && words < GAINS_WORDS && term_freq < GAINS_TIMES && term_freq == times;
+    scores[number - q->first] +=
+        known ? score_table[times * GAINS_WORDS + words] : word_score(q, &q->nodes[i], term_freq, words);
 }
 
-/* The gains of a frequent word, as a division takes longer than all else that is done for a document. */
-static double *gains_of(const nd_query *q, const nd_node *n)
+/* Precomputes a frequent word's scores, because the division costs more than all other work per document. */
+static double *precompute_scores(const nd_query *q, const nd_node *n)
 {
-    double *gains = malloc(GAINS_TIMES * GAINS_WORDS * sizeof *gains);
-    ND_ASSERT(gains);
+    double *score_table = malloc(GAINS_TIMES * GAINS_WORDS * sizeof *score_table);
+    ND_ASSERT(score_table);
     for (uint32_t i = 0; i < GAINS_TIMES * GAINS_WORDS; i++)
-        gains[i] = word_gain(q, n, i / GAINS_WORDS, i % GAINS_WORDS);
-    return gains;
+        score_table[i] = word_score(q, n, i / GAINS_WORDS, i % GAINS_WORDS);
+    return score_table;
 }
 
-/* The same as eval_term does, for a term of so many documents that each one in the window is looked at: nothing in these loops depends on
- * what is in the lists, but for their ends. */
-static void eval_frequent(nd_query *q, uint32_t i, uint64_t *out, double *scores)
+/* Like eval_term, for a term so frequent that every document in the window is visited. The loops have no data-dependent
+ * branches, except for their ends. */
+static void eval_frequent_term(nd_query *q, uint32_t i, uint64_t *out, double *scores)
 {
     const nd_node *n = &q->nodes[i];
     const term *t = &q->x->terms[q->cursors[i].term];
-    cursor c = catch_up(q, t, q->cursors[i]);
+    cursor c = skip_to_window(q, t, q->cursors[i]);
     const uint8_t *p = t->posts.p + c.at, *end = t->posts.p + t->posts.len, *next;
-    const double *gains = scores ? q->cursors[i].gains : NULL;
+    const double *score_table = scores ? q->cursors[i].score_table : NULL;
     const uint32_t *words = q->x->words + q->first;
     uint8_t there[WINDOW];
     uint32_t times[WINDOW] = {0}, weights[ND_INDEX_TEXTS_MAX];
-    uint32_t before = 0; /* passed over, as the window begins later */
+    uint32_t before = 0; /* skipped because they precede the window */
     for (uint32_t f = 0; f < ND_INDEX_TEXTS_MAX; f++)
-        weights[f] = n->fields >> f & 1 ? gains ? (uint32_t)q->x->text_weight[f] : 1 : 0;
+        weights[f] = n->fields >> f & 1 ? score_table ? (uint32_t)q->x->text_weight[f] : 1 : 0;
     while (p < end) {
-        const uint32_t number = c.number + read_step(p, &next);
+        const uint32_t number = c.number + read_document_delta(p, &next);
         if (number >= q->first + WINDOW)
             break;
         *(number >= q->first ? &times[number - q->first] : &before) += next[1] * weights[next[0]];
@@ -109,14 +111,14 @@ static void eval_frequent(nd_query *q, uint32_t i, uint64_t *out, double *scores
         memcpy(&eight, there + 8 * k, 8);
         ((uint8_t *)out)[k] = (uint8_t)((eight * 0x0102040810204080u) >> 56);
     }
-    for (uint32_t d = 0; gains && d < WINDOW && d < q->x->documents_n - q->first; d++) {
+    for (uint32_t d = 0; score_table && d < WINDOW && d < q->x->documents_n - q->first; d++) {
         const bool known = (times[d] < GAINS_TIMES) & (words[d] < GAINS_WORDS);
-        scores[d] += known ? gains[times[d] * GAINS_WORDS + words[d]] : word_gain(q, n, times[d], words[d]);
+        scores[d] += known ? score_table[times[d] * GAINS_WORDS + words[d]] : word_score(q, n, times[d], words[d]);
     }
 }
 
-/* The term's documents in this window. where: of each its first position and how many, if asked for. This is the loop that takes the
- * time of most queries: so its state lies in registers. */
+/* Finds the term's documents in this window. If given, `where` gets each one's first position and count. This is the
+ * hot loop of most queries, so its state is kept in registers. */
 static void eval_term(nd_query *q, uint32_t i, uint64_t *out, double *scores, uint32_t (*where)[2])
 {
     const nd_node *n = &q->nodes[i];
@@ -124,20 +126,20 @@ static void eval_term(nd_query *q, uint32_t i, uint64_t *out, double *scores, ui
     if (q->cursors[i].term == NONE)
         return;
     const term *t = &q->x->terms[q->cursors[i].term];
-    if (!where && q->cursors[i].gains) {
-        eval_frequent(q, i, out, n->weight != 0 ? scores : NULL);
+    if (!where && q->cursors[i].score_table) {
+        eval_frequent_term(q, i, out, n->weight != 0 ? scores : NULL);
         return;
     }
-    cursor c = catch_up(q, t, q->cursors[i]);
+    cursor c = skip_to_window(q, t, q->cursors[i]);
     const double *weight = q->x->text_weight;
     const uint8_t *posts = t->posts.p, *end = posts + t->posts.len, *p = posts + c.at;
     const uint64_t fields = n->fields;
-    uint32_t open = NONE; /* the document whose mentions are being added up */
-    double often = 0;
+    uint32_t open = NONE; /* the document whose occurrences are being added up */
+    double term_freq = 0;
     scores = n->weight != 0 ? scores : NULL;
     while (p < end) {
         const uint8_t *next;
-        const uint32_t step = read_step(p, &next);
+        const uint32_t step = read_document_delta(p, &next);
         if (c.number + step >= q->first + WINDOW)
             break;
         c.number += step;
@@ -146,29 +148,29 @@ static void eval_term(nd_query *q, uint32_t i, uint64_t *out, double *scores, ui
             const uint32_t d = c.number - q->first;
             if (open != c.number) {
                 if (scores && open != NONE)
-                    count_word(q, i, open, often, scores);
+                    add_word_score(q, i, open, term_freq, scores);
                 set_bit(out, d);
                 if (where)
                     where[d][0] = c.place;
                 open = c.number;
-                often = 0;
+                term_freq = 0;
             }
             if (where)
                 where[d][1] = c.place + many - where[d][0];
-            often += many * weight[field];
+            term_freq += many * weight[field];
         }
         p = next + 2;
         c.place += many;
         c.entry++;
     }
     if (scores && open != NONE)
-        count_word(q, i, open, often, scores);
+        add_word_score(q, i, open, term_freq, scores);
     c.at = (uint32_t)(p - posts);
     q->cursors[i] = c;
 }
 
-/* Whether the words stand in their order, with at most `slack` others between them. */
-static bool stands(const nd_query *q, uint32_t i, uint32_t d, uint32_t words, uint32_t slack)
+/* Whether the words occur in order, with at most `slack` others between them. */
+static bool phrase_in_order(const nd_query *q, uint32_t i, uint32_t d, uint32_t words, uint32_t slack)
 {
 #define AT(w, k) position_at(&q->x->terms[q->cursors[i + 1 + (w)].term], k)
     uint32_t (*where)[WINDOW][2] = (void *)q->places;
@@ -190,8 +192,8 @@ static bool stands(const nd_query *q, uint32_t i, uint32_t d, uint32_t words, ui
 #undef AT
 }
 
-/* Whether the words stand near each other in any order. Passes over the places that it has looked at. */
-static bool stands_near(const nd_query *q, uint32_t i, uint32_t d, uint32_t words, uint32_t slack)
+/* Whether the words occur near each other in any order. Consumes the positions that it examines. */
+static bool phrase_in_any_order(const nd_query *q, uint32_t i, uint32_t d, uint32_t words, uint32_t slack)
 {
     uint32_t (*where)[WINDOW][2] = (void *)q->places;
     for (;;) {
@@ -226,7 +228,7 @@ void eval_phrase(nd_query *q, uint32_t i, uint64_t *out, double *scores)
         for (uint64_t left = out[k]; left; left &= left - 1) {
             const uint32_t d = k * 64 + (uint32_t)__builtin_ctzll(left);
             const uint32_t slack = (uint32_t)q->nodes[i].low;
-            if (!(q->nodes[i].high != 0 ? stands_near : stands)(q, i, d, words, slack))
+            if (!(q->nodes[i].high != 0 ? phrase_in_any_order : phrase_in_order)(q, i, d, words, slack))
                 out[k] &= ~(1ull << d % 64);
         }
 }
@@ -240,10 +242,10 @@ void prepare_word(nd_query *q, uint32_t i)
         return;
     if (q->nodes[i].weight != 0 && q->wanted.scorer)
         return;
-    for (uint32_t f = 0; f < x->fields_n && q->nodes[i].weight != 0; f++) { /* eval_frequent adds whole numbers */
+    for (uint32_t f = 0; f < x->fields_n && q->nodes[i].weight != 0; f++) { /* eval_frequent_term adds whole numbers */
         const double weight = x->fields[f].kind == ND_INDEX_TEXT ? x->fields[f].weight : 1;
         if (!(weight >= 1 && weight < 256) || weight != (uint32_t)weight)
             return;
     }
-    q->cursors[i].gains = gains_of(q, &q->nodes[i]);
+    q->cursors[i].score_table = precompute_scores(q, &q->nodes[i]);
 }

@@ -35,7 +35,8 @@ typedef struct txn {
     nd_tx tx;
     enum stage stage;
     bool at_once;                          /* the commit record is logged while the locks are being taken */
-    bool logged;                           /* that early commit record is in the log; in REVOKES, it may be */
+    bool logged;                           /* the early commit record is in the log; in REVOKES, it may be */
+    bool restarts;                         /* the next attempt follows without delay */
     bool found;                            /* a former coordinator committed it, and may have sent slices */
     uint64_t since_ms, until_ms, again_ms; /* again_ms: when to retry a step that is not per vShard */
     uint64_t vshards[WORDS];
@@ -50,7 +51,7 @@ typedef struct paused {
 struct nd_sequencer {
     uint64_t epoch, count; /* epoch is 0 while this worker does not coordinate */
     uint32_t n;
-    txn *first, **end; /* in order of arrival */
+    txn *first, **end; /* the transactions, in order of arrival */
     bool more;
     bool logs; /* a commit record was just submitted, so the next run adds pending deletions to its append */
     uint64_t arrivals;
@@ -66,17 +67,17 @@ nd_sequencer *nd_sequencer_new(void)
     return o;
 }
 
-static void drop(txn *t)
+static void free_txn(txn *t)
 {
     free(t->parts);
     free(t);
 }
 
-void nd_sequencer_leave(nd_sequencer *o)
+void nd_sequencer_resign(nd_sequencer *o)
 {
     while (o->first) {
         txn *next = o->first->next;
-        drop(o->first);
+        free_txn(o->first);
         o->first = next;
     }
     *o = (nd_sequencer){.end = &o->first};
@@ -84,7 +85,7 @@ void nd_sequencer_leave(nd_sequencer *o)
 
 void nd_sequencer_free(nd_sequencer *o)
 {
-    nd_sequencer_leave(o);
+    nd_sequencer_resign(o);
     free(o);
 }
 
@@ -98,28 +99,28 @@ void nd_sequencer_lead(nd_sequencer *o, uint64_t epoch)
 
 bool nd_sequencer_leads(const nd_sequencer *o) { return o->epoch != 0; }
 
-uint32_t nd_sequencer_count(const nd_sequencer *o) { return o->n; }
+uint32_t nd_sequencer_txn_count(const nd_sequencer *o) { return o->n; }
 
-static bool has(const txn *t, uint32_t vshard) { return t->vshards[vshard / 64] >> (vshard % 64) & 1; }
+static bool has_vshard(const txn *t, uint32_t vshard) { return t->vshards[vshard / 64] >> (vshard % 64) & 1; }
 
-static void add_parts(txn *t, const uint16_t *vshards, uint32_t n)
+static void add_participants(txn *t, const uint16_t *vshards, uint32_t n)
 {
     t->parts = realloc(t->parts, (t->n + n) * sizeof *t->parts);
     ND_ASSERT(t->parts && n > 0 && t->n + n <= ND_VSHARDS);
     for (uint32_t i = 0; i < n; i++) {
-        ND_ASSERT(vshards[i] < ND_VSHARDS && !has(t, vshards[i]));
+        ND_ASSERT(vshards[i] < ND_VSHARDS && !has_vshard(t, vshards[i]));
         t->parts[t->n++] = (part){.vshard = vshards[i]};
         t->vshards[vshards[i] / 64] |= 1ull << (vshards[i] % 64);
     }
 }
 
-static txn *add(nd_sequencer *o, uint32_t id, const uint16_t *vshards, uint32_t n)
+static txn *add_txn(nd_sequencer *o, uint32_t id, const uint16_t *vshards, uint32_t n)
 {
     txn *t = calloc(1, sizeof *t);
     ND_ASSERT(t);
     t->id = id;
     t->arrival = o->arrivals++;
-    add_parts(t, vshards, n);
+    add_participants(t, vshards, n);
     *o->end = t;
     o->end = &t->next;
     o->n++;
@@ -130,12 +131,12 @@ static txn *add(nd_sequencer *o, uint32_t id, const uint16_t *vshards, uint32_t 
 void nd_sequencer_add(nd_sequencer *o, uint32_t id, const uint16_t *vshards, uint32_t n, uint64_t until_ms,
                       bool at_once)
 {
-    txn *t = add(o, id, vshards, n);
+    txn *t = add_txn(o, id, vshards, n);
     t->until_ms = until_ms;
     t->at_once = at_once;
 }
 
-static void enter(nd_sequencer *o, txn *t, enum stage stage)
+static void enter_stage(nd_sequencer *o, txn *t, enum stage stage)
 {
     t->stage = stage;
     t->again_ms = 0;
@@ -148,15 +149,16 @@ static void enter(nd_sequencer *o, txn *t, enum stage stage)
     o->more = true;
 }
 
-void nd_sequencer_found(nd_sequencer *o, uint32_t id, nd_tx tx, const uint16_t *vshards, uint32_t n, bool at_once)
+void nd_sequencer_add_recovered(nd_sequencer *o, uint32_t id, nd_tx tx, const uint16_t *vshards, uint32_t n,
+                                bool at_once)
 {
-    txn *t = add(o, id, vshards, n);
+    txn *t = add_txn(o, id, vshards, n);
     t->tx = tx;
     t->found = true;
-    enter(o, t, at_once ? HOLDS : SLICES);
+    enter_stage(o, t, at_once ? HOLDS : SLICES);
 }
 
-static txn *find(const nd_sequencer *o, uint32_t id)
+static txn *find_txn(const nd_sequencer *o, uint32_t id)
 {
     txn *t = o->first;
     while (t && t->id != id)
@@ -212,7 +214,7 @@ void nd_sequencer_resume(nd_sequencer *o, uint64_t token)
         end_pause(o, i);
 }
 
-uint64_t nd_sequencer_begun(const nd_sequencer *o) { return o->count; }
+uint64_t nd_sequencer_attempt_count(const nd_sequencer *o) { return o->count; }
 
 /* ---- what is due ---- */
 
@@ -225,7 +227,7 @@ typedef struct run {
     uint64_t holds[WORDS]; /* vShards reserved for transactions in HOLDS or REVOKES; no later one may lock them */
 } run;
 
-static void tell(const run *r, const txn *t, enum nd_due what, uint32_t i)
+static void emit_step(const run *r, const txn *t, enum nd_due what, uint32_t i)
 {
     const nd_due_step step = {.what = what, .id = t->id, .part = i, .tx = t->tx};
     r->fn(r->ctx, &step);
@@ -233,7 +235,7 @@ static void tell(const run *r, const txn *t, enum nd_due what, uint32_t i)
 
 /* Sends the request to each unfinished part whose retry time has come. Returns true if all parts are done. A
  * synchronous answer may change the stage, in which case it returns false. */
-static bool ask_parts(const run *r, txn *t, enum nd_due what)
+static bool send_to_participants(const run *r, txn *t, enum nd_due what)
 {
     const enum stage stage = t->stage;
     bool all = true;
@@ -242,51 +244,51 @@ static bool ask_parts(const run *r, txn *t, enum nd_due what)
         if (!p->done && p->again_ms <= r->now_ms) {
             p->asked = true;
             p->again_ms = r->now_ms + ND_AGAIN_MS;
-            tell(r, t, what, i);
+            emit_step(r, t, what, i);
         }
         all &= p->done;
     }
     return all && t->stage == stage;
 }
 
-static void ask_whole(const run *r, txn *t, enum nd_due what)
+static void emit_txn_step_if_due(const run *r, txn *t, enum nd_due what)
 {
     if (t->again_ms > r->now_ms)
         return;
     t->again_ms = r->now_ms + ND_AGAIN_MS;
-    tell(r, t, what, 0);
+    emit_step(r, t, what, 0);
 }
 
-static void refuse(const run *r, txn *t)
+static void refuse_txn(const run *r, txn *t)
 {
-    enter(r->o, t, ENDS);
-    tell(r, t, ND_DUE_REFUSE, 0);
+    enter_stage(r->o, t, ENDS);
+    emit_step(r, t, ND_DUE_REFUSE, 0);
 }
 
 /* Whether this attempt's lock timeout has expired. If so, lengthens the timeout of the next attempt. */
-static bool gives_up(const run *r, txn *t)
+static bool attempt_timed_out(const run *r, txn *t)
 {
     const bool over = r->now_ms - t->since_ms >= (uint64_t)ND_HOLD_MS << t->tries;
     t->tries += over && t->tries < TRIES_MAX;
     return over;
 }
 
-static void lock(const run *r, txn *t)
+static void request_locks(const run *r, txn *t)
 {
-    if (ask_parts(r, t, ND_DUE_LOCK))
-        tell(r, t, ND_DUE_JUDGE, 0);
+    if (send_to_participants(r, t, ND_DUE_LOCK))
+        emit_step(r, t, ND_DUE_JUDGE, 0);
     else if (t->stage == LOCKS && r->now_ms >= t->until_ms)
-        refuse(r, t);
-    else if (t->stage == LOCKS && gives_up(r, t))
-        enter(r->o, t, FREES);
+        refuse_txn(r, t);
+    else if (t->stage == LOCKS && attempt_timed_out(r, t))
+        enter_stage(r->o, t, FREES);
 }
 
 /* Whether the transaction's commit record may precede its locks. It must then lock its vShards before any
  * transaction with a higher number does. */
-static bool commits_early(const txn *t) { return t->stage == HOLDS || t->stage == REVOKES; }
+static bool may_log_commit_before_locks(const txn *t) { return t->stage == HOLDS || t->stage == REVOKES; }
 
 /* Starts an attempt, unless a vShard is busy or reserved, or a retry delay or pause applies. Returns true if it did. */
-static bool admit(const run *r, txn *t, const uint64_t busy[WORDS])
+static bool try_start_attempt(const run *r, txn *t, const uint64_t busy[WORDS])
 {
     uint64_t shared = 0;
     for (uint32_t i = 0; i < WORDS; i++)
@@ -295,77 +297,79 @@ static bool admit(const run *r, txn *t, const uint64_t busy[WORDS])
         return false;
     t->tx = (nd_tx){r->o->epoch, ++r->o->count};
     t->since_ms = r->now_ms;
-    enter(r->o, t, t->at_once ? HOLDS : LOCKS);
+    enter_stage(r->o, t, t->at_once ? HOLDS : LOCKS);
     return true;
 }
 
 /* Reports the result after all slices are applied, and moves on to deleting the commit record. */
-static void finish(const run *r, txn *t)
+static void report_result(const run *r, txn *t)
 {
-    enter(r->o, t, SETTLES);
+    enter_stage(r->o, t, SETTLES);
     t->since_ms = r->now_ms;
-    tell(r, t, ND_DUE_RESULT, 0);
+    emit_step(r, t, ND_DUE_RESULT, 0);
 }
 
 static void log_commit_record(const run *r, txn *t)
 {
     if (t->again_ms <= r->now_ms)
         r->o->logs = r->o->more = true;
-    ask_whole(r, t, ND_DUE_COMMIT);
+    emit_txn_step_if_due(r, t, ND_DUE_COMMIT);
 }
 
 /* Takes the locks and logs the commit record concurrently. No slice is sent before both are done, so the record can
  * be revoked on a timeout. An inherited record cannot, because the former coordinator may have sent slices. */
-static void hold(const run *r, txn *t)
+static void request_locks_and_log_commit(const run *r, txn *t)
 {
-    const bool all = ask_parts(r, t, ND_DUE_LOCK);
+    const bool all = send_to_participants(r, t, ND_DUE_LOCK);
     if (!t->logged)
         log_commit_record(r, t);
     if (all && t->logged)
-        enter(r->o, t, SLICES);
-    else if (!all && !t->found && (r->now_ms >= t->until_ms || gives_up(r, t)))
-        enter(r->o, t, REVOKES);
+        enter_stage(r->o, t, SLICES);
+    else if (!all && !t->found && (r->now_ms >= t->until_ms || attempt_timed_out(r, t)))
+        enter_stage(r->o, t, REVOKES);
 }
 
-static void revoke(const run *r, txn *t)
+static void revoke_commit_record(const run *r, txn *t)
 {
     if (t->logged)
-        ask_whole(r, t, ND_DUE_SETTLE);
+        emit_txn_step_if_due(r, t, ND_DUE_SETTLE);
     if (!t->logged && r->now_ms >= t->until_ms)
-        refuse(r, t);
+        refuse_txn(r, t);
     else if (!t->logged)
-        enter(r->o, t, FREES);
+        enter_stage(r->o, t, FREES);
 }
 
-static void step(const run *r, txn *t, const uint64_t busy[WORDS])
+static void advance_txn(const run *r, txn *t, const uint64_t busy[WORDS])
 {
-    if (t->stage == WAITS && !admit(r, t, busy)) {
+    if (t->stage == WAITS && !try_start_attempt(r, t, busy)) {
         if (r->now_ms >= t->until_ms)
-            refuse(r, t);
+            refuse_txn(r, t);
         return;
     }
     if (t->stage == LOCKS)
-        lock(r, t);
+        request_locks(r, t);
     if (t->stage == HOLDS)
-        hold(r, t);
+        request_locks_and_log_commit(r, t);
     if (t->stage == REVOKES)
-        revoke(r, t);
+        revoke_commit_record(r, t);
     if (t->stage == LOGS)
         log_commit_record(r, t);
-    if (t->stage == SLICES && ask_parts(r, t, ND_DUE_SLICE))
-        finish(r, t);
+    if (t->stage == SLICES && send_to_participants(r, t, ND_DUE_SLICE))
+        report_result(r, t);
     if (t->stage == SETTLES && (r->logs || r->now_ms - t->since_ms >= ND_SETTLE_MS))
-        ask_whole(r, t, ND_DUE_SETTLE);
-    if (t->stage == FREES && ask_parts(r, t, ND_DUE_FREE)) {
+        emit_txn_step_if_due(r, t, ND_DUE_SETTLE);
+    if (t->stage == FREES && send_to_participants(r, t, ND_DUE_FREE)) {
         t->stage = WAITS;
-        t->again_ms = r->now_ms + ND_LATER_MS;
+        t->again_ms = t->restarts ? 0 : r->now_ms + ND_LATER_MS;
+        r->o->more |= t->restarts;
+        t->restarts = false;
     }
 }
 
 /* Whether the transaction can be forgotten. In ENDS, also sends the requests that release its locks. */
-static bool is_over(const run *r, txn *t)
+static bool try_finish_txn(const run *r, txn *t)
 {
-    return (t->stage == ENDS && ask_parts(r, t, ND_DUE_FREE)) || (t->stage == SETTLES && t->parts[0].done);
+    return (t->stage == ENDS && send_to_participants(r, t, ND_DUE_FREE)) || (t->stage == SETTLES && t->parts[0].done);
 }
 
 bool nd_sequencer_run(nd_sequencer *o, uint64_t now_ms, nd_due_fn fn, void *ctx)
@@ -377,17 +381,17 @@ bool nd_sequencer_run(nd_sequencer *o, uint64_t now_ms, nd_due_fn fn, void *ctx)
     if (o->epoch == 0)
         return false;
     for (const txn *t = o->first; t; t = t->next)
-        for (uint32_t i = 0; i < WORDS && commits_early(t); i++)
+        for (uint32_t i = 0; i < WORDS && may_log_commit_before_locks(t); i++)
             r.holds[i] |= t->vshards[i];
     for (txn **at = &o->first; *at;) {
         txn *t = *at;
-        step(&r, t, busy);
-        if (is_over(&r, t)) {
+        advance_txn(&r, t, busy);
+        if (try_finish_txn(&r, t)) {
             *at = t->next;
             o->end = *at ? o->end : at;
             o->n--;
-            tell(&r, t, ND_DUE_FORGET, 0);
-            drop(t);
+            emit_step(&r, t, ND_DUE_FORGET, 0);
+            free_txn(t);
             continue;
         }
         for (uint32_t i = 0; i < WORDS && t->stage <= LOGS; i++)
@@ -399,61 +403,76 @@ bool nd_sequencer_run(nd_sequencer *o, uint64_t now_ms, nd_due_fn fn, void *ctx)
 
 /* ---- results of steps ---- */
 
-void nd_sequencer_judge(nd_sequencer *o, uint32_t id, bool goes_on)
+void nd_sequencer_commit_or_abort(nd_sequencer *o, uint32_t id, bool goes_on)
 {
-    txn *t = find(o, id);
+    txn *t = find_txn(o, id);
     ND_ASSERT(t && t->stage == LOCKS);
-    enter(o, t, goes_on ? LOGS : ENDS);
+    enter_stage(o, t, goes_on ? LOGS : ENDS);
 }
 
 /* Whether an earlier transaction has locked one of the vShards or is about to, or one that commits early needs it. */
-static bool is_behind(const nd_sequencer *o, const txn *t, const uint16_t *vshards, uint32_t n)
+static bool conflicts_with_earlier_txn(const nd_sequencer *o, const txn *t, const uint16_t *vshards, uint32_t n)
 {
     bool earlier = true;
     for (const txn *u = o->first; u; u = u->next) {
         earlier &= u != t;
-        const bool first = earlier ? u->stage != WAITS && u->stage <= LOGS : commits_early(u);
+        const bool first = earlier ? u->stage != WAITS && u->stage <= LOGS : may_log_commit_before_locks(u);
         for (uint32_t i = 0; i < n && first; i++)
-            if (has(u, vshards[i]))
+            if (has_vshard(u, vshards[i]))
                 return true;
     }
     return false;
 }
 
-void nd_sequencer_widen(nd_sequencer *o, uint32_t id, const uint16_t *again, uint32_t again_n, const uint16_t *vshards,
-                        uint32_t n)
+void nd_sequencer_request_more_locks(nd_sequencer *o, uint32_t id, const uint16_t *again, uint32_t again_n,
+                                     const uint16_t *vshards, uint32_t n)
 {
-    txn *t = find(o, id);
+    txn *t = find_txn(o, id);
     ND_ASSERT(t && t->stage == LOCKS);
-    const bool behind = is_behind(o, t, vshards, n);
+    const bool behind = conflicts_with_earlier_txn(o, t, vshards, n);
     for (uint32_t i = 0; i < again_n; i++) {
         t->parts[again[i]].done = false;
         t->parts[again[i]].again_ms = 0;
     }
     if (n)
-        add_parts(t, vshards, n);
+        add_participants(t, vshards, n);
     if (behind)
-        enter(o, t, FREES);
+        enter_stage(o, t, FREES);
     o->more = true;
 }
 
-bool nd_sequencer_drop(nd_sequencer *o, uint32_t id)
+void nd_sequencer_restart_txn(nd_sequencer *o, uint32_t id)
 {
-    txn *t = find(o, id);
+    txn *t = find_txn(o, id);
+    ND_ASSERT(t && (t->stage == LOCKS || t->stage == FREES));
+    enter_stage(o, t, FREES);
+    t->restarts = true;
+}
+
+void nd_sequencer_extend_deadline(nd_sequencer *o, uint32_t id, uint64_t until_ms)
+{
+    txn *t = find_txn(o, id);
+    ND_ASSERT(t);
+    t->until_ms = until_ms;
+}
+
+bool nd_sequencer_try_abort_txn(nd_sequencer *o, uint32_t id)
+{
+    txn *t = find_txn(o, id);
     if (t && t->stage == HOLDS && !t->found) {
         t->until_ms = 0;
-        enter(o, t, REVOKES);
+        enter_stage(o, t, REVOKES);
     }
     if (!t || (t->stage != WAITS && t->stage != LOCKS && t->stage != FREES))
         return false;
     const bool freed = t->stage == WAITS;
     for (uint32_t i = 0; i < t->n && freed; i++)
         t->parts[i].asked = false;
-    enter(o, t, ENDS);
+    enter_stage(o, t, ENDS);
     return true;
 }
 
-static bool is_awaited(const txn *t, const nd_due_step *s)
+static bool is_step_awaited(const txn *t, const nd_due_step *s)
 {
     static const uint32_t stages[] = {[ND_DUE_LOCK] = 1u << LOCKS | 1u << HOLDS,
                                       [ND_DUE_COMMIT] = 1u << LOGS | 1u << HOLDS,
@@ -463,16 +482,16 @@ static bool is_awaited(const txn *t, const nd_due_step *s)
     return nd_tx_cmp(&t->tx, &s->tx) == 0 && s->part < t->n && stages[s->what] >> t->stage & 1;
 }
 
-bool nd_sequencer_awaits(const nd_sequencer *o, const nd_due_step *s)
+bool nd_sequencer_awaits_step(const nd_sequencer *o, const nd_due_step *s)
 {
-    const txn *t = find(o, s->id);
-    return t && is_awaited(t, s);
+    const txn *t = find_txn(o, s->id);
+    return t && is_step_awaited(t, s);
 }
 
-void nd_sequencer_answer(nd_sequencer *o, const nd_due_step *s, enum nd_answer answer, uint64_t now_ms)
+void nd_sequencer_report_step_result(nd_sequencer *o, const nd_due_step *s, enum nd_answer answer, uint64_t now_ms)
 {
-    txn *t = find(o, s->id);
-    if (!t || !is_awaited(t, s))
+    txn *t = find_txn(o, s->id);
+    if (!t || !is_step_awaited(t, s))
         return;
     part *p = &t->parts[s->part];
     const bool whole = s->what == ND_DUE_COMMIT || s->what == ND_DUE_SETTLE;
@@ -480,9 +499,9 @@ void nd_sequencer_answer(nd_sequencer *o, const nd_due_step *s, enum nd_answer a
     if (answer == ND_REFUSED && t->stage == HOLDS)
         answer = t->found ? ND_DONE : ND_LATER; /* slice already applied, or lock released by another coordinator */
     if (answer == ND_REFUSED && t->stage == LOCKS)
-        enter(o, t, FREES);
+        enter_stage(o, t, FREES);
     else if (answer == ND_DONE && t->stage == LOGS)
-        enter(o, t, SLICES);
+        enter_stage(o, t, SLICES);
     else if (answer == ND_DONE && whole && t->stage != SETTLES)
         t->logged = s->what == ND_DUE_COMMIT;
     else if (answer == ND_DONE)
@@ -493,7 +512,7 @@ void nd_sequencer_answer(nd_sequencer *o, const nd_due_step *s, enum nd_answer a
         p->again_ms = now_ms + ND_LATER_MS;
 }
 
-void nd_sequencer_lost(nd_sequencer *o, uint32_t vshard_first, uint32_t vshard_last)
+void nd_sequencer_resend_requests(nd_sequencer *o, uint32_t vshard_first, uint32_t vshard_last)
 {
     for (txn *t = o->first; t; t = t->next)
         for (uint32_t i = 0; i < t->n; i++)
@@ -502,7 +521,7 @@ void nd_sequencer_lost(nd_sequencer *o, uint32_t vshard_first, uint32_t vshard_l
     o->more = true;
 }
 
-bool nd_sequencer_forsaken(nd_sequencer *o, nd_tx tx, uint32_t vshard)
+bool nd_sequencer_is_abandoned(nd_sequencer *o, nd_tx tx, uint32_t vshard)
 {
     if (o->epoch == 0 || tx.epoch > o->epoch)
         return false;

@@ -46,7 +46,7 @@ typedef struct nd_sequencer nd_sequencer;
 /* The steps that may be due. A step's `part` is an index into the transaction's vShards, in the order given. */
 enum nd_due {
     ND_DUE_LOCK = 1, /* lock the part; answer ND_DONE, or ND_REFUSED if this lock was already released */
-    ND_DUE_JUDGE,    /* all locks are held: call nd_sequencer_judge or nd_sequencer_widen now */
+    ND_DUE_JUDGE,    /* all locks are held: call nd_sequencer_commit_or_abort or nd_sequencer_request_more_locks now */
     ND_DUE_COMMIT,   /* log the commit record; answer ND_DONE */
     ND_DUE_SLICE,    /* send the part its slice; answer ND_DONE */
     ND_DUE_RESULT,   /* all slices are applied: reply to the client */
@@ -73,41 +73,46 @@ void nd_sequencer_free(nd_sequencer *o);
 /* Starts sequencing, once the log entry that gave this coordinator its epoch is applied. No step is due before. */
 void nd_sequencer_lead(nd_sequencer *o, uint64_t epoch);
 /* Stops sequencing and forgets all transactions. The next coordinator finds the committed ones in the log. */
-void nd_sequencer_leave(nd_sequencer *o);
+void nd_sequencer_resign(nd_sequencer *o);
 bool nd_sequencer_leads(const nd_sequencer *o);
-uint32_t nd_sequencer_count(const nd_sequencer *o); /* returns the number of transactions not yet forgotten */
+uint32_t nd_sequencer_txn_count(const nd_sequencer *o); /* returns the number of transactions not yet forgotten */
 
 /* Adds a client's transaction on these distinct vShards. It is refused if it does not hold its locks by until_ms.
  * at_once means that it writes unconditionally, so ND_DUE_JUDGE is skipped. */
 void nd_sequencer_add(nd_sequencer *o, uint32_t id, const uint16_t *vshards, uint32_t n, uint64_t until_ms,
                       bool at_once);
 /* Adds a transaction whose commit record a former coordinator logged. at_once must be as it was originally. */
-void nd_sequencer_found(nd_sequencer *o, uint32_t id, nd_tx tx, const uint16_t *vshards, uint32_t n, bool at_once);
+void nd_sequencer_add_recovered(nd_sequencer *o, uint32_t id, nd_tx tx, const uint16_t *vshards, uint32_t n,
+                                bool at_once);
 
 /* nd_sequencer_run calls fn once for each step that is due; fn may call the functions below. It returns true if it
  * should be run again immediately. */
 typedef void (*nd_due_fn)(void *ctx, const nd_due_step *step);
 bool nd_sequencer_run(nd_sequencer *o, uint64_t now_ms, nd_due_fn fn, void *ctx);
 /* Answers ND_DUE_JUDGE. If goes_on, the transaction is committed; otherwise it is unlocked and forgotten. */
-void nd_sequencer_judge(nd_sequencer *o, uint32_t id, bool goes_on);
+void nd_sequencer_commit_or_abort(nd_sequencer *o, uint32_t id, bool goes_on);
 /* Answers ND_DUE_JUDGE when the transaction needs more: adds `vshards` as further parts, and repeats the lock
  * requests of the parts in `again`. The transaction keeps its locks, unless an earlier one has one of the new
  * vShards; then it releases them and starts over. */
-void nd_sequencer_widen(nd_sequencer *o, uint32_t id, const uint16_t *again, uint32_t again_n, const uint16_t *vshards,
-                        uint32_t n);
+void nd_sequencer_request_more_locks(nd_sequencer *o, uint32_t id, const uint16_t *again, uint32_t again_n,
+                                     const uint16_t *vshards, uint32_t n);
+/* Call after nd_sequencer_request_more_locks if the locks do not suffice: releases them, and begins a new attempt
+ * without delay. */
+void nd_sequencer_restart_txn(nd_sequencer *o, uint32_t id);
+void nd_sequencer_extend_deadline(nd_sequencer *o, uint32_t id, uint64_t until_ms); /* replaces the deadline */
 /* Aborts a transaction that does not hold all its locks yet. Returns true if it ends as after a negative
- * nd_sequencer_judge. Returns false if its commit record must be revoked first, in which case ND_DUE_REFUSE follows,
+ * nd_sequencer_commit_or_abort. Returns false if its commit record must be revoked first, in which case ND_DUE_REFUSE follows,
  * or if a former coordinator committed it, in which case it must complete. */
-bool nd_sequencer_drop(nd_sequencer *o, uint32_t id);
+bool nd_sequencer_try_abort_txn(nd_sequencer *o, uint32_t id);
 /* Whether the sequencer still waits for the answer to this step. */
-bool nd_sequencer_awaits(const nd_sequencer *o, const nd_due_step *step);
+bool nd_sequencer_awaits_step(const nd_sequencer *o, const nd_due_step *step);
 /* Reports the result of a step. Late and duplicate answers are ignored. */
-void nd_sequencer_answer(nd_sequencer *o, const nd_due_step *step, enum nd_answer answer, uint64_t now_ms);
+void nd_sequencer_report_step_result(nd_sequencer *o, const nd_due_step *step, enum nd_answer answer, uint64_t now_ms);
 /* Makes the outstanding requests to these vShards due again, after their worker has died. */
-void nd_sequencer_lost(nd_sequencer *o, uint32_t vshard_first, uint32_t vshard_last);
+void nd_sequencer_resend_requests(nd_sequencer *o, uint32_t vshard_first, uint32_t vshard_last);
 /* Handles a participant's query about an open lock. Returns true if the transaction never committed and the
  * sequencer will not release the lock, so the caller must. */
-bool nd_sequencer_forsaken(nd_sequencer *o, nd_tx tx, uint32_t vshard);
+bool nd_sequencer_is_abandoned(nd_sequencer *o, nd_tx tx, uint32_t vshard);
 
 /* Until until_ms, transactions that are added after this call do not begin. Calling it again with the same token
  * continues the pause. Returns true when all earlier transactions are over, so that none is partly applied. */
@@ -115,5 +120,5 @@ bool nd_sequencer_pause(nd_sequencer *o, uint64_t token, uint64_t now_ms, uint64
 void nd_sequencer_resume(nd_sequencer *o, uint64_t token);
 /* Returns how many attempts this coordinator has begun. If the count is the same as when a pause returned true,
  * nothing was applied since. */
-uint64_t nd_sequencer_begun(const nd_sequencer *o);
+uint64_t nd_sequencer_attempt_count(const nd_sequencer *o);
 #endif

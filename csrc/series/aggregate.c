@@ -23,7 +23,7 @@ static const char *const names[AGGREGATORS] = {
     [AGGREGATE_TWA] = "twa",
 };
 
-int aggregator_of(const nd_arg *name)
+int aggregator_parse(const nd_arg *name)
 {
     for (int i = 0; i < AGGREGATORS; i++)
         if (strlen(names[i]) == name->len && strncasecmp(names[i], (const char *)name->ptr, name->len) == 0)
@@ -41,7 +41,7 @@ static uint32_t count_nans(const double *v, uint32_t n)
     return nans;
 }
 
-static void add_squares(aggregate *a, const double *v, uint32_t n)
+static void accumulate_variance(aggregate *a, const double *v, uint32_t n)
 {
     for (uint32_t i = 0; i < n; i++) {
         const double apart = v[i] - a->mean;
@@ -50,7 +50,7 @@ static void add_squares(aggregate *a, const double *v, uint32_t n)
     }
 }
 
-static void add_area(aggregate *a, const int64_t *ts, const double *v, uint32_t n)
+static void accumulate_area_under_curve(aggregate *a, const int64_t *ts, const double *v, uint32_t n)
 {
     for (uint32_t i = 0; i < n; i++) {
         if (a->last.known)
@@ -59,7 +59,7 @@ static void add_area(aggregate *a, const int64_t *ts, const double *v, uint32_t 
     }
 }
 
-/* All n are values. */
+/* Adds n samples, none of which is NaN. */
 static void add_values(aggregate *a, aggregator kind, const int64_t *ts, const double *v, uint32_t n)
 {
     if (a->count == 0) {
@@ -76,9 +76,9 @@ static void add_values(aggregate *a, aggregator kind, const int64_t *ts, const d
         for (uint32_t i = 0; i < n; i++)
             a->max = v[i] > a->max ? v[i] : a->max;
     if (kind >= AGGREGATE_STD_P && kind <= AGGREGATE_VAR_S)
-        add_squares(a, v, n);
+        accumulate_variance(a, v, n);
     if (kind == AGGREGATE_TWA)
-        add_area(a, ts, v, n);
+        accumulate_area_under_curve(a, ts, v, n);
     a->last = (sample){ts[n - 1], v[n - 1], true};
     a->count += n;
 }
@@ -127,27 +127,27 @@ double aggregate_value(const aggregate *a, aggregator kind)
     }
 }
 
-/* On the line between two samples. */
-static double value_between(sample a, sample b, int64_t ts)
+/* Interpolates linearly between two samples. */
+static double interpolate(sample a, sample b, int64_t ts)
 {
     return a.v + (b.v - a.v) * ((double)(ts - a.ts) / (double)(b.ts - a.ts));
 }
 
-double aggregate_weighted(const aggregate *a, int64_t begin, int64_t end, sample before, sample behind)
+double aggregate_weighted_average(const aggregate *a, int64_t begin, int64_t end, sample before, sample behind)
 {
     double area = a->area;
     sample first = a->first, last = a->last;
     if (a->count == 0 && before.known && behind.known)
-        return (value_between(before, behind, begin) + value_between(before, behind, end)) / 2;
+        return (interpolate(before, behind, begin) + interpolate(before, behind, end)) / 2;
     if (a->count == 0)
         return NAN;
     if (before.known && first.ts > begin) {
-        const double v = value_between(before, first, begin);
+        const double v = interpolate(before, first, begin);
         area += (v + first.v) / 2 * (double)(first.ts - begin);
         first.ts = begin;
     }
     if (behind.known && last.ts < end) {
-        const double v = value_between(last, behind, end);
+        const double v = interpolate(last, behind, end);
         area += (last.v + v) / 2 * (double)(end - last.ts);
         last.ts = end;
     }

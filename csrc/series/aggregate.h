@@ -1,7 +1,6 @@
-/* aggregate.h: what the aggregators of TS.RANGE make of samples. Pure.
+/* aggregate.h: the aggregators of TS.RANGE. Pure.
  *
- * Samples come in order of time, so that every replica gets the same to the last bit. NaN is no value: it is left out, and counted by
- * itself.
+ * Samples arrive in order of time, so all replicas get bit-identical results. NaN is skipped, and counted separately.
  */
 #ifndef ND_AGGREGATE_H
 #define ND_AGGREGATE_H
@@ -33,20 +32,20 @@ typedef struct sample {
 } sample;
 
 typedef struct aggregate {
-    uint64_t count, nans; /* values, and what is none */
+    uint64_t count, nans; /* number of real values, and of NaNs */
     double sum, min, max, mean, squares, area;
     sample first, last;
 } aggregate;
 
-/* -1: nobody has this name, of any case. */
-int aggregator_of(const nd_arg *name);
-/* The name as TS.INFO and RESP3 tell it. */
+/* Parses an aggregator's name in any case. Returns -1 if it is unknown. */
+int aggregator_parse(const nd_arg *name);
+/* Returns the name that TS.INFO and RESP3 report. */
 const char *aggregator_name(aggregator kind);
-/* Only what this aggregator needs is kept. */
+/* Adds samples, and updates only the state that this aggregator needs. */
 void aggregate_add(aggregate *a, aggregator kind, const int64_t *ts, const double *v, uint32_t n);
-/* NaN: there were no values. For AGGREGATE_TWA see aggregate_weighted. */
+/* Returns the aggregator's result, or NaN if there were no values. For AGGREGATE_TWA see aggregate_weighted_average. */
 double aggregate_value(const aggregate *a, aggregator kind);
-/* The average over the time [begin, end), in which values change evenly from sample to sample: from the one before to the one behind, as
- * far as they are known. */
-double aggregate_weighted(const aggregate *a, int64_t begin, int64_t end, sample before, sample behind);
+/* Returns the time-weighted average over [begin, end), interpolating linearly between samples. It also uses the samples
+ * just before and after the range, if they are known. */
+double aggregate_weighted_average(const aggregate *a, int64_t begin, int64_t end, sample before, sample behind);
 #endif

@@ -10,7 +10,7 @@
 
 /* ---- references ---- */
 
-bool cold_is_ref(const uint8_t *p, uint32_t len)
+bool cold_is_archive_ref(const uint8_t *p, uint32_t len)
 {
     uint16_t count;
     if (len < COLD_HEAD + END_BYTES)
@@ -19,7 +19,7 @@ bool cold_is_ref(const uint8_t *p, uint32_t len)
     return count == END_COUNT && p[len - END_BYTES] == 0;
 }
 
-cold_ref cold_ref_of(const uint8_t *p, uint32_t len)
+cold_ref cold_ref_decode(const uint8_t *p, uint32_t len)
 {
     cold_ref r = {.object = {p + COLD_HEAD, len - COLD_HEAD - END_BYTES}};
     memcpy(&r.last, p, 8);
@@ -64,7 +64,7 @@ uint32_t cold_part_add(uint8_t part[COLD_PART_MAX], uint32_t at, int64_t begin, 
     return at + COLD_BLOCK_HEAD + block->len;
 }
 
-uint32_t cold_part_blocks(const uint8_t *part, uint32_t len, uint32_t at[COLD_BLOCKS_MAX])
+uint32_t cold_part_find_block_offsets(const uint8_t *part, uint32_t len, uint32_t at[COLD_BLOCKS_MAX])
 {
     uint32_t n = 0;
     for (uint32_t i = 0; i < len; n++) {
@@ -88,21 +88,21 @@ nd_arg cold_part_block(const uint8_t *part, uint32_t at, int64_t *begin)
     return (nd_arg){part + at + COLD_BLOCK_HEAD, len};
 }
 
-uint64_t cold_hash(const uint8_t *part, uint32_t len)
+uint64_t cold_part_checksum(const uint8_t *part, uint32_t len)
 {
     const nd_sip key = {0, 0};
     return nd_siphash(&key, part, len, 2, 4);
 }
 
-/* ---- those in memory ---- */
+/* ---- the cache ---- */
 
-static void unlink_use(cold_cache *c, cold_part *p)
+static void lru_unlink(cold_cache *c, cold_part *p)
 {
     *(p->newer ? &p->newer->older : &c->newest) = p->older;
     *(p->older ? &p->older->newer : &c->oldest) = p->newer;
 }
 
-static void link_newest(cold_cache *c, cold_part *p)
+static void lru_push_newest(cold_cache *c, cold_part *p)
 {
     p->newer = NULL;
     p->older = c->newest;
@@ -110,53 +110,53 @@ static void link_newest(cold_cache *c, cold_part *p)
     c->newest = p;
 }
 
-static cold_part *look(cold_cache *c, uint64_t hash, uint32_t len)
+static cold_part *find_cached(cold_cache *c, uint64_t hash, uint32_t len)
 {
     cold_part *p = c->chains[hash % COLD_CHAINS];
     while (p && (p->hash != hash || p->len != len))
         p = p->next;
     if (p && p != c->newest) {
-        unlink_use(c, p);
-        link_newest(c, p);
+        lru_unlink(c, p);
+        lru_push_newest(c, p);
     }
     return p;
 }
 
-const uint8_t *cold_find(cold_cache *c, const cold_ref *r)
+const uint8_t *cold_cache_find(cold_cache *c, const cold_ref *r)
 {
-    const cold_part *p = look(c, r->hash, r->bytes);
+    const cold_part *p = find_cached(c, r->hash, r->bytes);
     return p ? p->bytes : NULL;
 }
 
-static void drop_oldest(cold_cache *c)
+static void lru_evict_oldest(cold_cache *c)
 {
     cold_part *p = c->oldest, **at = &c->chains[p->hash % COLD_CHAINS];
     while (*at != p)
         at = &(*at)->next;
     *at = p->next;
-    unlink_use(c, p);
+    lru_unlink(c, p);
     c->bytes -= sizeof *p + p->len;
     free(p);
 }
 
-void cold_put(cold_cache *c, const uint8_t *part, uint32_t len)
+void cold_cache_put(cold_cache *c, const uint8_t *part, uint32_t len)
 {
-    const uint64_t hash = cold_hash(part, len);
-    if (look(c, hash, len))
+    const uint64_t hash = cold_part_checksum(part, len);
+    if (find_cached(c, hash, len))
         return;
     cold_part *p = malloc(sizeof *p + len), **chain = &c->chains[hash % COLD_CHAINS];
     ND_ASSERT(p);
     *p = (cold_part){.next = *chain, .hash = hash, .len = len};
     memcpy(p->bytes, part, len);
     *chain = p;
-    link_newest(c, p);
+    lru_push_newest(c, p);
     c->bytes += sizeof *p + len;
     while (c->bytes > c->bytes_max && c->oldest != p)
-        drop_oldest(c);
+        lru_evict_oldest(c);
 }
 
-void cold_free(cold_cache *c)
+void cold_cache_free(cold_cache *c)
 {
     while (c->oldest)
-        drop_oldest(c);
+        lru_evict_oldest(c);
 }

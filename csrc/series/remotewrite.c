@@ -10,10 +10,10 @@
 #include "base/hash.h"
 #include "series/snappy.h"
 
-#define LABELS_MAX 1024      /* of a series */
-#define SAMPLES_PER_ADD 1000 /* keeps a command far below what one may have */
+#define LABELS_MAX 1024      /* most labels of a series */
+#define SAMPLES_PER_ADD 1000 /* keeps a command far below the size limit */
 #define OUT_BYTES_MAX (8ull * ND_METRICS_BYTES_MAX)
-#define SAMPLE_BYTES 64 /* about what one takes in a command, beside its key */
+#define SAMPLE_BYTES 64 /* approximate size of a sample in a command, without its key */
 #define HASH_CHARS 16
 #define NUMBER_CHARS 32
 
@@ -31,14 +31,14 @@ typedef struct text {
     size_t len, cap;
 } text;
 
-typedef struct metrics { /* being read */
+typedef struct metrics { /* parser state */
     nd_metrics_out *out;
     int64_t retention_ms;
-    nd_arg *symbols; /* of version 2 */
+    nd_arg *symbols; /* the symbol table of protocol version 2 */
     uint32_t n_symbols, symbols_cap;
     label labels[LABELS_MAX];
     uint32_t n_labels;
-    uint64_t labels_bytes; /* of all series so far */
+    uint64_t labels_bytes; /* total size of the labels so far */
     point *points;
     uint32_t n_points, points_cap;
     text adds, creates, key, canonical;
@@ -47,7 +47,7 @@ typedef struct metrics { /* being read */
 
 /* ---- output ---- */
 
-static void *grown(void *p, uint32_t n, uint32_t *cap, size_t size)
+static void *grow_array(void *p, uint32_t n, uint32_t *cap, size_t size)
 {
     if (n < *cap)
         return p;
@@ -57,7 +57,7 @@ static void *grown(void *p, uint32_t n, uint32_t *cap, size_t size)
     return p;
 }
 
-static void put(text *t, const void *p, size_t n)
+static void append_bytes(text *t, const void *p, size_t n)
 {
     if (t->cap - t->len < n) {
         t->cap = t->cap * 2 + n;
@@ -69,17 +69,17 @@ static void put(text *t, const void *p, size_t n)
     t->len += n;
 }
 
-static void put_head(text *t, char type, uint64_t n)
+static void put_resp_header(text *t, char type, uint64_t n)
 {
     char head[NUMBER_CHARS];
-    put(t, head, (size_t)snprintf(head, sizeof head, "%c%llu\r\n", type, (unsigned long long)n));
+    append_bytes(t, head, (size_t)snprintf(head, sizeof head, "%c%llu\r\n", type, (unsigned long long)n));
 }
 
 static void put_arg(text *t, const void *p, size_t n)
 {
-    put_head(t, '$', n);
-    put(t, p, n);
-    put(t, "\r\n", 2);
+    put_resp_header(t, '$', n);
+    append_bytes(t, p, n);
+    append_bytes(t, "\r\n", 2);
 }
 
 static void put_word(text *t, const char *word) { put_arg(t, word, strlen(word)); }
@@ -90,7 +90,7 @@ static void put_integer(text *t, int64_t v)
     put_arg(t, digits, (size_t)snprintf(digits, sizeof digits, "%lld", (long long)v));
 }
 
-/* NaN stays one, whatever it says besides: Prometheus marks the end of a series by it. */
+/* Writes any NaN as plain NaN. Prometheus marks the end of a series with one. */
 static void put_value(text *t, double v)
 {
     char digits[NUMBER_CHARS];
@@ -104,15 +104,15 @@ static void put_value(text *t, double v)
 
 /* ---- a series ---- */
 
-static int compare(const void *a, const void *b)
+static int compare_label_names(const void *a, const void *b)
 {
     const nd_arg *x = &((const label *)a)->name, *y = &((const label *)b)->name;
     const int order = memcmp(x->ptr, y->ptr, x->len < y->len ? x->len : y->len);
     return order ? order : (x->len > y->len) - (x->len < y->len);
 }
 
-/* Sorted and each there once; false: they are no labels. An empty value says that there is none of this name. */
-static bool settle_labels(metrics *m)
+/* Sorts the labels, and drops those with an empty value. Returns false if they are invalid or repeat a name. */
+static bool normalize_labels(metrics *m)
 {
     uint32_t n = 0;
     for (uint32_t i = 0; i < m->n_labels; i++) {
@@ -122,9 +122,9 @@ static bool settle_labels(metrics *m)
             m->labels[n++] = m->labels[i];
     }
     m->n_labels = n;
-    qsort(m->labels, n, sizeof *m->labels, compare);
+    qsort(m->labels, n, sizeof *m->labels, compare_label_names);
     for (uint32_t i = 1; i < n; i++)
-        if (compare(&m->labels[i - 1], &m->labels[i]) == 0)
+        if (compare_label_names(&m->labels[i - 1], &m->labels[i]) == 0)
             return false;
     return n > 0;
 }
@@ -138,23 +138,23 @@ static void make_key(metrics *m)
     for (uint32_t i = 0; i < m->n_labels; i++) {
         const label *l = &m->labels[i];
         const uint32_t lengths[2] = {l->name.len, l->value.len};
-        put(&m->canonical, lengths, sizeof lengths);
-        put(&m->canonical, l->name.ptr, l->name.len);
-        put(&m->canonical, l->value.ptr, l->value.len);
+        append_bytes(&m->canonical, lengths, sizeof lengths);
+        append_bytes(&m->canonical, l->name.ptr, l->name.len);
+        append_bytes(&m->canonical, l->value.ptr, l->value.len);
         if (l->name.len == 8 && memcmp(l->name.ptr, "__name__", 8) == 0)
-            put(&m->key, l->value.ptr, l->value.len);
+            append_bytes(&m->key, l->value.ptr, l->value.len);
     }
     const uint64_t a = nd_siphash(&first, m->canonical.p, m->canonical.len, 2, 4);
     const uint64_t b = nd_siphash(&second, m->canonical.p, m->canonical.len, 2, 4);
     for (uint32_t i = 0; i < HASH_CHARS; i++)
         hash[i + 1] = letters[(i < HASH_CHARS / 2 ? a >> 6 * i : b >> 6 * (i - HASH_CHARS / 2)) & 63];
-    put(&m->key, hash, sizeof hash);
+    append_bytes(&m->key, hash, sizeof hash);
 }
 
-static void put_create(metrics *m)
+static void emit_ts_create(metrics *m)
 {
     text *t = &m->creates;
-    put_head(t, '*', 5 + 2 * m->n_labels + (m->retention_ms ? 2 : 0));
+    put_resp_header(t, '*', 5 + 2 * m->n_labels + (m->retention_ms ? 2 : 0));
     put_word(t, "TS.CREATE");
     put_arg(t, m->key.p, m->key.len);
     if (m->retention_ms) {
@@ -170,17 +170,17 @@ static void put_create(metrics *m)
     }
 }
 
-static void put_add(metrics *m, const point *points, uint32_t n)
+static void emit_ts_madd(metrics *m, const point *points, uint32_t n)
 {
     nd_metrics_out *out = m->out;
-    put_head(&m->adds, '*', 1 + 3 * n);
+    put_resp_header(&m->adds, '*', 1 + 3 * n);
     put_word(&m->adds, "TS.MADD");
     for (uint32_t i = 0; i < n; i++) {
         put_arg(&m->adds, m->key.p, m->key.len);
         put_integer(&m->adds, points[i].ts);
         put_value(&m->adds, points[i].v);
     }
-    out->ends = grown(out->ends, 2 * out->n + 1, &m->ends_cap, sizeof *out->ends);
+    out->ends = grow_array(out->ends, 2 * out->n + 1, &m->ends_cap, sizeof *out->ends);
     out->ends[2 * out->n] = m->adds.len;
     out->ends[2 * out->n + 1] = m->creates.len;
     out->n++;
@@ -189,22 +189,22 @@ static void put_add(metrics *m, const point *points, uint32_t n)
 
 static int put_series(metrics *m)
 {
-    for (uint32_t i = 0; i < m->n_labels; i++) /* of version 2: a long symbol may be named again and again */
+    for (uint32_t i = 0; i < m->n_labels; i++) /* in version 2, a long symbol may be referenced many times */
         m->labels_bytes += m->labels[i].name.len + m->labels[i].value.len;
     if (m->labels_bytes > OUT_BYTES_MAX)
         return -EFBIG;
-    if (!settle_labels(m)) {
+    if (!normalize_labels(m)) {
         m->out->mislabelled += m->n_points;
         return 0;
     }
     if (!m->n_points)
         return 0;
     make_key(m);
-    put_create(m);
+    emit_ts_create(m);
     if (m->adds.len + m->creates.len + (uint64_t)m->n_points * (m->key.len + SAMPLE_BYTES) > OUT_BYTES_MAX)
         return -EFBIG;
     for (uint32_t i = 0; i < m->n_points; i += SAMPLES_PER_ADD)
-        put_add(m, m->points + i, m->n_points - i < SAMPLES_PER_ADD ? m->n_points - i : SAMPLES_PER_ADD);
+        emit_ts_madd(m, m->points + i, m->n_points - i < SAMPLES_PER_ADD ? m->n_points - i : SAMPLES_PER_ADD);
     return 0;
 }
 
@@ -229,7 +229,7 @@ static bool read_number(nd_arg *in, uint64_t *out)
     return false;
 }
 
-/* The next field of a message that is not at its end; false: it is damaged. */
+/* Reads the next field of a non-empty protobuf message. Returns false if it is malformed. */
 static bool read_field(nd_arg *in, field *f)
 {
     uint64_t tag, size = 0;
@@ -279,8 +279,8 @@ static bool read_label(metrics *m, nd_arg in)
     return true;
 }
 
-/* Labels of version 2: places of names and values in the table of symbols. */
-static bool read_references(metrics *m, nd_arg in)
+/* Reads the labels of protocol version 2, which are indexes into the symbol table. */
+static bool read_label_references(metrics *m, nd_arg in)
 {
     uint64_t name, value;
     while (in.len) {
@@ -308,7 +308,7 @@ static bool read_sample(metrics *m, nd_arg in)
         m->out->infinite++;
         return true;
     }
-    m->points = grown(m->points, m->n_points, &m->points_cap, sizeof *m->points);
+    m->points = grow_array(m->points, m->n_points, &m->points_cap, sizeof *m->points);
     m->points[m->n_points++] = s;
     return true;
 }
@@ -321,7 +321,7 @@ static int read_series(metrics *m, nd_arg in, bool second)
     while (in.len) {
         bool good = read_field(&in, &f);
         if (good && f.wire == 2 && f.number == 1)
-            good = second ? read_references(m, f.bytes) : read_label(m, f.bytes);
+            good = second ? read_label_references(m, f.bytes) : read_label(m, f.bytes);
         else if (good && f.wire == 2 && f.number == 2)
             good = read_sample(m, f.bytes);
         else if (good && f.wire == 2 && f.number == histograms)
@@ -342,13 +342,13 @@ static bool read_symbols(metrics *m, nd_arg in)
             return false;
         if (f.wire != 2 || f.number != 4)
             continue;
-        m->symbols = grown(m->symbols, m->n_symbols, &m->symbols_cap, sizeof *m->symbols);
+        m->symbols = grow_array(m->symbols, m->n_symbols, &m->symbols_cap, sizeof *m->symbols);
         m->symbols[m->n_symbols++] = f.bytes;
     }
     return true;
 }
 
-static int read_all(metrics *m, nd_arg in, bool second)
+static int read_write_request(metrics *m, nd_arg in, bool second)
 {
     const uint32_t series = second ? 5 : 1;
     int rc = second && !read_symbols(m, in) ? -EINVAL : 0;
@@ -375,7 +375,7 @@ int nd_metrics_read(const uint8_t *body, uint64_t n, bool second, int64_t retent
     m->retention_ms = retention_ms;
     int rc = -EINVAL;
     if (snappy_unpack(body, n, plain, (size_t)length))
-        rc = read_all(m, (nd_arg){plain, (uint32_t)length}, second);
+        rc = read_write_request(m, (nd_arg){plain, (uint32_t)length}, second);
     out->adds = m->adds.p;
     out->creates = m->creates.p;
     free(m->key.p);

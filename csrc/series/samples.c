@@ -10,9 +10,9 @@
 #define RUN_MAX 16
 #define SHORT 0xa0 /* codes from here on: small changes of the interval and of the digits, in two bytes */
 #define SHORT_INTERVALS 96
-#define SAMPLE_MAX 18 /* bytes of a code; up to 8 more are written behind them */
+#define SAMPLE_MAX 18 /* longest code; up to 8 more bytes are overwritten after it */
 
-typedef struct end { /* of an open block; the first 28 bytes are stored */
+typedef struct end { /* an open block's trailer; the first 28 bytes are stored */
     int64_t ts, interval;
     double value;
     uint8_t scale;
@@ -25,7 +25,7 @@ _Static_assert(offsetof(end, count) == OPEN_END - 2, "the end is copied as it li
 
 static const double powers[16] = {1, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1, 1, 1, 1, 1, 1};
 
-static inline uint64_t bits_of(double v)
+static inline uint64_t double_bits(double v)
 {
     uint64_t b;
     memcpy(&b, &v, 8);
@@ -36,7 +36,7 @@ static inline uint64_t zigzag(uint64_t v) { return v << 1 ^ -(v >> 63); }
 
 static inline uint64_t unzigzag(uint64_t v) { return v >> 1 ^ -(v & 1); }
 
-static inline uint32_t bytes_of(uint64_t v) { return v ? (71 - (uint32_t)__builtin_clzll(v)) / 8 : 0; }
+static inline uint32_t significant_bytes(uint64_t v) { return v ? (71 - (uint32_t)__builtin_clzll(v)) / 8 : 0; }
 
 /* Whether v is digits / 10^scale, to the last bit. */
 static inline bool is_decimal(double v, uint32_t scale, int64_t *digits)
@@ -45,13 +45,13 @@ static inline bool is_decimal(double v, uint32_t scale, int64_t *digits)
     if (!(scaled > -1e15 && scaled < 1e15))
         return false;
     *digits = (int64_t)(scaled + (scaled < 0 ? -0.5 : 0.5));
-    return bits_of((double)*digits / powers[scale]) == bits_of(v);
+    return double_bits((double)*digits / powers[scale]) == double_bits(v);
 }
 
-/* The least scale from this one on at which v is decimal; above SCALE_MAX: it is at none. */
-static uint32_t scale_of(double v, uint32_t scale, int64_t *digits)
+/* Returns the smallest scale >= `scale` at which v is decimal, or more than SCALE_MAX if there is none. */
+static uint32_t find_decimal_scale(double v, uint32_t scale, int64_t *digits)
 {
-    if (v > -1e5 && v < 1e5 && !is_decimal(v, SCALE_MAX, digits)) /* most that are at none are found out at once */
+    if (v > -1e5 && v < 1e5 && !is_decimal(v, SCALE_MAX, digits)) /* quickly rejects most non-decimal values */
         return SCALE_MAX + 1;
     while (scale <= SCALE_MAX && !is_decimal(v, scale, digits))
         scale++;
@@ -60,11 +60,11 @@ static uint32_t scale_of(double v, uint32_t scale, int64_t *digits)
 
 /* ---- writing ---- */
 
-/* The change of the digits, in as many bytes as it takes; returns how many there are with the code. */
-static uint32_t put_digits(end *e, uint32_t scale, int64_t digits, uint64_t time, uint8_t *out)
+/* Encodes the change of the digits in as few bytes as possible. Returns the length, including the code. */
+static uint32_t encode_decimal_delta(end *e, uint32_t scale, int64_t digits, uint64_t time, uint8_t *out)
 {
     uint64_t change = zigzag((uint64_t)digits - (uint64_t)e->digits);
-    uint32_t t = bytes_of(time), n = bytes_of(change), code = n, at = 1 + t;
+    uint32_t t = significant_bytes(time), n = significant_bytes(change), code = n, at = 1 + t;
     const bool same_scale = scale == e->scale;
     e->digits = digits;
     e->scale = (uint8_t)scale;
@@ -84,10 +84,10 @@ static uint32_t put_digits(end *e, uint32_t scale, int64_t digits, uint64_t time
     return at + n;
 }
 
-/* The bytes in which two doubles differ. */
-static uint32_t put_bits(uint64_t differ, uint64_t time, uint8_t *out)
+/* Encodes the bytes in which two doubles differ. */
+static uint32_t encode_xor_delta(uint64_t differ, uint64_t time, uint8_t *out)
 {
-    uint32_t t = bytes_of(time), n = bytes_of(differ), code = 7 + n, at = 1 + t;
+    uint32_t t = significant_bytes(time), n = significant_bytes(differ), code = 7 + n, at = 1 + t;
     const uint32_t zeroes = (uint32_t)__builtin_ctzll(differ) / 8;
     memcpy(out + 1, &time, 8);
     if (n == 8 || zeroes > 1) {
@@ -101,11 +101,11 @@ static uint32_t put_bits(uint64_t differ, uint64_t time, uint8_t *out)
     return at + n;
 }
 
-/* Codes a sample that is later than the end; one that goes on with a run takes the place of the run's code. */
-static uint32_t put(end *e, int64_t ts, double v, uint8_t *out, bool *in_run)
+/* Encodes the next sample. One that continues a run replaces the run's code. */
+static uint32_t encode_sample(end *e, int64_t ts, double v, uint8_t *out, bool *in_run)
 {
     const uint64_t time = zigzag((uint64_t)ts - (uint64_t)e->ts - (uint64_t)e->interval);
-    const uint64_t differ = bits_of(v) ^ bits_of(e->value);
+    const uint64_t differ = double_bits(v) ^ double_bits(e->value);
     int64_t digits;
     uint32_t n = 1;
     *in_run = false;
@@ -116,16 +116,16 @@ static uint32_t put(end *e, int64_t ts, double v, uint8_t *out, bool *in_run)
     } else {
         e->open = 1;
         if (differ == 0) {
-            n = 1 + bytes_of(time);
+            n = 1 + significant_bytes(time);
             out[0] = (uint8_t)((n - 1) << 4);
             memcpy(out + 1, &time, 8);
         } else {
-            const uint32_t scale = scale_of(v, e->scale, &digits);
+            const uint32_t scale = find_decimal_scale(v, e->scale, &digits);
             const bool known = e->decimal && scale == e->scale;
             if (scale <= SCALE_MAX && (known || is_decimal(e->value, scale, &e->digits))) {
-                n = put_digits(e, scale, digits, time, out);
+                n = encode_decimal_delta(e, scale, digits, time, out);
             } else {
-                n = put_bits(differ, time, out);
+                n = encode_xor_delta(differ, time, out);
                 e->decimal = false;
             }
         }
@@ -146,7 +146,7 @@ uint32_t samples_append(const uint8_t *block, uint32_t len, int64_t ts, double v
     e.decimal = is_decimal(e.value, e.scale, &e.digits);
     if (e.count == SAMPLES_MAX)
         return 0;
-    uint32_t n = put(&e, ts, v, out, &in_run);
+    uint32_t n = encode_sample(&e, ts, v, out, &in_run);
     *cut = OPEN_END + in_run;
     if (len - *cut + n + CLOSED_END > SAMPLES_CLOSED_MAX)
         return 0;
@@ -162,7 +162,7 @@ uint32_t samples_write(const int64_t *ts, const double *v, uint32_t n, bool open
     uint32_t i = 0;
     for (bool in_run; i < n && i < SAMPLES_MAX; i++) {
         const end before = e;
-        const uint32_t size = put(&e, ts[i], v[i], code, &in_run);
+        const uint32_t size = encode_sample(&e, ts[i], v[i], code, &in_run);
         p -= in_run;
         if ((size_t)(p - out) + size + CLOSED_END > SAMPLES_CLOSED_MAX) {
             e = before;
@@ -179,7 +179,7 @@ uint32_t samples_write(const int64_t *ts, const double *v, uint32_t n, bool open
     return i;
 }
 
-uint32_t samples_close(const uint8_t *block, uint32_t len, uint8_t end[3])
+uint32_t samples_close_block(const uint8_t *block, uint32_t len, uint8_t end[3])
 {
     end[0] = 0;
     memcpy(end + 1, block + len - 2, 2);
@@ -195,7 +195,7 @@ uint32_t samples_count(const uint8_t *block, uint32_t len)
     return n;
 }
 
-bool samples_are_open(const uint8_t *block, uint32_t len) { return block[len - CLOSED_END] != 0; }
+bool samples_block_is_open(const uint8_t *block, uint32_t len) { return block[len - CLOSED_END] != 0; }
 
 double samples_last(const uint8_t *block, uint32_t len, int64_t *ts)
 {
@@ -205,8 +205,8 @@ double samples_last(const uint8_t *block, uint32_t len, int64_t *ts)
     return e.value;
 }
 
-/* n bytes, of eight that can be read. */
-static inline uint64_t load(const uint8_t *p, uint32_t n)
+/* Loads n bytes. Eight must be readable. */
+static inline uint64_t load_bytes(const uint8_t *p, uint32_t n)
 {
     uint64_t v;
     memcpy(&v, p, 8);
@@ -220,7 +220,7 @@ typedef struct reader {
     bool decimal;
 } reader;
 
-static inline void to_scale(reader *r, uint32_t scale)
+static inline void set_decimal_scale(reader *r, uint32_t scale)
 {
     int64_t digits = 0;
     if (r->decimal && r->scale == scale)
@@ -231,11 +231,11 @@ static inline void to_scale(reader *r, uint32_t scale)
     r->decimal = true;
 }
 
-/* A code that is neither short nor a run: returns where the next one begins. */
-static const uint8_t *get_long(reader *r, const uint8_t *p)
+/* Decodes a code that is neither short nor a run. Returns the start of the next code. */
+static const uint8_t *decode_long_code(reader *r, const uint8_t *p)
 {
     const uint32_t t = *p >> 4, code = *p & 15;
-    r->interval += unzigzag(load(p + 1, t));
+    r->interval += unzigzag(load_bytes(p + 1, t));
     p += 1 + t;
     if (code == 0)
         return p;
@@ -245,8 +245,8 @@ static const uint8_t *get_long(reader *r, const uint8_t *p)
             scale = *p & 15;
             n = *p++ >> 4;
         }
-        to_scale(r, scale);
-        r->digits += unzigzag(load(p, n));
+        set_decimal_scale(r, scale);
+        r->digits += unzigzag(load_bytes(p, n));
         r->value = (double)(int64_t)r->digits / powers[r->scale];
         return p + n;
     }
@@ -255,7 +255,7 @@ static const uint8_t *get_long(reader *r, const uint8_t *p)
         zeroes = *p & 7;
         n = *p++ >> 4;
     }
-    const uint64_t bits = bits_of(r->value) ^ load(p, n) << 8 * zeroes;
+    const uint64_t bits = double_bits(r->value) ^ load_bytes(p, n) << 8 * zeroes;
     memcpy(&r->value, &bits, 8);
     r->decimal = false;
     return p + n;
@@ -263,7 +263,7 @@ static const uint8_t *get_long(reader *r, const uint8_t *p)
 
 uint32_t samples_read(int64_t first, const uint8_t *block, uint32_t len, int64_t ts[SAMPLES_MAX], double v[SAMPLES_MAX])
 {
-    uint8_t copy[SAMPLES_OPEN_MAX + 48] = {0}; /* bytes behind a block can be read */
+    uint8_t copy[SAMPLES_OPEN_MAX + 48] = {0}; /* padded, so that reads past the end are safe */
     const uint8_t *p = copy;
     reader r = {.ts = (uint64_t)first, .decimal = true};
     if (len < CLOSED_END || len > SAMPLES_OPEN_MAX || samples_count(block, len) > SAMPLES_MAX)
@@ -276,14 +276,14 @@ uint32_t samples_read(int64_t first, const uint8_t *block, uint32_t len, int64_t
             return 0;
         if (*p >= SHORT) {
             r.interval += unzigzag(*p - SHORT);
-            to_scale(&r, r.scale);
+            set_decimal_scale(&r, r.scale);
             r.digits += unzigzag(p[1]);
             r.value = (double)(int64_t)r.digits / powers[r.scale];
             p += 2;
         } else if (*p >= RUN) {
             again += *p++ - RUN;
         } else {
-            p = get_long(&r, p);
+            p = decode_long_code(&r, p);
         }
         for (; again && i < count; again--, i++) {
             r.ts += r.interval;

@@ -6,7 +6,7 @@
 
 #define LENGTH_BYTES_MAX 5
 
-/* Returns the bytes that it takes; 0: it is no length. */
+/* Reads the varint length. Returns the bytes consumed, or 0 if it is invalid. */
 static size_t read_length(const uint8_t *p, size_t n, uint64_t *out)
 {
     *out = 0;
@@ -24,15 +24,15 @@ int64_t snappy_length(const uint8_t *p, size_t n)
     return read_length(p, n, &length) ? (int64_t)length : -EINVAL;
 }
 
-static uint32_t little(const uint8_t *p, size_t bytes)
+static uint32_t read_little_endian(const uint8_t *p, size_t bytes)
 {
     uint32_t v = 0;
     memcpy(&v, p, bytes);
     return v;
 }
 
-/* A piece of the output that is there already; it may reach into what it writes. */
-static bool repeat(uint8_t *out, size_t done, size_t length, size_t back, size_t size)
+/* Copies a back-reference, which may overlap its own output. */
+static bool copy_back_reference(uint8_t *out, size_t done, size_t length, size_t back, size_t size)
 {
     if (back == 0 || back > done || size > length - done)
         return false;
@@ -55,7 +55,7 @@ bool snappy_unpack(const uint8_t *p, size_t n, uint8_t *out, size_t length)
         const size_t kind = tag & 3, extra = kind == 0 ? (tag >= 60 << 2 ? (tag >> 2) - 59u : 0) : kind == 3 ? 4 : kind;
         if (extra > n - at)
             return false;
-        const uint32_t behind = little(p + at, extra);
+        const uint32_t behind = read_little_endian(p + at, extra);
         size_t size = (tag >> 2) + 1u;
         at += extra;
         if (kind == 0) {
@@ -66,7 +66,7 @@ bool snappy_unpack(const uint8_t *p, size_t n, uint8_t *out, size_t length)
             at += size;
         } else {
             size = kind == 1 ? ((tag >> 2) & 7) + 4u : size;
-            if (!repeat(out, done, length, kind == 1 ? behind | (tag & 0xE0u) << 3 : behind, size))
+            if (!copy_back_reference(out, done, length, kind == 1 ? behind | (tag & 0xE0u) << 3 : behind, size))
                 return false;
         }
         done += size;

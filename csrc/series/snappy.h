@@ -1,13 +1,13 @@
-/* snappy.h: unpacks blocks in the raw format of Snappy, as senders of metrics pack them. Pure.
+/* snappy.h: decompresses raw Snappy blocks, as senders of metrics use them. Pure.
  *
- * A block is the length of what it holds, then pieces: bytes as they are, or what stands some way back in the output.
+ * A block is the uncompressed length, followed by literals and back-references.
  */
 #ifndef ND_SNAPPY_H
 #define ND_SNAPPY_H
 #include "base/nd.h"
 
-/* The length of what the block says to hold, or -EINVAL. */
+/* Returns the block's declared uncompressed length, or -EINVAL. */
 int64_t snappy_length(const uint8_t *p, size_t n);
-/* out has exactly that length; false: the block is damaged. */
+/* Decompresses into `out`, which must have the declared length. Returns false if the block is damaged. */
 bool snappy_unpack(const uint8_t *p, size_t n, uint8_t *out, size_t length);
 #endif

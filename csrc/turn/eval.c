@@ -1,4 +1,6 @@
 /* eval.c: see eval.h. */
+#include "base/clock.h"
+#include "base/long_work.h"
 #include "base/num.h"
 #include "base/slot.h"
 #include "clients/backpressure.h"
@@ -13,36 +15,42 @@
 #include "turn/eval.h"
 #include "turn/front.h"
 #include "turn/multi.h"
+#include "turn/pipeline.h"
 #include "turn/turn.h"
 
 #include <string.h>
 
-static bool refused(nd_engine *e, conn *c, const char *error)
+static bool reply_error(nd_engine *e, conn *c, const char *error)
 {
     conn_reply_text(e, c, error);
     return true;
 }
 
-bool eval_lets(conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+bool eval_order_after_pending_scripts(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     if (c->head == c->tail)
         c->scripts = SCRIPTS_NONE;
-    return !c->scripts || (row->flags & ND_CMD_SCRIPT) || conn_stands_alone(c, argv, argc);
+    if (!c->scripts || (row->flags & ND_CMD_SCRIPT))
+        return true;
+    if (!pipeline_should_queue(c))
+        return conn_is_idle_else_defer_command(c, argv, argc);
+    pipeline_wait_for_scripts(e, c);
+    return true;
 }
 
 static bool is_fcall(const nd_cmdrow *row) { return row->name[0] == 'f'; }
 
-bool eval_asks(nd_engine *e, conn *c, const nd_cmdrow *row, script_call *call)
+bool eval_needs_python(nd_engine *e, conn *c, const nd_cmdrow *row, script_call *call)
 {
     if (!call->script)
         return !c->asked && (is_fcall(row) || e->cfg.workers > 1);
-    const dest to = front_dest(e, c);
-    return keyspace_lacks(e, c, call, &to);
+    const dest to = front_reply_destination(e, c);
+    return keyspace_needs_prefetch(e, c, call, &to);
 }
 
-/* ---- what is asked ---- */
+/* ---- parsing the command ---- */
 
-static const char *read_keys(const nd_arg *argv, uint32_t argc, bool function, uint32_t *keys_n)
+static const char *parse_key_count(const nd_arg *argv, uint32_t argc, bool function, uint32_t *keys_n)
 {
     int64_t n;
     if (!nd_parse_i64(argv[2].ptr, argv[2].len, &n))
@@ -55,28 +63,28 @@ static const char *read_keys(const nd_arg *argv, uint32_t argc, bool function, u
     return NULL;
 }
 
-/* Keys get the database's number when the script names them in a call, so clients' names are looked at here. */
+/* Checks the keys as the client named them. They get their database prefix only when the script uses them. */
 static const char *check_keys(const nd_engine *e, const nd_arg *keys, uint32_t n)
 {
     for (uint32_t i = 0; i < n; i++) {
         if (keys[i].len > ND_KEY_BYTES_MAX)
             return e->texts[ND_TEXT_KEY_TOO_LONG];
-        if (nd_key_is_own(keys[i].ptr, keys[i].len))
+        if (nd_key_is_reserved(keys[i].ptr, keys[i].len))
             return ND_ONCE_OWNS_TEXT;
     }
     return NULL;
 }
 
-/* A text that a client sent. */
+/* Compiles a client's script, which must not have the internal form of a function. */
 static nd_script *compile(nd_vm *vm, const nd_arg *text, const char **error)
 {
-    if (!nd_text_is_function(text))
+    if (!nd_script_text_is_function(text))
         return nd_vm_compile(vm, text, error);
     *error = "ERR Error compiling script (new function): user_script:1: unexpected symbol near '?'";
     return NULL;
 }
 
-/* NULL and no error: this worker does not know it. */
+/* Returns NULL without an error if this worker does not know the script. */
 static nd_script *find_script(nd_engine *e, const nd_cmdrow *row, const nd_arg *arg, const char **error)
 {
     uint8_t sha[ND_SHA_BYTES];
@@ -85,7 +93,7 @@ static nd_script *find_script(nd_engine *e, const nd_cmdrow *row, const nd_arg *
         return e->script->functions ? nd_functions_find(e->script->functions, vm, arg, error) : NULL;
     if (strncmp(row->name, "evalsha", 7) != 0)
         return compile(vm, arg, error);
-    return nd_sha_parse(arg, sha) ? nd_vm_find(vm, sha) : NULL;
+    return nd_sha_parse(arg, sha) ? nd_vm_find_script_by_sha(vm, sha) : NULL;
 }
 
 static const char *check_flags(const nd_engine *e, const nd_script *s, bool reads_only)
@@ -100,16 +108,16 @@ static const char *check_flags(const nd_engine *e, const nd_script *s, bool read
                : NULL;
 }
 
-/* ---- where it is run ---- */
+/* ---- routing ---- */
 
-/* By the worker that has the vShard. False: not now. */
-static bool forward(nd_engine *e, conn *c, const script_call *call, uint32_t slot_number, uint32_t vshard)
+/* Forwards the script to the worker that has the vShard. Returns false under backpressure. */
+static bool forward_script(nd_engine *e, conn *c, const script_call *call, uint32_t slot_number, uint32_t vshard)
 {
     uint8_t head[CALL_HEAD_BYTES];
     const nd_arg *argv;
-    nd_route route = nd_page_route(e->page, vshard);
-    if (!route.here || !conn_finds(e, c)) {
-        conn_moved(e, c, slot_number, &route);
+    nd_route route = nd_routing_table_lookup(e->page, vshard);
+    if (!route.here || !conn_forwards_commands(e, c)) {
+        conn_reply_moved(e, c, slot_number, &route);
         return true;
     }
     uint32_t argc = call_encode(e, call, head, &argv);
@@ -119,72 +127,73 @@ static bool forward(nd_engine *e, conn *c, const script_call *call, uint32_t slo
     return true;
 }
 
-/* False: not now. */
-static bool run_here(nd_engine *e, conn *c, const script_call *call, bool alone)
+/* Queues the script at this worker. Returns false under backpressure. */
+static bool submit_local_script(nd_engine *e, conn *c, const script_call *call, bool alone)
 {
-    bool too_much = has_no_room(e, e->script->call_row);
-    if (too_much && (e->late || c->scan.want > 0))
-        return front_hold(e, c);
-    dest to = front_dest(e, c);
-    conn_slot(e, c, true, 0);
+    bool log_is_full = write_must_wait(e, e->script->call_row);
+    if (log_is_full && (e->late || c->scan.want > 0))
+        return front_wait_for_log_space(e, c);
+    dest to = front_reply_destination(e, c);
+    conn_reserve_reply_slot(e, c, true, 0);
     if (alone)
         c->solo = c->solo ? c->solo : SOLO_RUNS;
     else
         c->scripts = SCRIPTS_HERE;
     txn_submit_script(e, call, &to);
-    if (too_much) /* an inline command is always taken: the one after it waits */
-        peer_hold(e, e->cfg.self, c);
+    if (log_is_full) /* an inline command is always taken: the one after it waits */
+        peer_pause_client(e, e->cfg.self, c);
     return true;
 }
 
-/* Workers that have none of each other's keys would each refuse it, as would groups that commit at different times. */
-static bool is_apart(const nd_engine *e, const conn *c, const script_call *call)
+/* Whether the script needs the coordinator, as its keys span workers or groups that commit independently. */
+static bool is_distributed(const nd_engine *e, const conn *c, const script_call *call)
 {
-    const bool finds = conn_finds(e, c);
-    if (c->scripts == SCRIPTS_APART) /* behind one */
+    const bool finds = conn_forwards_commands(e, c);
+    if (c->scripts == SCRIPTS_APART) /* the script must follow the client's earlier ones at the coordinator */
         return true;
-    const bool may = finds && call->keys_n > 1 && (e->cfg.workers > 1 || e->shared_n) && spread_may(e);
+    const bool may = finds && call->keys_n > 1 && (e->cfg.workers > 1 || e->shared_n) && distributed_txns_enabled(e);
     const uint32_t first = may ? nd_vshard_of_key(&call->argv[0]) : 0;
     for (uint32_t i = 1; may && i < call->keys_n; i++) {
         const uint32_t vshard = nd_vshard_of_key(&call->argv[i]);
-        if (nd_page_route(e->page, vshard).here != nd_page_route(e->page, first).here ||
-            (e->shared_n && group_number(e, vshard) != group_number(e, first)))
+        if (nd_routing_table_lookup(e->page, vshard).here != nd_routing_table_lookup(e->page, first).here ||
+            (e->shared_n && group_number_of_vshard(e, vshard) != group_number_of_vshard(e, first)))
             return true;
     }
     return false;
 }
 
-static bool run_apart(nd_engine *e, conn *c, const script_call *call)
+static bool run_distributed(nd_engine *e, conn *c, const script_call *call)
 {
-    if (has_no_room(e, e->script->call_row) && (e->late || c->scan.want > 0))
-        return front_hold(e, c);
-    const dest to = front_dest(e, c);
-    conn_slot(e, c, true, 0);
+    if (write_must_wait(e, e->script->call_row) && (e->late || c->scan.want > 0))
+        return front_wait_for_log_space(e, c);
+    const dest to = front_reply_destination(e, c);
+    conn_reserve_reply_slot(e, c, true, 0);
     c->scripts = SCRIPTS_APART;
-    coordinator_script(e, call, NULL, &to);
+    coordinator_submit_script(e, call, NULL, &to);
     return true;
 }
 
-/* A script that names no key, where another worker or node may have those that it touches. */
-static bool run_somewhere(nd_engine *e, conn *c, const script_call *call)
+/* Routes a script that declares no key, by the first key that a trial run touches. */
+static bool run_keyless(nd_engine *e, conn *c, const script_call *call)
 {
-    const dest to = front_dest(e, c);
+    const dest to = front_reply_destination(e, c);
     const speculation *t = &e->script->speculation;
-    switch (speculate_probe(e, call, &to)) {
+    switch (speculate_find_first_key_owner(e, call, &to)) {
     case SPECULATE_RAN:
-        conn_slot(e, c, false, 0);
-        deliver(e, &to, t->answer.buf, t->answer.len);
+        conn_reserve_reply_slot(e, c, false, 0);
+        deliver_reply(e, &to, t->answer.buf, t->answer.len);
         return true;
     case SPECULATE_LEAVES:
-        if (nd_page_route(e->page, t->vshard).here != e->cfg.self + 1)
-            return forward(e, c, call, t->vshard * ND_SLOTS_PER_VSHARD, t->vshard);
+        if (nd_routing_table_lookup(e->page, t->vshard).here != e->cfg.self + 1)
+            return forward_script(e, c, call, t->vshard * ND_SLOTS_PER_VSHARD, t->vshard);
         /* fall through */
     default:
-        return run_here(e, c, call, true);
+        return submit_local_script(e, c, call, true);
     }
 }
 
-const char *eval_read(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, script_call *call)
+const char *eval_parse(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                       script_call *call)
 {
     const char *error = NULL;
     const bool reads_only = strstr(row->name, "_ro") != NULL;
@@ -198,7 +207,7 @@ const char *eval_read(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg 
                           .argv = argv + 3};
     if (is_fcall(row) && !(call->script = find_script(e, row, &argv[1], &error)))
         return error;
-    if ((error = read_keys(argv, argc, is_fcall(row), &call->keys_n)) ||
+    if ((error = parse_key_count(argv, argc, is_fcall(row), &call->keys_n)) ||
         (error = check_keys(e, call->argv, call->keys_n)))
         return error;
     if (!is_fcall(row))
@@ -206,7 +215,7 @@ const char *eval_read(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg 
     return error || !call->script ? error : check_flags(e, call->script, reads_only);
 }
 
-static void forget_kept(conn *c)
+static void free_saved_command(conn *c)
 {
     free(c->py_argv);
     free(c->py_bytes);
@@ -214,10 +223,10 @@ static void forget_kept(conn *c)
     c->py_bytes = NULL;
 }
 
-bool eval_starts_again(nd_engine *e, conn *c, const uint8_t *reply, size_t n)
+bool eval_restart_if_needed(nd_engine *e, conn *c, const uint8_t *reply, size_t n)
 {
     if (!keyspace_take_request(c, reply, n)) {
-        forget_kept(c);
+        free_saved_command(c);
         keyspace_free(c);
         return false;
     }
@@ -227,54 +236,60 @@ bool eval_starts_again(nd_engine *e, conn *c, const uint8_t *reply, size_t n)
     return true;
 }
 
-static bool run_call(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+static bool dispatch_script(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     script_call call;
-    const char *error = eval_read(e, c, row, argv, argc, &call);
+    const char *error = eval_parse(e, c, row, argv, argc, &call);
     if (__builtin_expect(e->probes, 0) && !error && call.script && cold_rows_park_script(e, c, &call))
-        return cold_rows_keep(c, argv, argc);
+        return cold_rows_save_command(c, argv, argc);
     if (!c->asked)
-        keyspace_free(c); /* a script in MULTI leaves its lists */
-    const bool may_restart = !error && call.script && keyspace_may_restart(e, c, &call);
-    if (!error && (c->asked || !may_restart) && eval_asks(e, c, row, &call)) {
-        conn_python(e, c, row, argv, argc);
+        keyspace_free(c); /* a script in MULTI may have left its key lists */
+    const bool may_restart = !error && call.script && keyspace_may_restart_script(e, c, &call);
+    if (!error && (c->asked || !may_restart) && eval_needs_python(e, c, row, &call)) {
+        conn_defer_to_python(e, c, row, argv, argc);
         return true;
     }
     if (may_restart) {
         call.flags |= CALL_UNLISTED;
-        conn_keep_command(c, argv, argc);
+        conn_save_command(c, argv, argc);
         c->solo = SOLO_UNLISTED;
     }
     if (error || !call.script)
-        return refused(e, c, error ? error : is_fcall(row) ? ND_NO_FUNCTION_TEXT : ND_NO_SCRIPT_TEXT);
+        return reply_error(e, c, error ? error : is_fcall(row) ? ND_NO_FUNCTION_TEXT : ND_NO_SCRIPT_TEXT);
     uint32_t slot_number = 0, vshard = ND_VSHARD_NONE;
     if (call.keys_n) {
         slot_number = nd_slot_of(call.argv[0].ptr, call.argv[0].len);
         vshard = nd_vshard_of_slot(slot_number);
     }
     const bool single = e->cfg.workers == 1 && !e->shared_n; /* all keys are here */
-    const bool elsewhere = call.keys_n && nd_page_route(e->page, vshard).here != e->cfg.self + 1;
-    const bool apart = is_apart(e, c, &call);
-    const bool lines_up = !apart && !e->shared_n && !elsewhere && (single || call.keys_n); /* behind scripts like it */
-    const bool follows = c->scripts == (apart ? SCRIPTS_APART : lines_up ? SCRIPTS_HERE : SCRIPTS_NONE);
-    if (!(c->scripts && follows) && !conn_stands_alone(c, argv, argc))
+    const bool elsewhere = call.keys_n && nd_routing_table_lookup(e->page, vshard).here != e->cfg.self + 1;
+    const bool distributed = is_distributed(e, c, &call);
+    const bool is_local =
+        !distributed && !e->shared_n && !elsewhere && (single || call.keys_n); /* it can join this worker's queue */
+    const uint8_t queue = distributed ? SCRIPTS_APART : is_local ? SCRIPTS_HERE : SCRIPTS_NONE;
+    const bool keeps_order = queue && !e->cfg.strict_order && (c->scripts == queue || c->head == c->tail);
+    const bool is_routed = elsewhere ? conn_forwards_commands(e, c) && nd_routing_table_lookup(e->page, vshard).here
+                                     : single || call.keys_n;
+    if (!keeps_order && is_routed && pipeline_should_queue(c) && pipeline_add_script(e, c, &call, vshard, distributed))
+        return true;
+    if (!keeps_order && !conn_is_idle_else_defer_command(c, argv, argc))
         return true;
     call.flags |= c->head == c->tail ? CALL_FIRST : 0;
-    if (apart)
-        return run_apart(e, c, &call);
+    if (distributed)
+        return run_distributed(e, c, &call);
     if (elsewhere)
-        return forward(e, c, &call, slot_number, vshard);
-    return call.keys_n || single ? run_here(e, c, &call, !lines_up) : run_somewhere(e, c, &call);
+        return forward_script(e, c, &call, slot_number, vshard);
+    return call.keys_n || single ? submit_local_script(e, c, &call, !is_local) : run_keyless(e, c, &call);
 }
 
 bool eval_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
-    const bool done = run_call(e, c, row, argv, argc);
-    if (c->solo == SOLO_UNLISTED && c->head == c->tail) { /* it was refused, or has to wait for room */
-        forget_kept(c);
+    const bool done = dispatch_script(e, c, row, argv, argc);
+    if (c->solo == SOLO_UNLISTED && c->head == c->tail) { /* the script was refused, or must wait for room */
+        free_saved_command(c);
         c->solo = SOLO_NONE;
     }
-    const bool is_kept = c->solo == SOLO_UNLISTED || (c->solo == SOLO_WAITS && c->asked); /* for another start */
+    const bool is_kept = c->solo == SOLO_UNLISTED || (c->solo == SOLO_WAITS && c->asked); /* it may start again */
     if ((c->lists.p || c->lists_final) && c->python == PY_NONE && !is_kept)
         keyspace_free(c);
     return done;
@@ -282,11 +297,28 @@ bool eval_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *arg
 
 /* ---- the scripts of this worker ---- */
 
-void nd_engine_script_ms(nd_engine *e, uint32_t cpu_ms)
+void nd_engine_set_script_time_limit(nd_engine *e, uint32_t cpu_ms)
 {
     e->script->cpu_ms = cpu_ms;
     if (e->script->vm)
-        nd_vm_limit(e->script->vm, cpu_ms);
+        nd_vm_set_cpu_limit(e->script->vm, cpu_ms);
+}
+
+static void keep_alive_if_due(void *engine)
+{
+    const nd_engine *e = engine;
+    script_state *s = e->script;
+    const bool same_turn = s->busy_turn_us == e->now_us;
+    if (same_turn && nd_clock_us() < s->keep_alive_us)
+        return;
+    if (same_turn && e->now_us) {
+        const uint64_t now_us = nd_clock_us(), deadline_us = e->cfg.deadline_ms * 1000ull;
+        s->keep_alive(s->keep_alive_ctx);
+        if (now_us > e->now_us + deadline_us / 2)
+            s->catch_up_us = now_us + deadline_us;
+    }
+    s->busy_turn_us = e->now_us;
+    s->keep_alive_us = nd_clock_us() + ND_KEEP_ALIVE_US;
 }
 
 void nd_engine_script_keep_alive(nd_engine *e, void (*keep_alive)(void *), void *ctx)
@@ -294,6 +326,7 @@ void nd_engine_script_keep_alive(nd_engine *e, void (*keep_alive)(void *), void 
     ND_ASSERT(!e->script->vm);
     e->script->keep_alive = keep_alive;
     e->script->keep_alive_ctx = ctx;
+    nd_long_work_set_hook(keep_alive_if_due, e);
 }
 
 const char *nd_engine_script_load(nd_engine *e, const uint8_t *text, uint64_t n, char sha[ND_SHA_HEX])
@@ -314,7 +347,8 @@ const uint8_t *nd_engine_script_text(nd_engine *e, const uint8_t *sha, uint64_t 
 {
     uint8_t wanted[ND_SHA_BYTES];
     const nd_arg hex = {sha, (uint32_t)n};
-    const nd_script *s = e->script->vm && nd_sha_parse(&hex, wanted) ? nd_vm_find(e->script->vm, wanted) : NULL;
+    const nd_script *s =
+        e->script->vm && nd_sha_parse(&hex, wanted) ? nd_vm_find_script_by_sha(e->script->vm, wanted) : NULL;
     *text_n = s ? s->text.len : 0;
     return s ? s->text.ptr : NULL;
 }
@@ -322,34 +356,35 @@ const uint8_t *nd_engine_script_text(nd_engine *e, const uint8_t *sha, uint64_t 
 void nd_engine_scripts_forget(nd_engine *e)
 {
     if (e->script->vm)
-        nd_vm_forget_all(e->script->vm);
+        nd_vm_flush_scripts(e->script->vm);
 }
 
 void nd_engine_scripts_count(nd_engine *e, uint64_t *scripts, uint64_t *bytes)
 {
-    *scripts = e->script->vm ? nd_vm_count(e->script->vm) : 0;
+    *scripts = e->script->vm ? nd_vm_script_count(e->script->vm) : 0;
     *bytes = e->script->vm ? nd_vm_bytes(e->script->vm) : 0;
 }
 
 /* ---- functions ---- */
 
-const char *nd_engine_library(nd_engine *e, const uint8_t *text, uint64_t n, const uint8_t **found, uint64_t *found_n)
+const char *nd_engine_inspect_library(nd_engine *e, const uint8_t *text, uint64_t n, const uint8_t **found,
+                                      uint64_t *found_n)
 {
     nd_vm *vm = script_vm(e);
     nd_arg all = {0};
-    const char *error = vm ? nd_library_look(vm, &(nd_arg){text, (uint32_t)n}, &all) : ND_NO_VM_TEXT;
+    const char *error = vm ? nd_library_inspect(vm, &(nd_arg){text, (uint32_t)n}, &all) : ND_NO_VM_TEXT;
     *found = all.ptr;
     *found_n = all.len;
     return error;
 }
 
-void nd_engine_functions_begin(nd_engine *e)
+void nd_engine_clear_functions(nd_engine *e)
 {
     nd_functions_free(e->script->functions);
     e->script->functions = nd_functions_new();
 }
 
-void nd_engine_function(nd_engine *e, const uint8_t *library, uint64_t n, const uint8_t *name, uint64_t name_n)
+void nd_engine_add_function(nd_engine *e, const uint8_t *library, uint64_t n, const uint8_t *name, uint64_t name_n)
 {
     nd_functions_add(e->script->functions, &(nd_arg){library, (uint32_t)n}, &(nd_arg){name, (uint32_t)name_n});
 }

@@ -1,11 +1,13 @@
-/* eval.h: EVAL, EVALSHA, FCALL and those with _RO: a client's side of scripts, which groups/scripts/speculate.h runs; and the scripts that a worker keeps.
+/* eval.h: a connection's side of EVAL, EVALSHA, FCALL and their _RO forms, and the worker's script cache.
+ * groups/scripts/speculate.h runs the scripts.
  *
- * A script goes to the worker of its first key. A pipeline of scripts whose keys are this worker's keeps its order by itself. So does one
- * that begins with a script over several workers (scripts/distributed.h), wherever the others have their keys. Any other script, and any other
- * command behind one, waits until everything before it is answered.
+ * A script goes to the worker of its first key. Consecutive scripts on this worker's keys keep their order in its
+ * queue. So do, at the coordinator, a distributed script (scripts/distributed.h) and all scripts that directly
+ * follow it. Any other script of a pipeline, and any other command after a script, joins the connection's queue
+ * (pipeline.h).
  *
- * Each worker keeps the scripts that it was given. A hash that it does not know is handed to Python, which asks the node's other
- * workers for the text, keeps it here, and has the command done again (workers/frontend/handlers/scripts.py).
+ * Each worker caches the scripts that it has seen. For an unknown hash, Python fetches the text from the node's
+ * other workers and dispatches the command again (workers/frontend/handlers/scripts.py).
  */
 #ifndef ND_EVAL_H
 #define ND_EVAL_H
@@ -13,35 +15,37 @@
 #include "groups/scripts/speculate.h"
 
 /* cffi:begin */
-/* Sets the CPU time that a script, and compiling one, may take of the thread. */
-void nd_engine_script_ms(nd_engine *e, uint32_t cpu_ms);
+/* Limits the CPU time for running or compiling a script. */
+void nd_engine_set_script_time_limit(nd_engine *e, uint32_t cpu_ms);
 /* Before the first script: keep_alive(ctx) is called about every 100 ms while one runs. It must not call the engine. */
 void nd_engine_script_keep_alive(nd_engine *e, void (*keep_alive)(void *), void *ctx);
-/* Keep a script; sha gets its hash. NULL, or the error that says why it is none, valid until the next call. */
+/* Caches a script, and puts its hash in `sha`. Returns NULL, or a compile error that is valid until the next call. */
 const char *nd_engine_script_load(nd_engine *e, const uint8_t *text, uint64_t n, char sha[41]);
-/* The text of a script by its hash, valid until it is forgotten; NULL: it is not kept here. */
+/* Returns the text of a cached script, which is valid while it stays cached, or NULL. */
 const uint8_t *nd_engine_script_text(nd_engine *e, const uint8_t *sha, uint64_t n, uint64_t *text_n);
 void nd_engine_scripts_forget(nd_engine *e);
 void nd_engine_scripts_count(nd_engine *e, uint64_t *scripts, uint64_t *bytes);
 
-/* Finds the functions that the text of a library registers, as nd_library_look has them (functions.h); NULL, or why it cannot be
- * loaded. */
-const char *nd_engine_library(nd_engine *e, const uint8_t *text, uint64_t n, const uint8_t **found, uint64_t *found_n);
-/* FCALL finds the functions that are given after this, and no others. */
-void nd_engine_functions_begin(nd_engine *e);
-void nd_engine_function(nd_engine *e, const uint8_t *library, uint64_t n, const uint8_t *name, uint64_t name_n);
+/* Finds the functions that the text of a library registers, in the format of nd_library_inspect (functions.h). Returns
+ * NULL, or why it cannot be loaded. */
+const char *nd_engine_inspect_library(nd_engine *e, const uint8_t *text, uint64_t n, const uint8_t **found,
+                                      uint64_t *found_n);
+/* Clears the functions that FCALL can find. nd_engine_add_function adds one. */
+void nd_engine_clear_functions(nd_engine *e);
+void nd_engine_add_function(nd_engine *e, const uint8_t *library, uint64_t n, const uint8_t *name, uint64_t name_n);
 /* cffi:end */
 
-/* Reads the command into *call; its arguments stay borrowed. NULL, or the error that says why it cannot be done. The script is NULL
- * while this worker does not know the hash. */
-const char *eval_read(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                      script_call *call);
-/* Python has to be asked for the script, unless it was (conn.asked), or for lists of keys (scripts/keyspace.h). */
-bool eval_asks(nd_engine *e, conn *c, const nd_cmdrow *row, script_call *call);
-/* A command with the flag SCRIPT. False: not now, as in front.c. */
+/* Parses the command into *call, which borrows the arguments. Returns NULL or an error. call->script is NULL if this
+ * worker does not know the hash. */
+const char *eval_parse(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                       script_call *call);
+/* Whether Python must first fetch the script's text, or lists of keys for it (scripts/keyspace.h). */
+bool eval_needs_python(nd_engine *e, conn *c, const nd_cmdrow *row, script_call *call);
+/* Dispatches a command with the flag SCRIPT. Returns false under backpressure (front.h). */
 bool eval_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
-/* Takes the reply of an unlisted script (scripts/keyspace.h). True: it is not for the client, and the script starts again. */
-bool eval_starts_again(nd_engine *e, conn *c, const uint8_t *reply, size_t n);
-/* An admitted command behind scripts that are not answered yet. False: it waits for them, as a copy. */
-bool eval_lets(conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
+/* Handles the reply of a script that ran without key lists (scripts/keyspace.h). Returns true if the script restarts,
+ * and the reply is not for the client. */
+bool eval_restart_if_needed(nd_engine *e, conn *c, const uint8_t *reply, size_t n);
+/* Orders a command after the connection's unanswered scripts. Returns false if it was kept to be dispatched later. */
+bool eval_order_after_pending_scripts(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
 #endif

@@ -1,4 +1,4 @@
-/* life.c: a worker's engine begins and ends, and is called by Python. */
+/* life.c: creates and frees a worker's engine, and runs Python's internal calls. */
 #include "turn/turn.h"
 
 #include <errno.h>
@@ -31,11 +31,12 @@
 #include "turn/eval.h"
 #include "turn/front.h"
 #include "turn/multi.h"
+#include "turn/pipeline.h"
 #include "waiting/blocking.h"
 #include "waiting/wait_queue.h"
 
-/* The first vShard of a worker, where the workers have equal parts (nodedb_node/partition.py). */
-static uint32_t equal_bound(const nd_engine_cfg *cfg, uint32_t worker)
+/* Returns the first vShard of a worker, where the workers have equal parts (nodedb_node/partition.py). */
+static uint32_t worker_first_vshard(const nd_engine_cfg *cfg, uint32_t worker)
 {
     return (worker * ND_VSHARDS + cfg->workers - 1) / cfg->workers;
 }
@@ -47,108 +48,113 @@ static int check_cfg(const nd_engine_cfg *cfg)
     if (cfg->groups == 0 || cfg->groups > ND_GROUPS_MAX || (cfg->groups & (cfg->groups - 1)))
         return -EINVAL;
     for (uint32_t w = 0; cfg->workers > cfg->groups && w < cfg->workers; w++) {
-        const bool splits = equal_bound(cfg, w) % (ND_VSHARDS / cfg->groups) != 0;
+        const bool splits = worker_first_vshard(cfg, w) % (ND_VSHARDS / cfg->groups) != 0;
         if (splits && (cfg->first_groups[w] < cfg->groups || cfg->first_groups[w] >= ND_GROUPS_MAX))
             return -EINVAL;
     }
     return 0;
 }
 
-/* ---- what the rooms below ask of those above ---- */
+/* ---- hooks through which lower layers call higher ones ---- */
 
-static void on_ended(nd_engine *e, conn *c)
+static void on_conn_closed(nd_engine *e, conn *c)
 {
     multi_end(c);
+    pipeline_free(e, c);
     blocking_end(e, c);
-    pubsub_end(e, c);
-    tracking_end(e, c);
-    follower_read_ended(e, c);
+    pubsub_drop_subscriptions(e, c);
+    tracking_disable_for_conn(e, c);
+    follower_read_on_close(e, c);
 }
 
 /* A subscriber that has lost a channel is closed, as in Redis: no reply could tell it. */
-static void on_review(nd_engine *e, conn *c)
+static void on_acl_change(nd_engine *e, conn *c)
 {
-    if (!c->closing && !pubsub_is_permitted(e, c)) {
+    if (!c->closing && !pubsub_acl_allows_subscriptions(e, c)) {
         c->closing = true;
-        conn_dirty(e, c);
+        conn_schedule_flush(e, c);
     }
-    if (c->closing) { /* it may take long to read what it is owed */
-        pubsub_end(e, c);
-        tracking_end(e, c);
+    if (c->closing) { /* the client may take long to read its pending replies */
+        pubsub_drop_subscriptions(e, c);
+        tracking_disable_for_conn(e, c);
     }
-    tracking_review(e, c);
-    blocking_review(e, c);
+    tracking_on_acl_change(e, c);
+    blocking_recheck_acl(e, c);
 }
 
-static bool on_answered(nd_engine *e, conn *c, const uint8_t **p, size_t *n)
+static bool on_solo_command_reply(nd_engine *e, conn *c, const uint8_t **p, size_t *n)
 {
     if (c->solo == SOLO_BLOCKS)
-        return blocking_goes_on(e, c, p, n);
+        return blocking_keeps_waiting(e, c, p, n);
     if (c->solo == SOLO_UNLISTED)
-        return eval_starts_again(e, c, *p, *n);
+        return eval_restart_if_needed(e, c, *p, *n);
     if (c->solo == SOLO_WATCHES)
-        multi_watched(c, p, n);
+        multi_store_watch_versions(c, p, n);
     return false;
 }
 
-static void on_replied(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
+static void send_reply_to_origin(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
 {
     if (to->src & SRC_REMOTE)
-        forward_reply(e, to, p, n);
+        forward_reply_to_sender(e, to, p, n);
     else
         peer_reply(e, to, p, n);
 }
 
-static const conn_hooks HOOKS = {
-    .ended = on_ended, .review = on_review, .answered = on_answered, .replied = on_replied, .told = coordinator_answer};
+static const conn_hooks HOOKS = {.ended = on_conn_closed,
+                                 .review = on_acl_change,
+                                 .answered = on_solo_command_reply,
+                                 .merged = pipeline_save_merged_reply,
+                                 .replied = send_reply_to_origin,
+                                 .told = coordinator_on_reply};
 
-/* ---- life ---- */
+/* ---- setup and cleanup ---- */
 
-/* n of them, all 0. */
-static void *several(size_t n, size_t size)
+/* Allocates n zeroed items. */
+static void *alloc_zeroed(size_t n, size_t size)
 {
     void *p = calloc(n, size);
     ND_ASSERT(p);
     return p;
 }
 
-static void make_parts(nd_engine *e)
+static void alloc_components(nd_engine *e)
 {
-    e->groups = several(ND_GROUPS_MAX, sizeof *e->groups);
-    e->remotes = several(REMOTES_MAX, sizeof *e->remotes);
-    e->backpressure = several(e->cfg.workers, sizeof *e->backpressure);
-    e->peers = several(e->cfg.workers, sizeof *e->peers);
-    e->conns = several(e->cfg.connections_max, sizeof *e->conns);
-    e->recs = several(ND_GROUPS_MAX, sizeof *e->recs);
-    e->rec_batches = several(ND_GROUPS_MAX, sizeof *e->rec_batches);
-    e->noop_credits = several(1 << NOOP_BITS, 1);
-    e->access = several(1, sizeof *e->access);
-    e->watched = several(1, sizeof *e->watched);
-    e->txns = several(1, sizeof *e->txns);
-    e->locks = several(1, sizeof *e->locks);
-    e->coordinator = several(1, sizeof *e->coordinator);
-    e->follower_reads = several(1, sizeof *e->follower_reads);
-    e->script = several(1, sizeof *e->script);
-    e->pubsub = several(1, sizeof *e->pubsub);
-    e->pubsub->peers = several(e->cfg.workers, sizeof *e->pubsub->peers);
-    e->notify = several(1, sizeof *e->notify);
-    e->tracking = several(1, sizeof *e->tracking);
-    e->remote_changes = several(1, sizeof *e->remote_changes);
-    e->evictor = several(1, sizeof *e->evictor);
-    e->tracking->peers = several(e->cfg.workers, sizeof *e->tracking->peers);
-    e->blocking = several(1, sizeof *e->blocking);
-    e->blocking->peers = several(e->cfg.workers, sizeof *e->blocking->peers);
-    e->clients = several(1, sizeof *e->clients);
-    e->databases = several(1, sizeof *e->databases);
-    e->tls = several(1, sizeof *e->tls);
-    e->feed = several(ND_FEEDS, sizeof *e->feed);
-    e->colds = several(1, sizeof *e->colds);
-    e->parking = several(1, sizeof *e->parking);
-    e->vector_sets = several(1, sizeof *e->vector_sets);
-    e->rbuf = several(READ_BYTES, 1);
+    e->groups = alloc_zeroed(ND_GROUPS_MAX, sizeof *e->groups);
+    e->remotes = alloc_zeroed(REMOTES_MAX, sizeof *e->remotes);
+    e->backpressure = alloc_zeroed(e->cfg.workers, sizeof *e->backpressure);
+    e->peers = alloc_zeroed(e->cfg.workers, sizeof *e->peers);
+    e->conns = alloc_zeroed(e->cfg.connections_max, sizeof *e->conns);
+    e->recs = alloc_zeroed(ND_GROUPS_MAX, sizeof *e->recs);
+    e->rec_batches = alloc_zeroed(ND_GROUPS_MAX, sizeof *e->rec_batches);
+    e->noop_credits = alloc_zeroed(1 << NOOP_BITS, 1);
+    e->access = alloc_zeroed(1, sizeof *e->access);
+    e->watched = alloc_zeroed(1, sizeof *e->watched);
+    e->txns = alloc_zeroed(1, sizeof *e->txns);
+    e->locks = alloc_zeroed(1, sizeof *e->locks);
+    e->coordinator = alloc_zeroed(1, sizeof *e->coordinator);
+    e->follower_reads = alloc_zeroed(1, sizeof *e->follower_reads);
+    e->script = alloc_zeroed(1, sizeof *e->script);
+    e->pubsub = alloc_zeroed(1, sizeof *e->pubsub);
+    e->pubsub->peers = alloc_zeroed(e->cfg.workers, sizeof *e->pubsub->peers);
+    e->notify = alloc_zeroed(1, sizeof *e->notify);
+    e->tracking = alloc_zeroed(1, sizeof *e->tracking);
+    e->remote_changes = alloc_zeroed(1, sizeof *e->remote_changes);
+    e->evictor = alloc_zeroed(1, sizeof *e->evictor);
+    e->tracking->peers = alloc_zeroed(e->cfg.workers, sizeof *e->tracking->peers);
+    e->blocking = alloc_zeroed(1, sizeof *e->blocking);
+    e->blocking->peers = alloc_zeroed(e->cfg.workers, sizeof *e->blocking->peers);
+    e->clients = alloc_zeroed(1, sizeof *e->clients);
+    e->databases = alloc_zeroed(1, sizeof *e->databases);
+    e->tls = alloc_zeroed(1, sizeof *e->tls);
+    e->feed = alloc_zeroed(ND_FEEDS, sizeof *e->feed);
+    e->colds = alloc_zeroed(1, sizeof *e->colds);
+    e->parking = alloc_zeroed(1, sizeof *e->parking);
+    e->vector_sets = alloc_zeroed(1, sizeof *e->vector_sets);
+    e->rbuf = alloc_zeroed(READ_BYTES, 1);
 }
 
-static void free_parts(nd_engine *e)
+static void free_components(nd_engine *e)
 {
     void *parts[] = {
         e->groups,      e->remotes,        e->backpressure,  e->peers,  e->conns,          e->recs,
@@ -167,7 +173,7 @@ static void init_groups(nd_engine *e)
     e->vshard_first = ND_VSHARD_NONE;
     for (uint32_t v = 0, number = 0; v < ND_VSHARDS; v++) {
         const uint32_t worker = v * e->cfg.workers / ND_VSHARDS;
-        const bool is_bound = e->cfg.workers > e->cfg.groups && v == equal_bound(&e->cfg, worker);
+        const bool is_bound = e->cfg.workers > e->cfg.groups && v == worker_first_vshard(&e->cfg, worker);
         if (v % per == 0 || is_bound) {
             number = v % per == 0 ? v / per : e->cfg.first_groups[worker];
             e->groups[number].first = v;
@@ -187,45 +193,53 @@ static void init_groups(nd_engine *e)
     ND_ASSERT(e->vshard_first != ND_VSHARD_NONE);
 }
 
-static const nd_cmdrow *find_row(nd_cmdtab *tab, const char *name)
+static const nd_cmdrow *find_command_by_name(nd_cmdtab *tab, const char *name)
 {
     nd_arg arg = {(const uint8_t *)name, (uint32_t)strlen(name)};
     return nd_cmdtab_find(tab, &arg, 1);
 }
 
-/* The rows of the commands that the engine itself gives. */
-static void find_rows(nd_engine *e, nd_cmdtab *tab)
+/* Looks up the table rows of the commands that the engine itself issues. */
+static void find_internal_commands(nd_engine *e, nd_cmdtab *tab)
 {
-    e->expire_row = find_row(tab, "nd.expire");
-    e->hexpire_row = find_row(tab, "nd.hexpire");
-    e->evict_row = find_row(tab, "nd.evict");
-    e->free_row = find_row(tab, "nd.free");
-    e->time_row = find_row(tab, "nd.time");
-    e->spread_row = find_row(tab, "nd.spread");
-    e->split_row = find_row(tab, "nd.split");
-    e->empty_row = find_row(tab, "nd.empty");
-    e->mirror_row = find_row(tab, "nd.mirror");
-    e->fence_row = find_row(tab, "nd.fence");
-    e->vsim_row = find_row(tab, "vsim");
-    e->scan_row = find_row(tab, "nd.scan");
-    e->lock_row = find_row(tab, "nd.claim");
-    e->slice_row = find_row(tab, "nd.slice");
-    e->locks->optimistic_read_row = find_row(tab, "nd.glance");
-    e->place_row = find_row(tab, "nd.place");
-    e->locks->copy_row = find_row(tab, "nd.copy");
-    e->locks->borrow_row = find_row(tab, "nd.borrow");
-    e->coordinator->restore_row = find_row(tab, "restore");
-    e->delete_row = find_row(tab, "unlink");
-    e->follower_reads->row = find_row(tab, "nd.closed");
-    e->state_row = find_row(tab, "nd.state.set");
-    e->coordinator->outcome_row = find_row(tab, "nd.fate");
-    e->coordinator->commit_row = find_row(tab, "nd.order");
-    e->coordinator->settled_row = find_row(tab, "nd.settled");
-    e->coordinator->epoch_row = find_row(tab, "nd.epoch");
-    e->txns->read_row = find_row(tab, "nd.read");
-    e->txns->exec_row = find_row(tab, "nd.exec");
-    e->txns->watch_row = find_row(tab, "nd.watch");
-    e->blocking->last_id_row = find_row(tab, "nd.lastid");
+    e->expire_row = find_command_by_name(tab, "nd.expire");
+    e->hexpire_row = find_command_by_name(tab, "nd.hexpire");
+    e->evict_row = find_command_by_name(tab, "nd.evict");
+    e->free_row = find_command_by_name(tab, "nd.free");
+    e->time_row = find_command_by_name(tab, "nd.time");
+    e->spread_row = find_command_by_name(tab, "nd.spread");
+    e->split_row = find_command_by_name(tab, "nd.split");
+    e->empty_row = find_command_by_name(tab, "nd.empty");
+    e->mirror_row = find_command_by_name(tab, "nd.mirror");
+    e->fence_row = find_command_by_name(tab, "nd.fence");
+    e->vsim_row = find_command_by_name(tab, "vsim");
+    e->scan_row = find_command_by_name(tab, "nd.scan");
+    e->lock_row = find_command_by_name(tab, "nd.claim");
+    e->slice_row = find_command_by_name(tab, "nd.slice");
+    e->locks->optimistic_read_row = find_command_by_name(tab, "nd.glance");
+    e->place_row = find_command_by_name(tab, "nd.place");
+    e->locks->copy_row = find_command_by_name(tab, "nd.copy");
+    e->coordinator->export_row = find_command_by_name(tab, "nd.export");
+    e->coordinator->stage_row = find_command_by_name(tab, "nd.stage");
+    e->coordinator->install_row = find_command_by_name(tab, "nd.install");
+    e->locks->borrow_row = find_command_by_name(tab, "nd.borrow");
+    e->coordinator->restore_row = find_command_by_name(tab, "restore");
+    e->coordinator->pages_row = find_command_by_name(tab, "nd.pages");
+    e->coordinator->popped_row = find_command_by_name(tab, "nd.popped");
+    e->coordinator->silent_restore_row = find_command_by_name(tab, "nd.restore");
+    e->coordinator->silent_delete_row = find_command_by_name(tab, "nd.unlink");
+    e->notify->event_row = find_command_by_name(tab, "nd.event");
+    e->delete_row = find_command_by_name(tab, "unlink");
+    e->follower_reads->row = find_command_by_name(tab, "nd.closed");
+    e->state_row = find_command_by_name(tab, "nd.state.set");
+    e->coordinator->outcome_row = find_command_by_name(tab, "nd.fate");
+    e->coordinator->commit_row = find_command_by_name(tab, "nd.order");
+    e->coordinator->settled_row = find_command_by_name(tab, "nd.settled");
+    e->coordinator->epoch_row = find_command_by_name(tab, "nd.epoch");
+    e->txns->read_row = find_command_by_name(tab, "nd.read");
+    e->txns->exec_row = find_command_by_name(tab, "nd.exec");
+    e->txns->watch_row = find_command_by_name(tab, "nd.watch");
+    e->blocking->last_id_row = find_command_by_name(tab, "nd.lastid");
 }
 
 int nd_engine_new(const nd_engine_cfg *cfg, nd_store *store, nd_cmdtab *tab, nd_metrics *metrics, nd_engine **out)
@@ -245,12 +259,12 @@ int nd_engine_new(const nd_engine_cfg *cfg, nd_store *store, nd_cmdtab *tab, nd_
     e->gather_max = cfg->gather_bytes_max;
     e->window = cfg->output_bytes_max / 2 / (cfg->workers > 1 ? cfg->workers - 1 : 1);
     memset(e->listen_fd, -1, sizeof e->listen_fd);
-    /* A connection's number and generation, and what other nodes are asked, must not meet those of a former life of this process. */
+    /* Connection generations and the ids of requests to other nodes must differ from those of the previous process. */
     e->life = e->next_gen = e->remote_id = (uint32_t)(cfg->generation * 2654435761u);
     e->hooks = &HOOKS;
-    make_parts(e);
-    e->blocking->keyed = front_keyed;
-    e->pubsub->hear_lines = wait_queue_hear;
+    alloc_components(e);
+    e->blocking->keyed = front_route_by_keys;
+    e->pubsub->hear_lines = wait_queue_receive;
     e->coordinator->forward = peer_forward;
     nd_reply_init(&e->reply);
     e->reply.resp = 2;
@@ -258,14 +272,14 @@ int nd_engine_new(const nd_engine_cfg *cfg, nd_store *store, nd_cmdtab *tab, nd_
         list_push(&e->free_conns, i);
     init_groups(e);
     clients_init(e);
-    find_rows(e, tab);
+    find_internal_commands(e, tab);
     locks_init(e);
     coordinator_init(e);
     follower_read_init(e);
     cold_fetch_init(e);
     txn_init(e);
     script_init(e);
-    e->script->call_row = find_row(tab, "nd.script");
+    e->script->call_row = find_command_by_name(tab, "nd.script");
     e->epoll_fd = epoll_create1(EPOLL_CLOEXEC);
     if (e->epoll_fd < 0) {
         rc = -errno;
@@ -305,7 +319,7 @@ void nd_engine_free(nd_engine *e)
     txn_free(e);
     coordinator_free(e);
     follower_read_free(e);
-    cold_fetch_end(e);
+    cold_fetch_free(e);
     parking_free(e);
     vector_sets_free(e);
     free(e->ends);
@@ -328,7 +342,7 @@ void nd_engine_free(nd_engine *e)
     free(e->open_groups.v);
     free(e->argv);
     nd_reply_free(&e->reply);
-    free_parts(e);
+    free_components(e);
     free(e);
 }
 
@@ -354,7 +368,8 @@ int nd_engine_call(nd_engine *e, uint32_t token, uint32_t worker, uint32_t vshar
                                     .peer = (uint16_t)(here ? 0 : worker + 1),
                                     .write = (row->flags & ND_CMD_WRITE) != 0,
                                     .start_ms = (uint32_t)(now_us / 1000)};
-    const bool for_client = !(row->flags & ND_CMD_INTERNAL) && nd_cmdrow_has_keys(row); /* as the parts of SORT are */
+    /* Python also makes calls for clients, such as the reads of a SORT. */
+    const bool for_client = !(row->flags & ND_CMD_INTERNAL) && nd_cmdrow_has_keys(row);
     dest to = {.conn = CONN_CALL | token,
                .gen = e->life,
                .src = SRC_LOCAL,
@@ -363,9 +378,9 @@ int nd_engine_call(nd_engine *e, uint32_t token, uint32_t worker, uint32_t vshar
                .patient = for_client || (row->flags & (ND_CMD_LEADER | ND_CMD_SPLIT | ND_CMD_TXN))};
     if (!here)
         peer_forward(e, worker, row, vshard, argv, argc, &to);
-    else if (!parking_holds(e, row, vshard, argv, argc, &to, NULL, NULL))
+    else if (!parking_delays_command(e, row, vshard, argv, argc, &to, NULL, NULL))
         submit(e, row, vshard, argv, argc, &to, NULL);
     return 0;
 }
 
-const uint64_t *nd_engine_vshard_commands(const nd_engine *e) { return e->vshard_commands; }
+const uint64_t *nd_engine_vshard_command_counts(const nd_engine *e) { return e->vshard_commands; }

@@ -19,10 +19,11 @@
 #include "groups/txn/txn.h"
 #include "peers/peer.h"
 #include "store/once.h"
-#include "turn/asked.h"
+#include "turn/multi_python.h"
 #include "turn/cold_rows.h"
 #include "turn/eval.h"
 #include "turn/front.h"
+#include "turn/pipeline.h"
 #include "turn/turn.h"
 
 #define NO_WORKER UINT32_MAX
@@ -32,20 +33,20 @@ static const char FLUSHES_BESIDE_SCRIPTS[] =
     "ERR FLUSHALL and FLUSHDB cannot be in a transaction with scripts, or with SORT over several slots";
 
 typedef struct multi {
-    bytes commands, watches; /* as in txn.h */
+    bytes commands, watches; /* encoded as in txn_request */
     uint32_t n;
-    uint32_t worker, vshard; /* whose keys they are, and where one of them is; NO_WORKER = none is named yet */
-    bool apart;              /* other workers' too, or in a cluster other groups' */
-    bool wide;               /* it takes locks (txn/coordinator.h); with scripts only if it is apart */
-    bool spoiled, writes;
-    bool scripts;   /* some of its commands are, or run as scripts do */
-    bool flushes;   /* likewise */
-    asked asked;    /* the commands that Python answers */
-    uint8_t db;     /* of the connection, before a SELECT in it */
-    list placeless; /* offsets of commands whose keys are wrongly counted: any worker can say so */
+    uint32_t worker, vshard; /* the location of one of its keys; NO_WORKER before the first key */
+    bool spans_workers;      /* the keys are on several workers, or in several replicated groups */
+    bool needs_locks;        /* the transaction needs the coordinator; with scripts, `spans_workers` decides instead */
+    bool queue_failed, writes;
+    bool scripts;                 /* the transaction has a script, or a command that runs like one */
+    bool flushes;                 /* the transaction has FLUSHALL or FLUSHDB */
+    python_queue python_commands; /* the commands that Python answers */
+    uint8_t db;                   /* the connection's database at MULTI */
+    list malformed;               /* offsets of commands with a wrong key count, which any worker can refuse */
 } multi;
 
-static multi *multi_of(conn *c)
+static multi *get_or_create_multi(conn *c)
 {
     if (!c->multi) {
         c->multi = calloc(1, sizeof *c->multi);
@@ -61,36 +62,38 @@ void multi_end(conn *c)
         return;
     free(c->multi->commands.p);
     free(c->multi->watches.p);
-    free(c->multi->placeless.v);
-    free(c->multi->asked.commands.p);
+    free(c->multi->malformed.v);
+    free(c->multi->python_commands.commands.p);
     c->db = c->queueing ? c->multi->db : c->db;
     free(c->multi);
     c->multi = NULL;
     c->queueing = false;
 }
 
-uint32_t multi_count(const conn *c) { return c->multi ? c->multi->n + c->multi->asked.n : 0; }
+uint32_t multi_queued_command_count(const conn *c) { return c->multi ? c->multi->n + c->multi->python_commands.n : 0; }
+
+nd_arg multi_watched_keys(const conn *c) { return c->multi ? bytes_view(&c->multi->watches) : (nd_arg){0}; }
 
 size_t multi_bytes(const conn *c)
 {
-    return c->multi ? c->multi->commands.cap + c->multi->watches.cap + c->multi->asked.commands.cap : 0;
+    return c->multi ? c->multi->commands.cap + c->multi->watches.cap + c->multi->python_commands.commands.cap : 0;
 }
 
-bool multi_writes(const conn *c) { return c->multi && c->multi->writes; }
+bool multi_has_writes(const conn *c) { return c->multi && c->multi->writes; }
 
 static void answer_ok(nd_engine *e, conn *c, const char *word)
 {
     uint32_t seq = c->tail;
     char text[16];
     int n = snprintf(text, sizeof text, "+%s\r\n", word);
-    conn_slot(e, c, false, 0);
-    conn_complete(e, c, seq, (const uint8_t *)text, (size_t)n);
+    conn_reserve_reply_slot(e, c, false, 0);
+    conn_complete_slot(e, c, seq, (const uint8_t *)text, (size_t)n);
 }
 
-static bool refused(nd_engine *e, conn *c, const char *text)
+static bool refuse_command(nd_engine *e, conn *c, const char *text)
 {
     if (c->queueing)
-        c->multi->spoiled = true;
+        c->multi->queue_failed = true;
     conn_reply_text(e, c, text);
     return true;
 }
@@ -99,28 +102,29 @@ static bool refused(nd_engine *e, conn *c, const char *text)
 
 typedef struct place {
     uint32_t slot, vshard;
-    uint32_t worker; /* of this node; NO_WORKER: it has no replica */
+    uint32_t worker; /* on this node; NO_WORKER if the node has no replica */
     nd_route route;
-    bool several; /* vShards */
-    bool apart;   /* workers, or groups that commit at different times */
-    bool wide;    /* it is apart, or the command needs all its vShards at once */
+    bool spans_vshards; /* the keys are in several vShards */
+    bool spans_workers; /* the keys are on several workers, or in groups that commit independently */
+    bool needs_locks;   /* the keys span workers, or the command needs all its vShards at once */
 } place;
 
-static bool are_apart(const nd_engine *e, const place *a, uint32_t worker, uint32_t vshard)
+static bool needs_separate_commit(const nd_engine *e, const place *a, uint32_t worker, uint32_t vshard)
 {
-    return a->worker != worker || (e->shared_n && group_number(e, a->vshard) != group_number(e, vshard));
+    return a->worker != worker ||
+           (e->shared_n && group_number_of_vshard(e, a->vshard) != group_number_of_vshard(e, vshard));
 }
 
-/* Why they may not have the keys of one transaction. */
-static const char *several_workers(const nd_engine *e)
+/* Returns the error for keys that span workers before the cluster supports that. */
+static const char *cross_worker_keys_error(const nd_engine *e)
 {
     return e->texts[e->shared_n ? ND_TEXT_GROUPS : ND_TEXT_NEWER];
 }
 
-static place place_of(const nd_engine *e, const nd_arg *key)
+static place locate_key(const nd_engine *e, const nd_arg *key)
 {
     uint32_t slot_number = nd_slot_of(key->ptr, key->len), vshard = nd_vshard_of_slot(slot_number);
-    nd_route route = nd_page_route(e->page, vshard);
+    nd_route route = nd_routing_table_lookup(e->page, vshard);
     return (place){.slot = slot_number, .vshard = vshard, .worker = route.here - 1u, .route = route};
 }
 
@@ -131,224 +135,256 @@ static bool watches_prefix(const conn *c, const nd_cmdrow *row, const nd_arg *ke
            key->ptr[ND_OWN_PREFIX_BYTES] == WATCH_PREFIX_MARK;
 }
 
-/* Where the keys of a command are; its own name is at argv[at]. NULL, or the error that says why it cannot be done. */
-static const char *find_keys(nd_engine *e, const conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                             uint32_t at, place *out)
+/* Locates the keys of the command that begins at argv[at]. Returns NULL, or the error that prevents it from running. */
+static const char *locate_keys(nd_engine *e, const conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                               uint32_t at, place *out)
 {
     *out = (place){.vshard = ND_VSHARD_NONE};
-    for (uint32_t n = 0, k; (k = nd_cmdrow_key(row, argv + at, argc - at, n)) != 0; n++) {
+    for (uint32_t n = 0, k; (k = nd_cmdrow_nth_key_index(row, argv + at, argc - at, n)) != 0; n++) {
         const nd_arg *key = &argv[at + k];
         if (key->len > ND_KEY_BYTES_MAX)
             return e->texts[ND_TEXT_KEY_TOO_LONG];
-        if (names_own(c, key) && !watches_prefix(c, row, key))
+        if (names_reserved_key(c, key) && !watches_prefix(c, row, key))
             return ND_ONCE_OWNS_TEXT;
-        const place where = place_of(e, key);
-        out->several |= n > 0 && where.vshard != out->vshard;
-        out->apart |= n > 0 && are_apart(e, &where, out->worker, out->vshard);
-        if (out->several && !(row->flags & ND_CMD_SPLIT) && !spread_may(e))
+        const place where = locate_key(e, key);
+        out->spans_vshards |= n > 0 && where.vshard != out->vshard;
+        out->spans_workers |= n > 0 && needs_separate_commit(e, &where, out->worker, out->vshard);
+        if (out->spans_vshards && !(row->flags & ND_CMD_SPLIT) && !distributed_txns_enabled(e))
             return e->texts[ND_TEXT_CROSSSLOT];
-        if (out->apart && !spread_may(e))
-            return several_workers(e);
+        if (out->spans_workers && !distributed_txns_enabled(e))
+            return cross_worker_keys_error(e);
         if (n == 0)
             *out = where;
     }
-    out->wide = out->apart || (out->several && !(row->flags & ND_CMD_SPLIT));
+    out->needs_locks = out->spans_workers || (out->spans_vshards && !(row->flags & ND_CMD_SPLIT));
     return NULL;
 }
 
-/* False: the client was told to ask the worker itself. */
-static bool serves(nd_engine *e, conn *c, const place *where)
+/* Returns true if this connection can reach the keys. Otherwise replies MOVED. */
+static bool redirect_unless_local(nd_engine *e, conn *c, const place *where)
 {
-    bool finds = where->worker != NO_WORKER && conn_finds(e, c);
+    bool finds = where->worker != NO_WORKER && conn_forwards_commands(e, c);
     if (where->worker == e->cfg.self || finds)
         return true;
     if (c->queueing)
-        c->multi->spoiled = true;
-    conn_moved(e, c, where->slot, &where->route);
+        c->multi->queue_failed = true;
+    conn_reply_moved(e, c, where->slot, &where->route);
     return false;
 }
 
-/* The client was not sent elsewhere with the first key of its transaction: so it is not with the others. */
-static bool joins(const nd_engine *e, const conn *c)
+/* Whether the transaction already has a key. Only the first key can redirect the client. */
+static bool has_first_key(const nd_engine *e, const conn *c)
 {
-    return c->multi && c->multi->worker != NO_WORKER && spread_may(e);
+    return c->multi && c->multi->worker != NO_WORKER && distributed_txns_enabled(e);
 }
 
-/* ---- asking ---- */
+/* ---- submitting ---- */
 
-/* Have it done, here or by the worker whose keys it has; wide: it has those of several. False: not now. */
-static bool ask(nd_engine *e, conn *c, const txn_ask *what, bool writes, bool wide, uint32_t worker, uint32_t vshard)
+/* Submits the transaction to its keys' worker, or to the coordinator if it needs locks. Returns false under
+ * backpressure. */
+static bool submit_transaction(nd_engine *e, conn *c, const txn_request *request, bool writes, bool needs_locks,
+                               uint32_t worker, uint32_t vshard)
 {
-    if (wide) {
-        worker = coordinator_worker(e, writes, what);
+    if (needs_locks) {
+        worker = coordinator_worker(e, writes, request);
         vshard = ND_COORDINATOR_VSHARD;
     }
     if (worker != e->cfg.self && worker != NO_WORKER) {
         uint8_t head[TXN_HEAD_BYTES];
         nd_arg argv[4];
-        const nd_cmdrow *row = (wide ? coordinator_command : txn_command)(e, what, writes, head, argv);
+        const nd_cmdrow *row =
+            (needs_locks ? coordinator_encode_request : txn_encode_request)(e, request, writes, head, argv);
         if (!front_forward(e, c, row, worker, vshard, argv, 4))
             return false;
         c->solo = c->waiting ? SOLO_BLOCKS : SOLO_RUNS;
         return true;
     }
-    bool too_much = writes && has_no_room(e, e->txns->exec_row);
-    if (too_much && (e->late || c->scan.want > 0))
-        return front_hold(e, c);
-    dest to = front_dest(e, c);
-    conn_slot(e, c, writes, 0);
+    bool log_is_full = writes && write_must_wait(e, e->txns->exec_row);
+    if (log_is_full && (e->late || c->scan.want > 0))
+        return front_wait_for_log_space(e, c);
+    dest to = front_reply_destination(e, c);
+    conn_reserve_reply_slot(e, c, writes, 0);
     c->solo = c->waiting ? SOLO_BLOCKS : SOLO_RUNS;
-    if (wide)
-        coordinator_submit(e, what, writes, &to);
+    if (needs_locks)
+        coordinator_submit(e, request, writes, &to);
     else
-        txn_submit(e, what, &to);
-    if (too_much) /* an inline command is always taken: the one after it waits */
-        peer_hold(e, e->cfg.self, c);
+        txn_submit(e, request, &to);
+    if (log_is_full) /* an inline command is always taken: the one after it waits */
+        peer_pause_client(e, e->cfg.self, c);
     return true;
 }
 
 /* ---- MULTI … EXEC ---- */
 
-static bool may_ask(nd_engine *e, conn *c)
+static bool python_commands_permitted(nd_engine *e, conn *c)
 {
     const nd_cmdrow *row;
-    uint32_t how, place, argc;
-    for (size_t at = 0; (row = asked_next(e, &c->multi->asked, &at, &how, &place, &argc));)
-        if (!access_permits(e, c, row, e->argv, argc))
+    uint32_t flags, place, argc;
+    for (size_t at = 0; (row = python_queue_next(e, &c->multi->python_commands, &at, &flags, &place, &argc));)
+        if (!access_permits_command(e, c, row, e->argv, argc))
             return false;
     return true;
 }
 
-/* The user's rules may have changed since the commands were queued. */
+/* Checks the queued commands again, because the user's ACL rules may have changed since. */
 static bool still_permitted(nd_engine *e, conn *c)
 {
     const bytes *all = &c->multi->commands;
-    if (!c->unrestricted && !may_ask(e, c))
+    if (!c->unrestricted && !python_commands_permitted(e, c))
         return false;
     for (size_t at = 0; !c->unrestricted && at < all->len;) {
         const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(all->p + at));
         at += 4;
         uint32_t argc = decode_args(e, all->p, all->len, &at);
-        if (row == e->script->call_row) { /* it has the rules of then */
+        if (row == e->script->call_row) { /* a script carries the rules from when it was queued */
             if (e->argv[2].len == c->user->form.len &&
                 memcmp(e->argv[2].ptr, c->user->form.ptr, c->user->form.len) == 0)
                 continue;
             conn_reply_text(e, c, "NOPERM the rules of this user have changed since the script was queued");
             return false;
         }
-        const bool flushes = row == e->empty_row; /* under its client's name */
-        if (!access_permits(e, c, flushes ? nd_cmdtab_find(e->tab, e->argv, 1) : row, e->argv, flushes ? 1 : argc))
+        const bool flushes = row == e->empty_row; /* argv[0] is the name that the client sent */
+        if (!access_permits_command(e, c, flushes ? nd_cmdtab_find(e->tab, e->argv, 1) : row, e->argv,
+                                    flushes ? 1 : argc))
             return false;
     }
     return true;
 }
 
-/* Their places are those of the other commands. */
-static void place_rest(const nd_engine *e, multi *m)
+/* Gives the commands with a wrong key count a vShard that the transaction uses anyway. */
+static void assign_vshard_to_malformed(const nd_engine *e, multi *m)
 {
-    for (uint32_t i = 0; i < m->placeless.n; i++)
-        put16(m->commands.p + m->placeless.v[i] + 2, (uint16_t)(m->worker == NO_WORKER ? e->vshard_first : m->vshard));
+    for (uint32_t i = 0; i < m->malformed.n; i++)
+        put16(m->commands.p + m->malformed.v[i] + 2, (uint16_t)(m->worker == NO_WORKER ? e->vshard_first : m->vshard));
 }
 
-/* Python asks for what C does, and answers the rest. */
-static void exec_asked(nd_engine *e, conn *c, const txn_ask *what, bool wide)
+/* Hands EXEC to Python, which submits the other commands and answers its own. */
+static void exec_in_python(nd_engine *e, conn *c, const txn_request *request, bool needs_locks)
 {
     const multi *m = c->multi;
     uint8_t head[TXN_HEAD_BYTES];
     nd_arg argv[4];
-    const nd_cmdrow *row = (wide ? coordinator_command : txn_command)(e, what, m->writes, head, argv);
-    const uint32_t worker = wide ? coordinator_worker(e, m->writes, what) : m->worker;
+    const nd_cmdrow *row =
+        (needs_locks ? coordinator_encode_request : txn_encode_request)(e, request, m->writes, head, argv);
+    const uint32_t worker = needs_locks ? coordinator_worker(e, m->writes, request) : m->worker;
     const bool none = worker == NO_WORKER;
-    const uint32_t vshard = wide ? ND_COORDINATOR_VSHARD : none ? e->vshard_first : m->vshard;
-    asked_exec(e, c, &m->asked, row, argv, none ? e->cfg.self : worker, vshard);
+    const uint32_t vshard = needs_locks ? ND_COORDINATOR_VSHARD : none ? e->vshard_first : m->vshard;
+    python_queue_exec(e, c, &m->python_commands, row, argv, none ? e->cfg.self : worker, vshard);
 }
 
 static void track_reads(nd_engine *e, conn *c)
 {
-    const txn_ask queued = {.commands = bytes_view(&c->multi->commands)};
+    const txn_request queued = {.commands = bytes_view(&c->multi->commands)};
     command one;
     for (size_t at = 0; next_command(e, &queued, &at, &one);)
         if (one.row == e->script->call_row)
-            tracking_executes_script(e, c, one.argv + CALL_FIXED, get32(one.argv[1].ptr));
+            tracking_record_txn_script(e, c, one.argv + CALL_FIXED, get32(one.argv[1].ptr));
         else
-            tracking_executes(e, c, one.row, one.argv, one.argc);
+            tracking_record_txn_command(e, c, one.row, one.argv, one.argc);
 }
 
-static bool exec(nd_engine *e, conn *c, const nd_arg *argv, uint32_t argc)
+static txn_request build_request(const multi *m)
+{
+    return (txn_request){.commands = bytes_view(&m->commands), .watches = bytes_view(&m->watches), .n = m->n};
+}
+
+static bool is_distributed(const multi *m) { return m->scripts ? m->spans_workers : m->needs_locks; }
+
+/* Returns true if the transaction has joined the connection's queue, or was refused. */
+static bool exec_in_pipeline(nd_engine *e, conn *c)
+{
+    const multi *m = c->multi;
+    const txn_request request = build_request(m);
+    if (!pipeline_should_queue(c) || m->python_commands.n || m->worker == NO_WORKER)
+        return false;
+    if (!still_permitted(e, c))
+        return true;
+    const bool is_queued = pipeline_add_transaction(e, c, &request, m->vshard, is_distributed(m));
+    if (is_queued && c->tracker)
+        track_reads(e, c);
+    return is_queued;
+}
+
+static bool exec_command(nd_engine *e, conn *c, const nd_arg *argv, uint32_t argc)
 {
     if (!c->queueing)
-        return refused(e, c, "ERR EXEC without MULTI");
+        return refuse_command(e, c, "ERR EXEC without MULTI");
     multi *m = c->multi;
-    if (m->spoiled) {
-        c->told.len = 0;
+    if (m->queue_failed) {
+        c->monitor_lines.len = 0;
         multi_end(c);
-        return refused(e, c, "EXECABORT Transaction discarded because of previous errors.");
+        return refuse_command(e, c, "EXECABORT Transaction discarded because of previous errors.");
     }
-    if (!conn_stands_alone(c, argv, argc))
+    assign_vshard_to_malformed(e, m);
+    if (exec_in_pipeline(e, c)) {
+        multi_end(c);
+        return true;
+    }
+    if (!conn_is_idle_else_defer_command(c, argv, argc))
         return true;
     if (m->scripts && m->flushes) {
         multi_end(c);
-        return refused(e, c, FLUSHES_BESIDE_SCRIPTS);
+        return refuse_command(e, c, FLUSHES_BESIDE_SCRIPTS);
     }
     if (__builtin_expect(e->probes, 0) && cold_rows_park_transaction(e, c, &m->commands, &m->watches))
-        return cold_rows_keep(c, argv, argc);
-    place_rest(e, m);
+        return cold_rows_save_command(c, argv, argc);
     if (still_permitted(e, c)) {
         if (c->tracker)
             track_reads(e, c);
-        txn_ask what = {.commands = bytes_view(&m->commands), .watches = bytes_view(&m->watches), .n = m->n};
-        const bool wide = m->scripts ? m->apart : m->wide;
-        if (m->asked.n)
-            exec_asked(e, c, &what, wide);
-        else if (!ask(e, c, &what, m->writes, wide, m->worker, m->vshard))
+        const txn_request request = build_request(m);
+        const bool needs_locks = is_distributed(m);
+        if (m->python_commands.n)
+            exec_in_python(e, c, &request, needs_locks);
+        else if (!submit_transaction(e, c, &request, m->writes, needs_locks, m->worker, m->vshard))
             return false;
     }
     multi_end(c);
     return true;
 }
 
-/* Keys of all commands and of WATCH have to be one worker's, unless transactions may be wide. */
-static const char *join_worker(nd_engine *e, multi *m, const place *where)
+/* Adds keys to the transaction's location. Returns NULL, or an error if they span workers and the cluster cannot do
+ * that yet. */
+static const char *extend_txn_key_location(nd_engine *e, multi *m, const place *where)
 {
     if (where->vshard == ND_VSHARD_NONE)
         return NULL;
-    bool others = m->worker != NO_WORKER && are_apart(e, where, m->worker, m->vshard);
-    if (others && !spread_may(e))
-        return several_workers(e);
-    m->apart |= others || where->apart;
-    m->wide |= others || where->wide;
+    bool others = m->worker != NO_WORKER && needs_separate_commit(e, where, m->worker, m->vshard);
+    if (others && !distributed_txns_enabled(e))
+        return cross_worker_keys_error(e);
+    m->spans_workers |= others || where->spans_workers;
+    m->needs_locks |= others || where->needs_locks;
     m->worker = where->worker;
     m->vshard = where->vshard;
     return NULL;
 }
 
-static bool watch(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+static bool watch_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     place where;
     if (c->queueing) {
         conn_reply_text(e, c, "ERR WATCH inside MULTI is not allowed");
         return true;
     }
-    const char *error = find_keys(e, c, row, argv, argc, 0, &where);
-    if (!error && !joins(e, c) && !serves(e, c, &where))
+    const char *error = locate_keys(e, c, row, argv, argc, 0, &where);
+    if (!error && !has_first_key(e, c) && !redirect_unless_local(e, c, &where))
         return true;
-    if (!error && !conn_stands_alone(c, argv, argc))
+    if (!error && !conn_is_idle_else_defer_command(c, argv, argc))
         return true;
     if (!error && __builtin_expect(e->probes, 0) && cold_rows_park_command(e, c, row, argv, argc))
-        return cold_rows_keep(c, argv, argc);
+        return cold_rows_save_command(c, argv, argc);
     if (!error)
-        error = join_worker(e, multi_of(c), &where);
+        error = extend_txn_key_location(e, get_or_create_multi(c), &where);
     if (error)
-        return refused(e, c, error);
-    const bool wide = where.wide || c->multi->apart;
-    if (where.worker == e->cfg.self || wide) {
-        dest to = front_dest(e, c);
-        conn_slot(e, c, false, 0);
+        return refuse_command(e, c, error);
+    const bool needs_locks = where.needs_locks || c->multi->spans_workers;
+    if (where.worker == e->cfg.self || needs_locks) {
+        dest to = front_reply_destination(e, c);
+        conn_reserve_reply_slot(e, c, false, 0);
         c->solo = SOLO_WATCHES;
-        if (wide)
-            coordinator_watch(e, argv + 1, argc - 1, &to);
+        if (needs_locks)
+            coordinator_run_watch_command(e, argv + 1, argc - 1, &to);
         else
-            txn_take(e, e->txns->watch_row, argv, argc, &to);
+            txn_handle_request(e, e->txns->watch_row, argv, argc, &to);
         return true;
     }
     if (!front_forward(e, c, e->txns->watch_row, where.worker, where.vshard, argv, argc))
@@ -357,7 +393,7 @@ static bool watch(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *arg
     return true;
 }
 
-void multi_watched(conn *c, const uint8_t **p, size_t *n)
+void multi_store_watch_versions(conn *c, const uint8_t **p, size_t *n)
 {
     const uint8_t *end = memchr(*p, '\n', *n);
     if (*n == 0 || (*p)[0] != '$' || !end)
@@ -365,12 +401,12 @@ void multi_watched(conn *c, const uint8_t **p, size_t *n)
     size_t len = strtoull((const char *)*p + 1, NULL, 10);
     bytes_add(&c->multi->watches, end + 1, len);
     if (c->sidecar)
-        return; /* it gets the marks, to compare them with later ones: workers/engines/sql/marks.py */
+        return; /* a sidecar gets the versions, to compare them with later ones (workers/engines/sql/txn/marks.py) */
     *p = (const uint8_t *)"+OK\r\n";
     *n = 5;
 }
 
-bool multi_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+bool multi_run_control_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     switch (row->name[0]) {
     case 'm': /* MULTI */
@@ -378,17 +414,17 @@ bool multi_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *ar
             conn_reply_text(e, c, "ERR MULTI calls can not be nested");
             return true;
         }
-        multi_of(c)->db = c->db;
+        get_or_create_multi(c)->db = c->db;
         c->queueing = true;
         answer_ok(e, c, "OK");
         return true;
     case 'e':
-        return exec(e, c, argv, argc);
+        return exec_command(e, c, argv, argc);
     case 'w':
-        return watch(e, c, row, argv, argc);
+        return watch_command(e, c, row, argv, argc);
     case 'd': /* DISCARD */
         if (!c->queueing)
-            return refused(e, c, "ERR DISCARD without MULTI");
+            return refuse_command(e, c, "ERR DISCARD without MULTI");
         /* fall through */
     default: /* UNWATCH */
         multi_end(c);
@@ -397,12 +433,13 @@ bool multi_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *ar
     }
 }
 
-static void enqueue(nd_engine *e, conn *c, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
+static void append_encoded_command(nd_engine *e, conn *c, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                                   uint32_t argc)
 {
     multi *m = c->multi;
     size_t size = peer_command_bytes(argv, argc);
     if (m->commands.len + size > TXN_BYTES_MAX) {
-        refused(e, c, TOO_LONG);
+        refuse_command(e, c, TOO_LONG);
         return;
     }
     log_encode(&m->commands, row->id, (uint16_t)vshard, argv, argc);
@@ -411,81 +448,82 @@ static void enqueue(nd_engine *e, conn *c, const nd_cmdrow *row, uint32_t vshard
     answer_ok(e, c, "QUEUED");
 }
 
-/* With its text, database and user: it may run elsewhere. */
+/* Queues a script together with its text, database and user, as it may run on another worker. */
 static bool queue_script(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     script_call call;
     place where = {.vshard = ND_VSHARD_NONE};
-    const char *error = eval_read(e, c, row, argv, argc, &call);
-    if (!error && eval_asks(e, c, row, &call)) {
-        conn_python(e, c, row, argv, argc);
+    const char *error = eval_parse(e, c, row, argv, argc, &call);
+    if (!error && eval_needs_python(e, c, row, &call)) {
+        conn_defer_to_python(e, c, row, argv, argc);
         return true;
     }
     if (!error && call.keys_n)
-        where = place_of(e, &call.argv[0]);
-    if (!error && call.keys_n && !joins(e, c) && !serves(e, c, &where))
+        where = locate_key(e, &call.argv[0]);
+    if (!error && call.keys_n && !has_first_key(e, c) && !redirect_unless_local(e, c, &where))
         return true;
     for (uint32_t i = 0; !error && i < call.keys_n; i++) {
-        const place of_key = place_of(e, &call.argv[i]);
-        error = join_worker(e, c->multi, &of_key);
+        const place of_key = locate_key(e, &call.argv[i]);
+        error = extend_txn_key_location(e, c->multi, &of_key);
     }
     if (error)
-        return refused(e, c, error);
+        return refuse_command(e, c, error);
     uint8_t head[CALL_HEAD_BYTES];
     call.flags |= call.script ? 0 : CALL_UNKNOWN;
     argc = call_encode(e, &call, head, &argv);
     c->multi->scripts = true;
-    enqueue(e, c, e->script->call_row, where.vshard, argv, argc);
+    append_encoded_command(e, c, e->script->call_row, where.vshard, argv, argc);
     keyspace_free(c);
     return true;
 }
 
-static bool is_named(const nd_cmdrow *row, const char *name) { return strcmp(row->name, name) == 0; }
+static bool command_has_name(const nd_cmdrow *row, const char *name) { return strcmp(row->name, name) == 0; }
 
-/* Its keys are all: one of each vShard stands for them. */
+/* Queues a flush, as a command with one key for each vShard. */
 static bool queue_flush(nd_engine *e, conn *c, const nd_arg *argv, uint32_t argc)
 {
     place where;
-    const char *error = find_keys(e, c, e->empty_row, argv, argc, 0, &where);
-    if (!error && !serves(e, c, &where))
+    const char *error = locate_keys(e, c, e->empty_row, argv, argc, 0, &where);
+    if (!error && !redirect_unless_local(e, c, &where))
         return true;
     if (!error)
-        error = join_worker(e, c->multi, &where);
+        error = extend_txn_key_location(e, c->multi, &where);
     if (error)
-        return refused(e, c, error);
+        return refuse_command(e, c, error);
     c->multi->flushes = true;
-    enqueue(e, c, e->empty_row, ND_VSHARD_NONE, argv, argc);
+    append_encoded_command(e, c, e->empty_row, ND_VSHARD_NONE, argv, argc);
     return true;
 }
 
-/* The commands behind SELECT are of that database. */
-static void select_for_next(conn *c, const nd_arg *number)
+/* Applies a queued SELECT to the commands that are queued after it. */
+static void apply_queued_select(conn *c, const nd_arg *number)
 {
     int64_t db;
     if (nd_parse_i64(number->ptr, number->len, &db) && db >= 0 && db < ND_DATABASES)
         c->db = (uint8_t)db;
 }
 
-static bool queue_asked(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+static bool queue_python_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     multi *m = c->multi;
     nd_arg flush[FLUSH_ARGS];
-    if (is_named(row, "quit") || is_named(row, "reset")) {
+    if (command_has_name(row, "quit") || command_has_name(row, "reset")) {
         multi_end(c);
-        conn_python(e, c, row, argv, argc);
+        conn_defer_to_python(e, c, row, argv, argc);
         return true;
     }
-    if (is_named(row, "shutdown"))
-        return refused(e, c, "ERR Command not allowed inside a transaction");
-    const uint32_t flush_argc = e->empty_row->level <= e->level ? asked_flush(e, c, row, argv, argc, flush) : 0;
+    if (command_has_name(row, "shutdown"))
+        return refuse_command(e, c, "ERR Command not allowed inside a transaction");
+    const uint32_t flush_argc = e->empty_row->level <= e->level ? rewrite_flush(e, c, row, argv, argc, flush) : 0;
     if (flush_argc)
         return queue_flush(e, c, flush, flush_argc);
-    if (m->asked.commands.len + peer_command_bytes(argv, argc) > TXN_BYTES_MAX)
-        return refused(e, c, TOO_LONG);
-    asked_add(&m->asked, row, argv, argc, c->db | (m->writes ? ASKED_BEHIND : 0), m->n + m->asked.n);
-    if (is_named(row, "select"))
-        select_for_next(c, &argv[1]);
-    if (is_named(row, "script|load")) { /* EVALSHA behind it finds it */
+    if (m->python_commands.commands.len + peer_command_bytes(argv, argc) > TXN_BYTES_MAX)
+        return refuse_command(e, c, TOO_LONG);
+    python_queue_add(&m->python_commands, row, argv, argc, c->db | (m->writes ? QUEUED_AFTER_WRITE : 0),
+                     m->n + m->python_commands.n);
+    if (command_has_name(row, "select"))
+        apply_queued_select(c, &argv[1]);
+    if (command_has_name(row, "script|load")) { /* a later EVALSHA must find the script */
         char sha[ND_SHA_HEX];
         (void)nd_engine_script_load(e, argv[2].ptr, argv[2].len, sha);
     }
@@ -493,78 +531,93 @@ static bool queue_asked(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_ar
     return true;
 }
 
-bool multi_queue(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+bool multi_queue_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     if (!row) {
-        c->multi->spoiled = true;
+        c->multi->queue_failed = true;
         return true;
     }
     if ((row->flags & ND_CMD_SESSION) && strcmp(row->name, "unwatch") != 0)
-        return multi_command(e, c, row, argv, argc);
+        return multi_run_control_command(e, c, row, argv, argc);
     if (row->flags & ND_CMD_PYTHON)
-        return queue_asked(e, c, row, argv, argc);
+        return queue_python_command(e, c, row, argv, argc);
     if (row->flags & ND_CMD_SCRIPT)
         return queue_script(e, c, row, argv, argc);
     if ((row->flags & ND_CMD_PUBSUB) && pubsub_needs_connection(row))
-        return refused(e, c, "ERR subscriptions cannot be part of a transaction here: send them before or after");
+        return refuse_command(e, c,
+                              "ERR subscriptions cannot be part of a transaction here: send them before or after");
     if (row->flags & ND_CMD_PUBSUB) {
-        enqueue(e, c, row, ND_VSHARD_NONE, argv, argc);
+        append_encoded_command(e, c, row, ND_VSHARD_NONE, argv, argc);
         return true;
     }
     uint32_t at;
-    const nd_cmdrow *inner = nd_cmdtab_inner(e->tab, row, argv, argc, &at);
+    const nd_cmdrow *inner = nd_cmdtab_unwrap_once(e->tab, row, argv, argc, &at);
     if (at && (!inner || !nd_cmdrow_arity_fits(inner, argc - at) || !(inner->flags & ND_CMD_WRITE) ||
                !nd_cmdrow_has_keys(inner) || (inner->flags & ND_CMD_INTERNAL)))
-        return refused(e, c, "ERR ONCE takes a command that writes keys");
+        return refuse_command(e, c, "ERR ONCE takes a command that writes keys");
     place where;
-    const char *error = find_keys(e, c, inner, argv, argc, at, &where);
-    if (!error && at && where.several)
+    const char *error = locate_keys(e, c, inner, argv, argc, at, &where);
+    if (!error && at && where.spans_vshards)
         error = e->texts[ND_TEXT_CROSSSLOT];
-    if (!error && where.vshard != ND_VSHARD_NONE && !joins(e, c) && !serves(e, c, &where))
+    if (!error && where.vshard != ND_VSHARD_NONE && !has_first_key(e, c) && !redirect_unless_local(e, c, &where))
         return true;
     if (!error)
-        error = join_worker(e, c->multi, &where);
+        error = extend_txn_key_location(e, c->multi, &where);
     if (error)
-        return refused(e, c, error);
-    if (finds_other_keys(e, row, argv, argc, where.vshard))
-        c->multi->scripts = c->multi->apart = true;
-    if (where.vshard == ND_VSHARD_NONE && nd_cmdrow_seeks_keys(inner))
-        list_push(&c->multi->placeless, (uint32_t)c->multi->commands.len);
-    /* A key without its value: the command says so in EXEC's reply, and does nothing. */
-    bool whole = !(row->flags & ND_CMD_SPLIT) || nd_cmdrow_parts(row, argc);
-    enqueue(e, c, row, where.several && whole ? ND_VSHARD_NONE : where.vshard, argv, argc);
+        return refuse_command(e, c, error);
+    if (reads_unnamed_remote_keys(e, row, argv, argc, where.vshard))
+        c->multi->scripts = c->multi->spans_workers = true;
+    if (where.vshard == ND_VSHARD_NONE && nd_cmdrow_has_movable_keys(inner))
+        list_push(&c->multi->malformed, (uint32_t)c->multi->commands.len);
+    /* If a key lacks its value, the command does nothing and has an error in EXEC's reply. */
+    bool whole = !(row->flags & ND_CMD_SPLIT) || nd_cmdrow_args_divide_among_keys(row, argc);
+    append_encoded_command(e, c, row, where.spans_vshards && whole ? ND_VSHARD_NONE : where.vshard, argv, argc);
     return true;
 }
 
 /* ---- one command over several vShards ---- */
 
-bool multi_split(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+/* `request` is the encoded command. Returns false under backpressure. */
+static bool submit_command_as_txn(nd_engine *e, conn *c, const command *cmd, const txn_request *request,
+                                  const place *where)
+{
+    const bool is_near = !where->spans_workers && e->level >= LEVEL_NEAR_MOVES && is_cross_vshard_list_or_set_move(cmd);
+    const bool needs_locks = where->needs_locks && !is_near;
+    if (pipeline_should_queue(c) && pipeline_add_transaction(e, c, request, where->vshard, needs_locks))
+        return true;
+    if (!conn_is_idle_else_defer_command(c, cmd->argv, cmd->argc))
+        return true;
+    if (__builtin_expect(e->probes, 0) && !where->spans_workers &&
+        cold_rows_park_command(e, c, cmd->row, cmd->argv, cmd->argc))
+        return cold_rows_save_command(c, cmd->argv, cmd->argc);
+    return submit_transaction(e, c, request, (cmd->row->flags & ND_CMD_WRITE) != 0, needs_locks, where->worker,
+                              where->vshard);
+}
+
+bool multi_submit_cross_vshard(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     place where;
-    const char *error = find_keys(e, c, row, argv, argc, 0, &where);
+    const char *error = locate_keys(e, c, row, argv, argc, 0, &where);
     char text[ND_CMD_ERROR_BYTES];
-    bool scattered = !spread_may(e) && (error == several_workers(e) || (!error && e->shared_n));
-    if (scattered && (row->flags & ND_CMD_SPLIT) && row->key_step == 1 && conn_finds(e, c)) {
-        conn_python(e, c, row, argv, argc); /* workers/frontend/handlers/multikey.py */
+    bool scattered = !distributed_txns_enabled(e) && (error == cross_worker_keys_error(e) || (!error && e->shared_n));
+    if (scattered && (row->flags & ND_CMD_SPLIT) && row->key_step == 1 && conn_forwards_commands(e, c)) {
+        conn_defer_to_python(e, c, row, argv, argc); /* workers/frontend/handlers/multikey.py */
         return true;
     }
-    if (!error && (row->flags & ND_CMD_SPLIT) && !nd_cmdrow_parts(row, argc)) {
+    if (!error && (row->flags & ND_CMD_SPLIT) && !nd_cmdrow_args_divide_among_keys(row, argc)) {
         nd_cmdrow_wrong_arity(row, text);
         error = text;
     }
     if (error)
-        return refused(e, c, error);
-    bool writes = (row->flags & ND_CMD_WRITE) != 0;
-    if (!serves(e, c, &where) || !conn_stands_alone(c, argv, argc))
+        return refuse_command(e, c, error);
+    if (!redirect_unless_local(e, c, &where))
         return true;
-    if (__builtin_expect(e->probes, 0) && !where.apart && cold_rows_park_command(e, c, row, argv, argc))
-        return cold_rows_keep(c, argv, argc);
     const command whole = {.row = row, .vshard = ND_VSHARD_NONE, .argc = argc, .argv = argv};
-    const bool is_near = !where.apart && e->level >= LEVEL_NEAR_MOVES && element_move_is_plain(&whole);
     bytes encoded = {0};
     log_encode(&encoded, row->id, ND_VSHARD_NONE, argv, argc);
-    txn_ask what = {.commands = bytes_view(&encoded), .watches = bytes_view(&(bytes){0}), .n = 1, .single = true};
-    bool taken = ask(e, c, &what, writes, where.wide && !is_near, where.worker, where.vshard);
+    txn_request request = {
+        .commands = bytes_view(&encoded), .watches = bytes_view(&(bytes){0}), .n = 1, .single = true};
+    bool taken = submit_command_as_txn(e, c, &whole, &request, &where);
     free(encoded.p);
     return taken;
 }

@@ -1,16 +1,16 @@
-/* python.c: commands that Python answers. The connection waits meanwhile: nothing behind such a command is scanned. */
+/* python.c: commands that Python answers. The connection's later input waits meanwhile. */
 #include "turn/turn.h"
 
 #include <string.h>
 
-void conn_python(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+void conn_defer_to_python(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
-    conn_keep_command(c, argv, argc);
+    conn_save_command(c, argv, argc);
     memcpy(c->py_name, row->name, sizeof c->py_name);
     c->python = PY_WAITS;
     e->m->commands_python++;
     if (c->head == c->tail)
-        conn_drained(e, c);
+        conn_on_drained(e, c);
 }
 
 int nd_engine_python_next(nd_engine *e, nd_python_cmd *out)
@@ -32,28 +32,28 @@ int nd_engine_python_next(nd_engine *e, nd_python_cmd *out)
     return 0;
 }
 
-/* NULL: the client has gone. */
-static conn *python_runs_for(const nd_engine *e, uint32_t idx, uint32_t gen)
+/* Returns the connection whose command Python is running, or NULL if it has gone. */
+static conn *find_conn_awaiting_python(const nd_engine *e, uint32_t idx, uint32_t gen)
 {
     conn *c = idx < e->cfg.connections_max ? e->conns[idx] : NULL;
     return c && c->origin.gen == gen && c->python == PY_RUNS ? c : NULL;
 }
 
-int nd_engine_python_part(nd_engine *e, uint32_t idx, uint32_t gen, const uint8_t *p, uint64_t n)
+int nd_engine_python_reply_part(nd_engine *e, uint32_t idx, uint32_t gen, const uint8_t *p, uint64_t n)
 {
-    conn *c = python_runs_for(e, idx, gen);
+    conn *c = find_conn_awaiting_python(e, idx, gen);
     if (!c || c->gone)
         return 0;
     nd_reply_raw(&c->out, p, n);
-    c->parted = true;
-    conn_dirty(e, c);
+    c->reply_is_partial = true;
+    conn_schedule_flush(e, c);
     return 1;
 }
 
 void nd_engine_python_reply(nd_engine *e, uint32_t idx, uint32_t gen, const uint8_t *p, uint64_t n,
                             uint32_t close_after)
 {
-    conn *c = python_runs_for(e, idx, gen);
+    conn *c = find_conn_awaiting_python(e, idx, gen);
     if (!c)
         return;
     free(c->py_argv);
@@ -66,24 +66,24 @@ void nd_engine_python_reply(nd_engine *e, uint32_t idx, uint32_t gen, const uint
     if (c->last && (c->last->flags & ND_CMD_WRITE))
         c->wrote_us = e->now_us;
     nd_reply_raw(&c->out, p, n);
-    if (c->parted)
-        conn_push_late(c);
-    c->parted = false;
-    conn_dirty(e, c);
+    if (c->reply_is_partial)
+        conn_send_delayed_pushes(c);
+    c->reply_is_partial = false;
+    conn_schedule_flush(e, c);
     if (close_after)
         c->closing = true;
     else
         conn_resume(e, c);
 }
 
-int nd_engine_python_again(nd_engine *e, uint32_t idx, uint32_t gen)
+int nd_engine_python_redispatch(nd_engine *e, uint32_t idx, uint32_t gen)
 {
-    conn *c = python_runs_for(e, idx, gen);
+    conn *c = find_conn_awaiting_python(e, idx, gen);
     if (!c)
         return 0;
     c->python = PY_NONE;
     c->asked = true;
-    c->solo = SOLO_WAITS; /* the command is kept as one that waited for those before it */
+    c->solo = SOLO_WAITS; /* the saved command is dispatched again when the connection resumes */
     conn_resume(e, c);
     return 1;
 }

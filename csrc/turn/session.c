@@ -6,10 +6,11 @@
 #include "channels/pubsub.h"
 #include "channels/tracking.h"
 #include "clients/access.h"
+#include "groups/txn/txn.h"
 #include "turn/multi.h"
 #include "waiting/blocking.h"
 
-static size_t kept_arguments(const conn *c)
+static size_t saved_argument_bytes(const conn *c)
 {
     size_t n = 0;
     for (uint32_t i = 0; c->py_argv && i < c->py_argc; i++)
@@ -17,7 +18,7 @@ static size_t kept_arguments(const conn *c)
     return n;
 }
 
-int nd_engine_client(nd_engine *e, uint32_t from, nd_client *out)
+int nd_engine_client_info(nd_engine *e, uint32_t from, nd_client *out)
 {
     while (from < e->cfg.connections_max && !e->conns[from])
         from++;
@@ -28,17 +29,17 @@ int nd_engine_client(nd_engine *e, uint32_t from, nd_client *out)
                        .gen = c->origin.gen,
                        .blocked = c->waiting != NULL,
                        .closing = c->closing || c->left_us,
-                       .queued = c->queueing ? (int32_t)multi_count(c) : -1,
+                       .queued = c->queueing ? (int32_t)multi_queued_command_count(c) : -1,
                        .input = c->in.len,
                        .input_room = c->in.cap - c->in.len,
-                       .argument_bytes = kept_arguments(c),
+                       .argument_bytes = saved_argument_bytes(c),
                        .queued_bytes = multi_bytes(c),
                        .output_room = c->out.cap,
                        .output = c->out.len - c->sent,
                        .reply_bytes = c->ready,
                        .owed = c->tail - c->head,
                        .writing = c->watch_out};
-    pubsub_count(c, out->subscriptions);
+    pubsub_count_subscriptions(c, out->subscriptions);
     for (uint32_t q = c->head; q != c->tail; q++)
         out->replies += c->slots[q & (c->slots_cap - 1)].state == SLOT_READY;
     out->memory = sizeof *c + c->in.cap + c->out.cap + c->ready + c->slots_cap * sizeof *c->slots +
@@ -48,7 +49,32 @@ int nd_engine_client(nd_engine *e, uint32_t from, nd_client *out)
     return 1;
 }
 
-int nd_engine_client_end(nd_engine *e, uint32_t idx, uint32_t gen)
+int nd_engine_client_watched(nd_engine *e, uint32_t idx, size_t *at, nd_arg *key)
+{
+    const txn_request ask = {.watches = multi_watched_keys(e->conns[idx])};
+    uint64_t version;
+    uint32_t vshard;
+    int existed;
+    if (*at == ask.watches.len)
+        return 0;
+    *key = next_watch(&ask, at, &version, &vshard, &existed);
+    return 1;
+}
+
+void nd_engine_client_counts(nd_engine *e, uint32_t *subscribed, uint32_t *watching)
+{
+    *subscribed = *watching = 0;
+    for (uint32_t i = 0; i < e->cfg.connections_max; i++) {
+        uint32_t counts[4] = {0};
+        if (!e->conns[i])
+            continue;
+        pubsub_count_subscriptions(e->conns[i], counts);
+        *subscribed += counts[0] || counts[1] || counts[2];
+        *watching += multi_watched_keys(e->conns[i]).len > 0;
+    }
+}
+
+int nd_engine_client_kill(nd_engine *e, uint32_t idx, uint32_t gen)
 {
     conn *c = conn_find(e, idx, gen);
     if (c)
@@ -61,30 +87,30 @@ int nd_engine_client_unblock(nd_engine *e, uint32_t idx, uint32_t gen, uint32_t 
     conn *c = conn_find(e, idx, gen);
     if (!c || !c->waiting)
         return 0;
-    blocking_give_up(e, c, error != 0);
+    blocking_unblock(e, c, error != 0);
     return 1;
 }
 
-int nd_engine_conn_unuser(nd_engine *e, uint32_t idx, uint32_t gen)
+int nd_engine_conn_reset(nd_engine *e, uint32_t idx, uint32_t gen)
 {
     conn *c = conn_find(e, idx, gen);
     if (!c)
         return 0;
-    access_begin(e, c);
+    access_init_conn(e, c);
     multi_end(c);
-    pubsub_end(e, c);
-    tracking_end(e, c);
+    pubsub_drop_subscriptions(e, c);
+    tracking_disable_for_conn(e, c);
     return 1;
 }
 
-bool session_let(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+bool session_check_pause(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     clients *k = e->clients;
     bool exec = (row->flags & ND_CMD_SESSION) && strcmp(row->name, "exec") == 0;
-    bool writes = exec ? multi_writes(c) : (row->flags & ND_CMD_CHANGES) && !c->queueing;
+    bool writes = exec ? multi_has_writes(c) : (row->flags & ND_CMD_CHANGES) && !c->queueing;
     if (strcmp(row->name, "client|unpause") == 0 || (k->pause == ND_PAUSE_WRITES && !writes))
         return true;
-    conn_keep_command(c, argv, argc);
+    conn_save_command(c, argv, argc);
     c->solo = SOLO_WAITS;
     list_push(&k->paused, c->idx);
     return false;

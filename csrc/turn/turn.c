@@ -10,84 +10,101 @@
 #include "clients/clients.h"
 #include "clients/turn_time.h"
 #include "engine/remotes.h"
+#include "clients/progress.h"
 #include "groups/engines/cold_fetch.h"
 #include "groups/evict.h"
 #include "groups/follower_read.h"
 #include "groups/forward.h"
 #include "groups/parking.h"
+#include "groups/scripts/speculate.h"
 #include "groups/txn/coordinator.h"
 #include "groups/engines/vector_sets.h"
 #include "peers/peer.h"
 #include "waiting/blocking.h"
 #include "waiting/wait_queue.h"
 
-#define REPLY_KEEP 4194304 /* memory above it, taken by a large reply, is given back */
+#define REPLY_KEEP 4194304 /* a larger scratch reply buffer is freed */
+
+/* Queues the notifications of this turn's commands, and accounts for their memory. Both must precede their replies. */
+static void queue_change_notifications(nd_engine *e)
+{
+    if (monitor_is_active(e))
+        monitor_flush(e);
+    tracking_flush_full_invalidations(e);
+    remote_changes_flush(e);
+    evict_enforce_limit(e);
+}
+
+void turn_send_forwarded_commands(nd_engine *e)
+{
+    if (!e->rings || !peers_have_unsent_commands(e))
+        return;
+    queue_change_notifications(e);
+    peers_send(e);
+}
 
 int nd_engine_flush(nd_engine *e, uint64_t now_us)
 {
     e->now_us = now_us;
-    log_look(e);
-    if (monitor_looks(e))
-        monitor_flush(e);
-    tracking_look(e);
-    remote_changes_look(e);
-    evict_look(e);
-    bool more = e->rings && peers_flush(e); /* first: what finds no room in a ring is answered below */
+    log_resume_writers(e);
+    queue_change_notifications(e);
+    bool more = e->rings && peers_flush(e); /* first, as a full ring produces error replies */
     for (uint32_t i = 0; i < e->dirty.n; i++) {
         conn *c = e->conns[e->dirty.v[i]];
         if (!c || !c->dirty)
             continue;
         c->dirty = false;
-        if (c->watch_out && !c->cut && conn_unsent(c) <= e->cfg.output_bytes_max)
-            continue; /* a full socket says itself when it has room */
-        if (!c->left_us && !(c->listens && pubsub_holds(e, c)) && !(c->tracker && tracking_holds(e, c)))
+        if (c->watch_out && !c->cut && conn_unsent_bytes(c) <= e->cfg.output_bytes_max)
+            continue; /* epoll reports when the socket has room */
+        if (!c->left_us && !(c->listens && pubsub_delays_output(e, c)) && !(c->tracker && tracking_delays_output(e, c)))
             conn_flush(e, c);
     }
     e->dirty.n = 0;
     if (e->reply.cap > REPLY_KEEP)
         nd_reply_free(&e->reply);
-    budget_look(e);
+    budget_resume_waiting(e);
     more = more || e->resume.n || e->tells || blocking_has_work(e->blocking) || e->coordinator->due || e->txns->left;
-    more = more || turn_time_exceeds(e, e->remote_ns);
-    e->txns->left = false; /* said once: an append under way looks at them when it ends */
+    more = more || turn_time_exceeds_budget(e, e->remote_ns);
+    e->txns->left = false; /* reported once; the end of the append in flight triggers the next */
     bool answers = e->done_n || e->access->denials_n || e->access->first || e->owes || e->colds->cold.wants.len;
     answers = answers || e->vector_sets->due;
-    return (asks_python(e) ? ND_TURN_PYTHON : 0) | (answers ? ND_TURN_CALLS : 0) |
+    return (has_python_work(e) ? ND_TURN_PYTHON : 0) | (answers ? ND_TURN_CALLS : 0) |
            (e->events_n || e->clients->slow_n ? ND_TURN_EVENTS : 0) | (more ? ND_TURN_MORE : 0) |
-           (remote_has_mail(e) ? ND_TURN_REMOTE : 0);
+           (remote_has_outgoing_messages(e) ? ND_TURN_REMOTE : 0);
 }
 
-int nd_engine_expire(nd_engine *e, uint64_t now_us)
+int nd_engine_check_timeouts(nd_engine *e, uint64_t now_us)
 {
     e->now_us = now_us;
     uint32_t now_ms = (uint32_t)(now_us / 1000);
-    log_expire(e);
-    clients_expire(e);
-    forward_expire(e, now_ms);
+    const bool catches_up = now_us < e->script->catch_up_us; /* replies that came during a long command are unread */
+    log_time_out_waiting_writes(e);
+    clients_expire_pause(e);
+    forward_time_out_commands(e, now_ms);
     wait_queue_tick(e);
     coordinator_tick(e);
     follower_read_tick(e);
     parking_tick(e);
     pubsub_tick(e);
     remote_changes_tick(e);
-    for (uint32_t i = 0; i < e->cfg.connections_max && e->conns_open; i++) {
+    for (uint32_t i = 0; i < e->cfg.connections_max && e->conns_open && !catches_up; i++) {
         conn *c = e->conns[i];
         if (c)
-            conn_expire(e, c);
+            conn_check_deadlines(e, c);
     }
-    for (uint32_t i = 0; i < e->calls_n;) {
+    for (uint32_t i = 0; i < e->calls_n && !catches_up;) {
         call k = e->calls[i];
-        if (now_ms - k.start_ms < e->cfg.deadline_ms) {
+        if (!timeout_has_elapsed(k.start_ms, now_ms, e->cfg.deadline_ms)) {
             i++;
             continue;
         }
         const char *text = e->texts[k.write ? ND_TEXT_UNKNOWN : ND_TEXT_DEADLINE];
-        deliver_text(e, &(dest){.src = SRC_LOCAL, .conn = CONN_CALL | k.token}, text);
+        deliver_error(e, &(dest){.src = SRC_LOCAL, .conn = CONN_CALL | k.token}, text);
     }
     return nd_engine_flush(e, now_us);
 }
 
-void nd_engine_leave(nd_engine *e) { e->leaving = true; }
+void nd_engine_begin_drain(nd_engine *e) { e->leaving = true; }
 
 uint32_t nd_engine_close_all(nd_engine *e)
 {

@@ -4,13 +4,13 @@
  *            other workers own to their rings, and take in what they sent
  *   seal     close the open batches and show them as WAL records: Python's log gives each its term and index and writes them
  *   commit   apply committed batches to the store through the command functions, in order, and place the replies
- *   flush    one write per connection that has something to say, one publish per ring
+ *   flush    one write per connection that has output, one publish per ring
  *
- * Loop thread only; no function blocks and none calls Python. A reply is placed in the slot that its command took when it was
- * read, so that a connection's replies leave in the order of its commands whatever order they are made in. A write is never
- * visible before it is committed. A connection's read waits for its own earlier writes to the vShard, and for nothing else.
- * The entry format (what the log carries) is a byte table at the top of batch.c. Integers returned are counts or -errno;
- * a negative return from poll, commit or replay is fatal for the worker.
+ * Loop thread only; no function blocks and none calls Python. A reply is placed in the slot that its command took when
+ * it was read, so that a connection's replies leave in the order of its commands whatever order they are made in. A
+ * write is never visible before it is committed. A connection's read waits for its own earlier writes to the vShard,
+ * and for nothing else. The entry format (what the log carries) is a byte table at the top of batch.c. Integers
+ * returned are counts or -errno; a negative return from poll, commit or replay is fatal for the worker.
  */
 #ifndef ND_TURN_H
 #define ND_TURN_H
@@ -22,26 +22,27 @@ int nd_engine_new(const nd_engine_cfg *cfg, nd_store *store, nd_cmdtab *tab, nd_
 void nd_engine_free(nd_engine *e);
 int nd_engine_listen(nd_engine *e, int fd, uint32_t port_kind); /* takes a listening, non-blocking socket; owned by e */
 void nd_engine_unlisten(nd_engine *e);
-/* A client of the node's own, by a connected, non-blocking socket; as on the shared port, all keys are found. Takes fd and returns 0, or
- * -EMFILE: there are too many clients. */
-#define ND_ADOPT_CLIENT 0  /* it authenticates as any client does */
-#define ND_ADOPT_SIDECAR 1 /* it has no user, and may name the keys that clients may name in database 0 */
+/* Adopts a connected, non-blocking socket as a client whose commands are forwarded as on the shared port. Returns 0
+ * and owns fd, or -EMFILE if there are too many clients. */
+#define ND_ADOPT_CLIENT 0  /* an ordinary client, which authenticates as usual */
+#define ND_ADOPT_SIDECAR 1 /* a sidecar has no user, and may name the keys that clients may name in database 0 */
 #define ND_ADOPT_GRAPHS 2  /* a sidecar that may also name the keys of the hidden database (base/database.h) */
 #define ND_ADOPT_TABLES 3  /* a sidecar that may also write the keys of owned tables (clients/owned_keys.h) */
-int nd_engine_adopt(nd_engine *e, int fd, uint32_t kind, uint32_t *conn, uint32_t *gen);
+int nd_engine_adopt_socket(nd_engine *e, int fd, uint32_t kind, uint32_t *conn, uint32_t *gen);
 
-/* stamp: what reads see; its milliseconds judge expiry, and may go back. rung: the bell's descriptor is readable and is to be
- * cleared. */
+/* `stamp` is the time of reads; its milliseconds judge expiry, and may go back. `rung`: the rings' wake-up
+ * descriptor is readable and must be cleared. */
 int nd_engine_poll(nd_engine *e, uint64_t now_us, uint64_t stamp, uint32_t rung);
 int nd_engine_flush(nd_engine *e, uint64_t now_us);
-int nd_engine_expire(nd_engine *e, uint64_t now_us); /* deadline sweep; call every 100 ms or so */
-void nd_engine_leave(nd_engine *e); /* from now on each connection ends after the next reply that leaves nothing owed */
-uint32_t nd_engine_close_all(nd_engine *e);                    /* at the end of a drain; returns how many were open */
-const uint64_t *nd_engine_vshard_commands(const nd_engine *e); /* by vShard, how many commands were run here */
+int nd_engine_check_timeouts(nd_engine *e, uint64_t now_us); /* deadline sweep; call every 100 ms or so */
+void nd_engine_begin_drain(nd_engine *e);   /* from now on, a reply that leaves a connection idle closes it */
+uint32_t nd_engine_close_all(nd_engine *e); /* at the end of a drain; returns how many were open */
+const uint64_t *nd_engine_vshard_command_counts(const nd_engine *e); /* by vShard, how many commands were run here */
 
-/* Run an internal command in a worker (this one or another) and get its raw reply through nd_engine_call_next. argv[0] is the
- * name. vshard chooses the group for ND_CMD_GROUP_ALL, and is the key's vShard otherwise. For such a command, its
- * upper 16 bits may say where the caller believes the group ends (split_outdates in groups/split.h). 0, -ENOENT, -EAGAIN (ring full). */
+/* Run an internal command in a worker (this one or another) and get its raw reply through nd_engine_next_call_result.
+ * argv[0] is the name. vshard chooses the group for ND_CMD_GROUP_ALL, and is the key's vShard otherwise. For such a
+ * command, its upper 16 bits may say where the caller believes the group ends (split_outdates_command in
+ * groups/split.h). 0, -ENOENT, -EAGAIN (ring full). */
 int nd_engine_call(nd_engine *e, uint32_t token, uint32_t worker, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                    uint32_t resp, uint64_t now_us);
 
@@ -55,15 +56,18 @@ typedef struct nd_python_cmd {
 
 /* Python's side of commands. */
 int nd_engine_python_next(nd_engine *e, nd_python_cmd *out); /* 1 = *out filled, 0 = none */
-/* The beginning of a long reply, so that no turn copies all of it. 0: the client has gone. */
-int nd_engine_python_part(nd_engine *e, uint32_t conn, uint32_t gen, const uint8_t *p, uint64_t n);
+/* Sends the next part of a long reply, so that no turn copies all of it. Returns 0 if the client has gone. */
+int nd_engine_python_reply_part(nd_engine *e, uint32_t conn, uint32_t gen, const uint8_t *p, uint64_t n);
 void nd_engine_python_reply(nd_engine *e, uint32_t conn, uint32_t gen, const uint8_t *p, uint64_t n,
                             uint32_t close_after);
-/* The command is done as any other after all: the engine has what it lacked. 1 / 0 = the client has gone. */
-int nd_engine_python_again(nd_engine *e, uint32_t conn, uint32_t gen);
+/* Dispatches the command again, after Python has fetched what it lacked. Returns 0 if the client has gone. */
+int nd_engine_python_redispatch(nd_engine *e, uint32_t conn, uint32_t gen);
 /* cffi:end */
 
-static inline bool asks_python(const nd_engine *e) { return e->py_queue.n || e->clients->questions_n; }
+/* If commands wait to go to other workers, sends all output for workers now, ahead of nd_engine_flush. */
+void turn_send_forwarded_commands(nd_engine *e);
+
+static inline bool has_python_work(const nd_engine *e) { return e->py_queue.n || e->clients->requests_n; }
 /* A copy of the command waits for Python, which answers it once everything before it is answered. */
-void conn_python(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
+void conn_defer_to_python(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
 #endif

@@ -18,23 +18,24 @@
 #define MESSAGES_MAX 256
 #define SEEDS 32           /* drawn with one system call; getrandom gives up to 256 bytes whole */
 #define BODY_BYTES 2097152 /* appends beyond it go into another frame */
-#define SKEW_MS 500        /* by which clocks may differ: hlc.py */
+#define SKEW_MS 500        /* maximum clock skew, as in hlc.py */
+#define REPEAT_US 500      /* for so long, turns follow each other without returning to the event loop */
 
 static const uint32_t FRAME_BYTES[] = {262144, 4194304, 4194304}; /* by class; what is larger travels in parts */
 
-typedef struct kept { /* the bytes of a body that came, until they are written */
+typedef struct kept { /* a received bundle, kept until its entries are written */
     struct kept *next;
     uint8_t body[];
 } kept;
 
-typedef struct way {
+typedef struct member_lane {
     uint32_t member;
     nd_lane *lane;
-} way;
+} member_lane;
 
 struct nd_wake {
     nd_engine *engine;
-    nd_fast_path *steady;
+    nd_fast_path *fast_path;
     nd_walio *io;
     nd_wal_index *wal_index;
     uint64_t *last;
@@ -43,15 +44,15 @@ struct nd_wake {
     nd_time *time;
     nd_wake_rest rest;
     void *owner;
-    int minds; /* bits that `rest` hears of */
+    int reported_bits; /* the result bits for which `rest` is called */
     bool lent;
     nd_wake_log log;
-    uint32_t cap; /* of log.recs */
+    uint32_t cap; /* capacity of log.recs */
     kept *kept;
-    bytes out;       /* the frame that is made */
-    bool mail_waits; /* nd_wake_mail */
-    way ways[REMOTES_MAX];
-    uint32_t ways_n;
+    bytes out;       /* the frame being built */
+    bool mail_waits; /* set by nd_wake_set_messages_queued */
+    member_lane lanes[REMOTES_MAX];
+    uint32_t lanes_n;
     nd_wake_message *left;
     uint32_t left_n, left_cap, left_at;
     uint32_t events_n, seeds_n;
@@ -70,16 +71,16 @@ nd_wake *nd_wake_new(nd_engine *e, nd_fast_path *s, nd_walio *io, nd_wal_index *
     }
     if (w) {
         w->engine = e;
-        w->steady = s;
+        w->fast_path = s;
         w->io = io;
         w->wal_index = wal_index;
         w->last = last;
-        nd_wake_mind(w, 1);
+        nd_wake_report_commits(w, 1);
     }
     return w;
 }
 
-static void drop_kept(nd_wake *w)
+static void free_retained_bundles(nd_wake *w)
 {
     for (kept *k = w->kept, *next; k; k = next) {
         next = k->next;
@@ -89,7 +90,7 @@ static void drop_kept(nd_wake *w)
     w->log.n = 0;
 }
 
-static void drop_left(nd_wake *w)
+static void free_unhandled_messages(nd_wake *w)
 {
     for (uint32_t i = 0; i < w->left_n; i++) {
         free((void *)w->left[i].body);
@@ -102,8 +103,8 @@ void nd_wake_free(nd_wake *w)
 {
     if (!w)
         return;
-    drop_kept(w);
-    drop_left(w);
+    free_retained_bundles(w);
+    free_unhandled_messages(w);
     free(w->left);
     free(w->log.recs);
     free(w->out.p);
@@ -111,46 +112,46 @@ void nd_wake_free(nd_wake *w)
     free(w);
 }
 
-void nd_wake_carrier(nd_wake *w, nd_carrier *carrier) { w->carrier = carrier; }
+void nd_wake_set_transport(nd_wake *w, nd_carrier *carrier) { w->carrier = carrier; }
 
-void nd_wake_lane(nd_wake *w, uint32_t member, nd_lane *lane)
+void nd_wake_set_lane(nd_wake *w, uint32_t member, nd_lane *lane)
 {
     uint32_t at = 0;
-    while (at < w->ways_n && w->ways[at].member != member)
+    while (at < w->lanes_n && w->lanes[at].member != member)
         at++;
-    if (!lane && at < w->ways_n)
-        w->ways[at] = w->ways[--w->ways_n];
+    if (!lane && at < w->lanes_n)
+        w->lanes[at] = w->lanes[--w->lanes_n];
     if (!lane)
         return;
     ND_ASSERT(at < REMOTES_MAX);
-    w->ways_n += at == w->ways_n;
-    w->ways[at] = (way){member, lane};
+    w->lanes_n += at == w->lanes_n;
+    w->lanes[at] = (member_lane){member, lane};
 }
 
-void nd_wake_mail(nd_wake *w, uint32_t waits) { w->mail_waits = waits != 0; }
+void nd_wake_set_messages_queued(nd_wake *w, uint32_t waits) { w->mail_waits = waits != 0; }
 
-/* ---- who runs the log ---- */
+/* ---- ownership of the log ---- */
 
-void nd_wake_lend(nd_wake *w, const nd_wake_log *log)
+void nd_wake_lend_log(nd_wake *w, const nd_wake_log *log)
 {
     ND_ASSERT(!w->lent && log->n == 0);
-    drop_kept(w);
+    free_retained_bundles(w);
     nd_wal_rec *recs = w->log.recs;
     w->log = *log;
     w->log.recs = recs;
     w->lent = true;
 }
 
-void nd_wake_back(nd_wake *w, nd_wake_log *log)
+void nd_wake_reclaim_log(nd_wake *w, nd_wake_log *log)
 {
     ND_ASSERT(w->lent);
     *log = w->log;
     w->lent = false;
 }
 
-/* ---- what woke it ---- */
+/* ---- descriptors ---- */
 
-int nd_wake_watch(nd_wake *w, int fd, uint32_t what)
+int nd_wake_watch_fd(nd_wake *w, int fd, uint32_t what)
 {
     struct epoll_event event = {.events = EPOLLIN, .data.u32 = what};
     return epoll_ctl(w->epoll_fd, EPOLL_CTL_ADD, fd, &event) == 0 ? 0 : -errno;
@@ -158,16 +159,19 @@ int nd_wake_watch(nd_wake *w, int fd, uint32_t what)
 
 int nd_wake_fd(const nd_wake *w) { return w->epoll_fd; }
 
-void nd_wake_owner(nd_wake *w, nd_time *time, nd_wake_rest rest, void *owner)
+void nd_wake_set_callback(nd_wake *w, nd_time *time, nd_wake_rest rest, void *owner)
 {
     w->time = time;
     w->rest = rest;
     w->owner = owner;
 }
 
-void nd_wake_mind(nd_wake *w, uint32_t commits) { w->minds = ~(ND_TURN_PROPOSE | (commits ? 0 : ND_WAKE_COMMITTED)); }
+void nd_wake_report_commits(nd_wake *w, uint32_t commits)
+{
+    w->reported_bits = ~(ND_TURN_PROPOSE | (commits ? 0 : ND_WAKE_COMMITTED));
+}
 
-static uint32_t ready(nd_wake *w)
+static uint32_t poll_ready_descriptors(nd_wake *w)
 {
     struct epoll_event events[4];
     uint32_t what = 0;
@@ -178,15 +182,15 @@ static uint32_t ready(nd_wake *w)
 
 int nd_wake_busy(const nd_wake *w) { return w->log.busy != 0; }
 
-/* The turn of what is gathered for the next append. */
-static uint64_t open_turn(nd_wake *w)
+/* Returns the number of the turn whose records go into the next append. */
+static uint64_t next_append_turn(nd_wake *w)
 {
     if (w->log.turn == w->log.flying)
         w->log.turn++;
     return w->log.turn;
 }
 
-static nd_wal_rec *room_for(nd_wake *w, uint32_t more)
+static nd_wal_rec *reserve_records(nd_wake *w, uint32_t more)
 {
     if (w->log.n + more > w->cap) {
         w->cap = 2 * (w->log.n + more) + 64;
@@ -198,7 +202,7 @@ static nd_wal_rec *room_for(nd_wake *w, uint32_t more)
 
 /* ---- what is left for Python ---- */
 
-static void *copied(const void *p, size_t n)
+static void *copy_bytes(const void *p, size_t n)
 {
     void *copy = malloc(n + 1);
     ND_ASSERT(copy);
@@ -206,19 +210,19 @@ static void *copied(const void *p, size_t n)
     return copy;
 }
 
-static void leave(nd_wake *w, nd_wake_message m)
+static void leave_for_python(nd_wake *w, nd_wake_message m)
 {
     if (w->left_n == w->left_cap) {
         w->left_cap = 2 * w->left_cap + 16;
         w->left = realloc(w->left, w->left_cap * sizeof *w->left);
         ND_ASSERT(w->left);
     }
-    m.body = copied(m.body, m.len);
-    m.numbers = copied(m.numbers ? m.numbers : (const uint32_t *)"", m.numbers_n * sizeof *m.numbers);
+    m.body = copy_bytes(m.body, m.len);
+    m.numbers = copy_bytes(m.numbers ? m.numbers : (const uint32_t *)"", m.numbers_n * sizeof *m.numbers);
     w->left[w->left_n++] = m;
 }
 
-int nd_wake_left_next(nd_wake *w, nd_wake_message *out)
+int nd_wake_next_unhandled(nd_wake *w, nd_wake_message *out)
 {
     if (w->left_at == w->left_n)
         return 0;
@@ -226,24 +230,24 @@ int nd_wake_left_next(nd_wake *w, nd_wake_message *out)
     return 1;
 }
 
-const nd_quic_event *nd_wake_events(const nd_wake *w, uint32_t *n)
+const nd_quic_event *nd_wake_unhandled_events(const nd_wake *w, uint32_t *n)
 {
     *n = w->events_n;
     return w->events;
 }
 
-/* ---- in ---- */
+/* ---- receiving ---- */
 
-static const way *way_of(const nd_wake *w, uint32_t conn)
+static const member_lane *find_lane(const nd_wake *w, uint32_t conn)
 {
-    for (uint32_t i = 0; i < w->ways_n; i++)
-        if (w->ways[i].lane->conn == conn)
-            return &w->ways[i];
+    for (uint32_t i = 0; i < w->lanes_n; i++)
+        if (w->lanes[i].lane->conn == conn)
+            return &w->lanes[i];
     return NULL;
 }
 
-/* The kind of a message of another node's clients, or for them; 0 = it is none. */
-static uint32_t mail_kind(uint32_t type, uint32_t stream)
+/* Returns the ND_REMOTE_* kind of a frame with commands, replies or published messages, and 0 for other frames. */
+static uint32_t remote_message_kind(uint32_t type, uint32_t stream)
 {
     if (stream != 2)
         return 0;
@@ -254,20 +258,21 @@ static uint32_t mail_kind(uint32_t type, uint32_t stream)
 }
 
 /* Whether a whole frame begins here that is for the engine, or a bundle whose groups are all held. */
-static bool is_known(const nd_wake *w, const uint8_t *p, uint64_t len, uint32_t stream)
+static bool can_handle_frame(const nd_wake *w, const uint8_t *p, uint64_t len, uint32_t stream)
 {
     uint32_t entries, groups[ND_GROUPS_MAX];
     if (len < ND_FRAME_HEADER_BYTES || p[6] != ND_FRAME_ONEWAY || p[7] != stream || get64(p + 8) ||
         get32(p) > len - ND_FRAME_HEADER_BYTES || get32(p) > FRAME_BYTES[stream])
         return false;
     if (get16(p + 4) != ND_FRAME_BUNDLE)
-        return mail_kind(get16(p + 4), stream) != 0;
+        return remote_message_kind(get16(p + 4), stream) != 0;
     const uint8_t *body = p + ND_FRAME_HEADER_BYTES;
-    return nd_raft_bundle_check(body, get32(p), &entries) >= 0 && !nd_raft_bundle_unheld(w->steady, body, groups);
+    return nd_raft_bundle_check(body, get32(p), &entries) >= 0 &&
+           !nd_raft_bundle_slow_path_groups(w->fast_path, body, groups);
 }
 
-static void take_bundle(nd_wake *w, const way *from, uint32_t stream, const uint8_t *body, uint32_t len,
-                        uint64_t now_us)
+static void handle_raft_bundle(nd_wake *w, const member_lane *from, uint32_t stream, const uint8_t *body, uint32_t len,
+                               uint64_t now_us)
 {
     uint32_t entries, taken = 0;
     const int64_t n = nd_raft_bundle_check(body, len, &entries);
@@ -281,43 +286,46 @@ static void take_bundle(nd_wake *w, const way *from, uint32_t stream, const uint
     }
     uint32_t *numbers = malloc(((size_t)n + 1) * sizeof *numbers);
     ND_ASSERT(numbers);
-    uint32_t left = nd_raft_bundle_take(w->engine, w->steady, from->member, body, entries ? open_turn(w) : 0, now_us,
-                                        room_for(w, entries + 1), &taken, numbers);
+    uint32_t left =
+        nd_raft_bundle_process(w->engine, w->fast_path, from->member, body, entries ? next_append_turn(w) : 0, now_us,
+                               reserve_records(w, entries + 1), &taken, numbers);
     w->log.n += taken;
     if (left)
-        leave(w, (nd_wake_message){.member = from->member,
-                                   .stream = stream,
-                                   .type = ND_FRAME_BUNDLE,
-                                   .came = 1,
-                                   .numbers = numbers,
-                                   .numbers_n = left,
-                                   .body = body,
-                                   .len = len});
+        leave_for_python(w, (nd_wake_message){.member = from->member,
+                                              .stream = stream,
+                                              .type = ND_FRAME_BUNDLE,
+                                              .came = 1,
+                                              .numbers = numbers,
+                                              .numbers_n = left,
+                                              .body = body,
+                                              .len = len});
     free(numbers);
 }
 
-static void take_mail(nd_wake *w, const way *from, uint32_t type, const uint8_t *body, uint32_t len, uint64_t now_us,
-                      uint64_t stamp)
+static void handle_remote_message(nd_wake *w, const member_lane *from, uint32_t type, const uint8_t *body, uint32_t len,
+                                  uint64_t now_us, uint64_t stamp)
 {
-    if (nd_engine_remote_take(w->engine, from->member, mail_kind(type, 2), body, len, now_us, stamp) < 0)
-        leave(w, (nd_wake_message){.member = from->member, .stream = 2, .type = type, .came = 1, .body = body});
+    if (nd_engine_remote_receive(w->engine, from->member, remote_message_kind(type, 2), body, len, now_us, stamp) < 0)
+        leave_for_python(w,
+                         (nd_wake_message){.member = from->member, .stream = 2, .type = type, .came = 1, .body = body});
 }
 
-/* Whether all frames of it were for here; otherwise none was looked at, as they have an order. */
-static bool take_frames(nd_wake *w, const nd_quic_event *event, uint64_t now_us, uint64_t stamp)
+/* Handles the event's frames and returns true, if C can handle them all. Otherwise it takes none, to keep their
+ * order. */
+static bool handle_frames(nd_wake *w, const nd_quic_event *event, uint64_t now_us, uint64_t stamp)
 {
     const uint32_t stream = event->stream;
-    const way *from = event->kind == ND_QUIC_FRAMES && stream < 3 ? way_of(w, event->conn) : NULL;
+    const member_lane *from = event->kind == ND_QUIC_FRAMES && stream < 3 ? find_lane(w, event->conn) : NULL;
     if (!from || from->lane->begun & 1u << stream)
         return false;
     for (uint32_t at = 0; at < event->len; at += ND_FRAME_HEADER_BYTES + get32(event->data + at))
-        if (!is_known(w, event->data + at, event->len - at, stream))
+        if (!can_handle_frame(w, event->data + at, event->len - at, stream))
             return false;
     for (const uint8_t *p = event->data, *end = p + event->len; p < end; p += ND_FRAME_HEADER_BYTES + get32(p)) {
         if (get16(p + 4) == ND_FRAME_BUNDLE)
-            take_bundle(w, from, stream, p + ND_FRAME_HEADER_BYTES, get32(p), now_us);
+            handle_raft_bundle(w, from, stream, p + ND_FRAME_HEADER_BYTES, get32(p), now_us);
         else
-            take_mail(w, from, get16(p + 4), p + ND_FRAME_HEADER_BYTES, get32(p), now_us, stamp);
+            handle_remote_message(w, from, get16(p + 4), p + ND_FRAME_HEADER_BYTES, get32(p), now_us, stamp);
         w->carrier->frames_in++;
     }
     w->carrier->bytes_in += event->len;
@@ -328,15 +336,16 @@ static int read_lanes(nd_wake *w, uint64_t now_us, uint64_t stamp)
 {
     const int n = w->carrier->read(w->carrier->endpoint, w->events, EVENTS_MAX);
     for (int i = 0; i < n; i++)
-        if (!take_frames(w, &w->events[i], now_us, stamp))
+        if (!handle_frames(w, &w->events[i], now_us, stamp))
             w->events[w->events_n++] = w->events[i];
-    return n < 0 ? n : w->events_n || nd_carrier_owed(w->carrier) ? ND_WAKE_TOLD : 0;
+    return n < 0 ? n : w->events_n || nd_carrier_deadline_passed(w->carrier) ? ND_WAKE_TOLD : 0;
 }
 
 /* ---- the log ---- */
 
-/* Its descriptor tells of segments too, while nothing is in flight: unread, it would wake the worker for ever. */
-static int look_at_disk(nd_wake *w)
+/* Collects a finished append. The descriptor also signals new segments, so it must be read even while none is in
+ * flight. */
+static int reap_append(nd_wake *w)
 {
     uint64_t sequence;
     const int code = nd_walio_reap(w->io, &sequence);
@@ -346,20 +355,20 @@ static int look_at_disk(nd_wake *w)
     if (w->log.terms)
         return 0;
     w->log.durable = w->log.flying;
-    nd_fast_path_durable(w->steady, w->log.durable); /* from here on the groups speak of it */
+    nd_fast_path_mark_durable(w->fast_path, w->log.durable); /* the groups may now acknowledge the entries */
     return 0;
 }
 
-static bool is_astray(const nd_wake *w, uint64_t time_ms)
+static bool is_log_clock_ahead(const nd_wake *w, uint64_t time_ms)
 {
-    return w->log.names_time && nd_engine_stamp(w->engine) >> 16 > time_ms + SKEW_MS;
+    return w->log.names_time && nd_engine_newest_timestamp(w->engine) >> 16 > time_ms + SKEW_MS;
 }
 
-/* The stamp that reads see: not behind what was written, unless the clock was set back. */
-static uint64_t read_stamp(const nd_wake *w, uint64_t time_ms)
+/* Returns the timestamp for reads. It is at least that of the last write, unless the clock was set back. */
+static uint64_t timestamp_for_reads(const nd_wake *w, uint64_t time_ms)
 {
-    const uint64_t newest = nd_engine_stamp(w->engine), stamp = time_ms << 16;
-    return stamp > newest || is_astray(w, time_ms) ? stamp : newest;
+    const uint64_t newest = nd_engine_newest_timestamp(w->engine), stamp = time_ms << 16;
+    return stamp > newest || is_log_clock_ahead(w, time_ms) ? stamp : newest;
 }
 
 /* Whether the replicated groups will accept everything that the engine seals now. */
@@ -371,100 +380,103 @@ static bool groups_have_room(nd_wake *w)
         uint64_t size = g->open ? g->open->entry.len : 0;
         for (const batch *b = g->sealed; b; b = b->next)
             size += b->entry.len;
-        if (!nd_fast_path_has_room(w->steady, e->open_groups.v[i], size, open_turn(w)))
+        if (!nd_fast_path_can_propose_bytes(w->fast_path, e->open_groups.v[i], size, next_append_turn(w)))
             return false;
     }
     /* A script may write to any group that is led here, and its size is known only after it has run. */
     for (uint32_t i = 0; e->txns->first && i < e->groups_n; i++)
-        if (e->groups[i].leads && !nd_fast_path_has_room(w->steady, i, ND_WAL_APPEND_BYTES_MAX, open_turn(w)))
+        if (e->groups[i].leads &&
+            !nd_fast_path_can_propose_bytes(w->fast_path, i, ND_WAL_APPEND_BYTES_MAX, next_append_turn(w)))
             return false;
     return true;
 }
 
-static bool has_writes(const nd_engine *e) { return e->open_groups.n || e->txns->first; }
+static bool has_unproposed_writes(const nd_engine *e) { return e->open_groups.n || e->txns->first; }
 
 /* Whether the waiting writes can be proposed here. Otherwise Python proposes them, and replies to those refused. */
 static bool may_propose(nd_wake *w, uint64_t time_ms)
 {
-    return !is_astray(w, time_ms) && !nd_walio_nospace(w->io) && (w->log.terms || groups_have_room(w));
+    return !is_log_clock_ahead(w, time_ms) && !nd_walio_nospace(w->io) && (w->log.terms || groups_have_room(w));
 }
 
-/* Runs the waiting scripts and turns the batches into nd_engine_recs. Returns the number of records. */
-static uint32_t seal(nd_wake *w, uint64_t now_us, uint64_t time_ms)
+/* Runs the waiting scripts and turns the batches into nd_engine_sealed_records. Returns the number of records. */
+static uint32_t seal_batches(nd_wake *w, uint64_t now_us, uint64_t time_ms)
 {
     if (!w->seeds_n) {
         ND_ASSERT(getrandom(w->seeds, sizeof w->seeds, 0) == sizeof w->seeds);
         w->seeds_n = SEEDS;
     }
-    const uint64_t next = nd_engine_stamp(w->engine) + 1, stamp = time_ms << 16 > next ? time_ms << 16 : next;
-    return (uint32_t)nd_engine_seal(w->engine, stamp, w->seeds[--w->seeds_n], now_us, w->log.terms != NULL);
+    const uint64_t next = nd_engine_newest_timestamp(w->engine) + 1,
+                   stamp = time_ms << 16 > next ? time_ms << 16 : next;
+    return (uint32_t)nd_engine_seal_batches(w->engine, stamp, w->seeds[--w->seeds_n], now_us, w->log.terms != NULL);
 }
 
 static int propose(nd_wake *w, uint64_t now_us, uint64_t time_ms)
 {
     nd_engine *e = w->engine;
     uint32_t left[ND_GROUPS_MAX];
-    if (!has_writes(e))
+    if (!has_unproposed_writes(e))
         return 0;
     if (!may_propose(w, time_ms))
         return ND_WAKE_BACK;
-    const uint32_t n = seal(w, now_us, time_ms);
+    const uint32_t n = seal_batches(w, now_us, time_ms);
     if (!n)
         return 0;
-    const uint32_t refused = nd_fast_path_propose(w->steady, nd_engine_recs(e), n, open_turn(w), left);
+    const uint32_t refused =
+        nd_fast_path_propose(w->fast_path, nd_engine_sealed_records(e), n, next_append_turn(w), left);
     ND_ASSERT(!refused);
-    memcpy(room_for(w, n), nd_engine_recs(e), n * sizeof *w->log.recs);
+    memcpy(reserve_records(w, n), nd_engine_sealed_records(e), n * sizeof *w->log.recs);
     w->log.n += n;
-    nd_engine_proposed(e, n);
+    nd_engine_on_batches_proposed(e, n);
     return 0;
 }
 
 /* Submits the records as one append and sets `busy`, unless they do not fit into one. Returns bits, or -errno. */
-static int append(nd_wake *w, const nd_wal_rec *recs, uint32_t n)
+static int submit_append(nd_wake *w, const nd_wal_rec *recs, uint32_t n)
 {
-    if (nd_wal_append_fit(recs, n, nd_walio_append_bytes_max(w->io)) < n)
+    if (nd_wal_count_fitting_records(recs, n, nd_walio_append_bytes_max(w->io)) < n)
         return ND_WAKE_BACK;
     const int64_t sequence = nd_walio_append(w->io, recs, n, 1);
     if (sequence < 0)
         return (int)sequence;
     w->log.busy = 1;
     const uint64_t segment = nd_walio_segment(w->io);
-    const int code = nd_wal_index_take(w->wal_index, recs, n, segment, nd_walio_append_off(w->io), w->last);
+    const int code = nd_wal_index_add_append(w->wal_index, recs, n, segment, nd_walio_append_off(w->io), w->last);
     ND_ASSERT(code == 0);
     return segment == w->log.segment ? 0 : ND_WAKE_BACK | ND_WAKE_CHECKPOINT; /* the previous segment is closed */
 }
 
-/* Writes what waits, in one append. */
+/* Writes the waiting records in one append. */
 static int write_log(nd_wake *w, uint64_t now_us, uint64_t time_ms)
 {
     int code = propose(w, now_us, time_ms);
     if (code || !w->log.n)
         return code;
-    code = append(w, w->log.recs, w->log.n);
+    code = submit_append(w, w->log.recs, w->log.n);
     if (w->log.busy) {
         w->log.flying = w->log.turn;
-        drop_kept(w);
+        free_retained_bundles(w);
     }
     return code;
 }
 
 /* Like write_log, while every group is alone. Raft learns of the entries later (AloneGroups.settle). */
-static int write_alone(nd_wake *w, uint64_t now_us, uint64_t time_ms)
+static int write_log_unreplicated(nd_wake *w, uint64_t now_us, uint64_t time_ms)
 {
     nd_engine *e = w->engine;
     if (!may_propose(w, time_ms))
         return ND_WAKE_BACK;
-    const uint32_t n = w->log.proposed = seal(w, now_us, time_ms);
+    const uint32_t n = w->log.proposed = seal_batches(w, now_us, time_ms);
     if (!n)
         return 0;
-    nd_wal_assign(nd_engine_recs(e), n, ND_GROUPS_MAX, w->log.terms, w->log.ends);
-    const int code = append(w, nd_engine_recs(e), n);
-    nd_engine_proposed(e, n);
+    nd_wal_assign_indexes(nd_engine_sealed_records(e), n, ND_GROUPS_MAX, w->log.terms, w->log.ends);
+    const int code = submit_append(w, nd_engine_sealed_records(e), n);
+    nd_engine_on_batches_proposed(e, n);
     return code;
 }
 
 /* Applies the first n of `commits`. Returns bits, or -errno. */
-static int apply(nd_wake *w, uint32_t n, uint64_t now_us)
+static int apply_commits(nd_wake *w, uint32_t n, uint64_t now_us)
 {
     const int code = nd_engine_commit(w->engine, w->commits, n, now_us);
     if (code < 0)
@@ -477,12 +489,12 @@ static int poll_clients(nd_wake *w, uint32_t what, uint64_t now_us, uint64_t tim
 {
     if (!(what & (ND_WAKE_CLIENTS | ND_WAKE_BELL)))
         return 0;
-    return nd_engine_poll(w->engine, now_us, read_stamp(w, time_ms), what & ND_WAKE_BELL ? 1 : 0);
+    return nd_engine_poll(w->engine, now_us, timestamp_for_reads(w, time_ms), what & ND_WAKE_BELL ? 1 : 0);
 }
 
-/* ---- out ---- */
+/* ---- sending ---- */
 
-/* False: there is no room now, or the message is too large for one frame. */
+/* Sends one frame. Returns false if the lane has no room, or the message is too large for a frame. */
 static bool send_frame(nd_wake *w, nd_lane *lane, uint32_t type, uint32_t stream, const uint8_t *body, uint64_t len)
 {
     uint8_t head[ND_FRAME_HEADER_BYTES] = {0};
@@ -490,7 +502,7 @@ static bool send_frame(nd_wake *w, nd_lane *lane, uint32_t type, uint32_t stream
     if (!lane)
         return false;
     if (!lane->conn || len > FRAME_BYTES[stream] || size > lane->room[stream]) {
-        lane->room[stream] = 0; /* what comes after it stays behind it */
+        lane->room[stream] = 0; /* later frames must not overtake this one */
         return false;
     }
     put32(head, (uint32_t)len);
@@ -503,75 +515,77 @@ static bool send_frame(nd_wake *w, nd_lane *lane, uint32_t type, uint32_t stream
     return true;
 }
 
-static void send_messages(nd_wake *w, const way *to, uint32_t stream, const nd_fast_path_msg *messages, uint32_t n)
+static void send_messages(nd_wake *w, const member_lane *to, uint32_t stream, const nd_fast_path_msg *messages,
+                          uint32_t n)
 {
     uint64_t len;
     for (uint32_t fit; n; messages += fit, n -= fit) {
-        fit = nd_raft_bundle_fit(w->engine, messages, n, BODY_BYTES, &len);
+        fit = nd_raft_bundle_count_fitting(w->engine, messages, n, BODY_BYTES, &len);
         if (!fit) {
             fit = 1;
             to->lane->room[stream] = 0;
-            leave(w, (nd_wake_message){.member = to->member,
-                                       .stream = stream,
-                                       .type = ND_FRAME_BUNDLE,
-                                       .alone = 1,
-                                       .body = (const uint8_t *)messages,
-                                       .len = sizeof *messages});
+            leave_for_python(w, (nd_wake_message){.member = to->member,
+                                                  .stream = stream,
+                                                  .type = ND_FRAME_BUNDLE,
+                                                  .alone = 1,
+                                                  .body = (const uint8_t *)messages,
+                                                  .len = sizeof *messages});
             continue;
         }
         w->out.len = 0;
-        nd_raft_bundle_write(w->engine, messages, fit, bytes_room(&w->out, len));
+        nd_raft_bundle_write(w->engine, messages, fit, bytes_reserve(&w->out, len));
         if (!send_frame(w, to->lane, ND_FRAME_BUNDLE, stream, w->out.p, len))
-            leave(w,
-                  (nd_wake_message){
-                      .member = to->member, .stream = stream, .type = ND_FRAME_BUNDLE, .body = w->out.p, .len = len});
+            leave_for_python(
+                w, (nd_wake_message){
+                       .member = to->member, .stream = stream, .type = ND_FRAME_BUNDLE, .body = w->out.p, .len = len});
     }
 }
 
-/* What the engine has for the clients of other nodes, and for the leaders that these nodes have. */
-static void send_mail(nd_wake *w)
+/* Sends forwarded commands, replies and published messages to other nodes. */
+static void send_remote_messages(nd_wake *w)
 {
     static const uint32_t types[] = {[ND_REMOTE_COMMANDS] = ND_FRAME_COMMANDS,
                                      [ND_REMOTE_REPLIES] = ND_FRAME_REPLIES,
                                      [ND_REMOTE_MESSAGES] = ND_FRAME_MESSAGES};
     nd_remote_out out;
-    while (!w->mail_waits && nd_engine_remote_next(w->engine, &out)) {
+    while (!w->mail_waits && nd_engine_next_outgoing_message(w->engine, &out)) {
         nd_lane *lane = NULL;
-        for (uint32_t i = 0; i < w->ways_n; i++)
-            lane = w->ways[i].member == out.member ? w->ways[i].lane : lane;
+        for (uint32_t i = 0; i < w->lanes_n; i++)
+            lane = w->lanes[i].member == out.member ? w->lanes[i].lane : lane;
         if (send_frame(w, lane, types[out.kind], 2, out.p, out.n))
             continue;
-        leave(w, (nd_wake_message){
-                     .member = out.member, .stream = 2, .type = types[out.kind], .body = out.p, .len = out.n});
-        w->mail_waits = true; /* Python says when that is over */
+        leave_for_python(
+            w,
+            (nd_wake_message){.member = out.member, .stream = 2, .type = types[out.kind], .body = out.p, .len = out.n});
+        w->mail_waits = true; /* until Python calls nd_wake_set_messages_queued */
     }
 }
 
-static void tell_members(nd_wake *w, uint64_t now_us)
+static void send_raft_messages(nd_wake *w, uint64_t now_us)
 {
-    if (!nd_fast_path_busy(w->steady))
+    if (!nd_fast_path_has_work(w->fast_path))
         return;
-    for (uint32_t i = 0; i < w->ways_n; i++) {
-        const way *to = &w->ways[i];
+    for (uint32_t i = 0; i < w->lanes_n; i++) {
+        const member_lane *to = &w->lanes[i];
         for (uint32_t n = MESSAGES_MAX, answers; n == MESSAGES_MAX;) {
-            n = nd_fast_path_next(w->steady, to->member, now_us, w->messages, MESSAGES_MAX, &answers);
+            n = nd_fast_path_next_messages(w->fast_path, to->member, now_us, w->messages, MESSAGES_MAX, &answers);
             send_messages(w, to, 0, w->messages, answers);
             send_messages(w, to, 1, w->messages + answers, n - answers);
         }
     }
-    nd_fast_path_told(w->steady, now_us);
+    nd_fast_path_on_messages_sent(w->fast_path, now_us);
 }
 
 /* ---- a wake-up ---- */
 
-/* Applies what is committed and writes what waits, until there is nothing of either. */
-static int go_on(nd_wake *w, uint64_t now_us, uint64_t time_ms)
+/* Applies committed entries and appends waiting ones, until none are left. */
+static int apply_and_append(nd_wake *w, uint64_t now_us, uint64_t time_ms)
 {
     int bits = 0, code = 0;
     uint32_t n;
     do {
-        n = nd_fast_path_commits(w->steady, w->commits);
-        code = n ? apply(w, n, now_us) : 0;
+        n = nd_fast_path_take_committed_ranges(w->fast_path, w->commits);
+        code = n ? apply_commits(w, n, now_us) : 0;
         if (code < 0)
             return code;
         bits |= code;
@@ -580,28 +594,30 @@ static int go_on(nd_wake *w, uint64_t now_us, uint64_t time_ms)
             return code;
         bits |= code;
     } while (n && !(bits & ND_WAKE_BACK));
-    tell_members(w, now_us);
+    send_raft_messages(w, now_us);
     return bits;
 }
 
-/* The turn while every group is alone. Clients are read before the next append starts, so that it takes their writes. */
-static int run_alone(nd_wake *w, uint32_t what, uint64_t now_us, uint64_t time_ms)
+/* Runs a turn while no group is replicated. Clients are read first, so that the next append includes their writes. */
+static int run_unreplicated_turn(nd_wake *w, uint32_t what, uint64_t now_us, uint64_t time_ms)
 {
     int bits = 0, code;
     ND_ASSERT(w->log.busy == (w->log.proposed != 0));
-    if (what & ND_WAKE_DISK && (code = look_at_disk(w)) < 0)
+    if (what & ND_WAKE_DISK && (code = reap_append(w)) < 0)
         return code;
     if (w->log.proposed && !w->log.busy) {
-        const uint32_t n = nd_wal_commits(nd_engine_recs(w->engine), w->log.proposed, w->commits);
+        const uint32_t n = nd_wal_commit_ranges(nd_engine_sealed_records(w->engine), w->log.proposed, w->commits);
         w->log.proposed = 0;
-        if ((bits = apply(w, n, now_us)) < 0)
+        if ((bits = apply_commits(w, n, now_us)) < 0)
             return bits;
     }
     if ((code = poll_clients(w, what, now_us, time_ms)) < 0)
         return code;
     /* After a split, the child group has no term until Python has started it. */
-    const bool writes = !w->log.busy && !(bits & ND_TURN_STOPPED) && has_writes(w->engine);
-    code = writes ? write_alone(w, now_us, time_ms) : 0;
+    const bool writes = !w->log.busy && !(bits & ND_TURN_STOPPED) && has_unproposed_writes(w->engine);
+    if (writes) /* so that the workers' appends overlap, and the disk can serve them with one flush */
+        turn_send_forwarded_commands(w->engine);
+    code = writes ? write_log_unreplicated(w, now_us, time_ms) : 0;
     return code < 0 ? code : bits | code | nd_engine_flush(w->engine, now_us);
 }
 
@@ -610,42 +626,49 @@ int nd_wake_run(nd_wake *w, uint32_t what, uint64_t now_us, uint64_t time_ms)
     int bits = 0, code;
     ND_ASSERT(w->lent);
     if (w->log.terms)
-        return run_alone(w, what, now_us, time_ms);
-    drop_left(w);
+        return run_unreplicated_turn(w, what, now_us, time_ms);
+    free_unhandled_messages(w);
     w->events_n = 0;
     const bool lanes = w->carrier && w->carrier->endpoint;
     if (what & ND_WAKE_LANES && lanes) {
-        if ((bits = read_lanes(w, now_us, read_stamp(w, time_ms))) < 0)
+        if ((bits = read_lanes(w, now_us, timestamp_for_reads(w, time_ms))) < 0)
             return bits;
     }
-    if (what & ND_WAKE_DISK && (code = look_at_disk(w)) < 0)
+    if (what & ND_WAKE_DISK && (code = reap_append(w)) < 0)
         return code;
     if ((code = poll_clients(w, what, now_us, time_ms)) < 0)
         return code;
-    if ((code = go_on(w, now_us, time_ms)) < 0)
+    if ((code = apply_and_append(w, now_us, time_ms)) < 0)
         return code;
     bits |= code | nd_engine_flush(w->engine, now_us);
     if (bits & ND_TURN_REMOTE) {
-        send_mail(w);
-        bits &= remote_has_mail(w->engine) ? ~0 : ~ND_TURN_REMOTE;
+        send_remote_messages(w);
+        bits &= remote_has_outgoing_messages(w->engine) ? ~0 : ~ND_TURN_REMOTE;
     }
     bits |= w->left_n ? ND_WAKE_LEFT | ND_WAKE_BACK : 0;
-    if (nd_engine_went_on(w->engine))
+    if (nd_engine_forwarding_resumed(w->engine))
         bits |= ND_TURN_MORE;
-    if (bits & ND_WAKE_TOLD) /* Python sends, when it has seen that */
+    if (bits & ND_WAKE_TOLD) /* Python sends after it has handled the events */
         return bits;
-    if (lanes && (what & ND_WAKE_LANES || !nd_carrier_late(w->carrier))) /* else the next run reads and sends */
-        nd_carrier_arm(w->carrier, w->carrier->send(w->carrier->endpoint));
+    if (lanes &&
+        (what & ND_WAKE_LANES || !nd_carrier_timer_expired(w->carrier))) /* else the next run reads and sends */
+        nd_carrier_arm_timer(w->carrier, w->carrier->send(w->carrier->endpoint));
     return bits;
 }
 
-void nd_wake_turn(nd_wake *w)
+void nd_wake_on_readable(nd_wake *w)
 {
-    const uint64_t now_us = nd_clock_us();
-    const int64_t wall_ms = (int64_t)(nd_clock_ns(CLOCK_REALTIME) / 1000000);
-    const int64_t time_ms = w->lent ? nd_time_read(w->time, wall_ms, (int64_t)(now_us / 1000)) : -1;
-    const uint32_t what = ready(w);
-    const int bits = time_ms < 0 ? ND_WAKE_UNDONE : nd_wake_run(w, what, now_us, (uint64_t)time_ms);
-    if (bits & w->minds) /* an error has most of them */
+    const uint64_t began_us = nd_clock_us();
+    uint64_t now_us = began_us;
+    uint32_t what, unfinished = 0;
+    int bits;
+    do { /* another worker's message often arrives during a turn, and Python would only schedule the next one */
+        const int64_t wall_ms = (int64_t)(nd_clock_ns(CLOCK_REALTIME) / 1000000);
+        const int64_t time_ms = w->lent ? nd_cluster_time_read(w->time, wall_ms, (int64_t)(now_us / 1000)) : -1;
+        what = poll_ready_descriptors(w) | unfinished;
+        bits = time_ms < 0 ? ND_WAKE_UNDONE : nd_wake_run(w, what, now_us, (uint64_t)time_ms);
+        unfinished = ND_WAKE_CLIENTS;
+    } while ((bits & w->reported_bits) == ND_TURN_MORE && (now_us = nd_clock_us()) - began_us < REPEAT_US);
+    if (bits & w->reported_bits) /* a negative error code matches too */
         w->rest(w->owner, what, bits);
 }

@@ -1,17 +1,19 @@
-/* blocking.h: commands that wait until a key has something to take: BLPOP, BLMOVE, BZPOPMIN and their kin.
+/* blocking.h: commands that block until a key has something to take, such as BLPOP, BLMOVE and BZPOPMIN.
  *
- * The client's worker keeps the command. For each of its keys the worker that has the key's rows puts the client in line, and tells
- * it when something is there for it. Then the command is done for that one key like any other write, through the log: its function
- * never waits. Finds it nothing, as somebody else was quicker, the client keeps its place.
- * Lines are in order of arrival. As many clients are told as the key has elements. Whoever leaves or got something elsewhere
- * leaves its lines, and the next one is told (wait_queue.h). In a cluster each node has lines of its own; which node's first client is
- * quicker is left to the log. A client that one key wakes first tries the keys before it: their news may be on its way, or
- * the transaction that woke it may still have to write them.
+ * The client's worker keeps the command. For each key, the worker that stores the key adds the client to a wait queue,
+ * and wakes it when an element is available. The command then runs for that one key like any other write, through the
+ * log; its handler never blocks. If another client was faster, the woken client keeps its place in the queue.
  *
- * XREAD and XREADGROUP look at all their streams first, one after the other, and what these have becomes one answer. That is so too
- * without BLOCK when the streams lie in several vShards. Only then they wait: "$" is an id by then, all who read are told of an entry,
- * and of a group as many as have something to get. XREADGROUP CLAIM also tries ten times a second.
- * Streams that this node leads tell their last id as soon as the client gets in line, so it misses nothing while it looks at others.
+ * Queues are in order of arrival, and as many clients are woken as the key has elements. A client that disconnects or
+ * is served by another key leaves its queues, and the next one is woken (wait_queue.h). In a cluster each node has its
+ * own queues, and the log decides between their first clients. A client woken by one key first tries the keys listed
+ * before it: their wake-ups may be in flight, or the transaction that woke it may not have written them yet.
+ *
+ * XREAD and XREADGROUP first read all their streams, one by one, and merge the results into one reply. They also do so
+ * without BLOCK if the streams are in several vShards. They block only after this first pass, which resolves "$" to an
+ * id. A new entry wakes all plain readers, and as many consumers of a group as can get an entry. XREADGROUP CLAIM also
+ * polls ten times a second. Streams that this node leads report their last id as soon as the client joins the queue, so
+ * that it misses no entry during the first pass.
  */
 #ifndef ND_BLOCKING_H
 #define ND_BLOCKING_H
@@ -21,53 +23,53 @@
 
 typedef struct line line;
 typedef struct waiting waiting;
-typedef struct blocking_peer { /* of each other worker: not yet in the ring */
+typedef struct blocking_peer { /* messages for one other worker that are not yet in the ring */
     bytes lines, ready;
 } blocking_peer;
 
-typedef struct blocking { /* of the engine */
+typedef struct blocking { /* one per worker */
     blocking_peer *peers;
     line **buckets;
     uint32_t cap, n;
-    line *changed;  /* keys to look at */
-    bool shaken;    /* all keys may have changed */
-    list ready;     /* connections that may try a key */
-    waiting **heap; /* commands that end, the next one first */
+    line *changed;    /* wait queues that need to be checked */
+    bool all_changed; /* all keys may have changed */
+    list ready;       /* connections that may try a key */
+    waiting **heap;   /* min-heap of blocked commands, by timeout */
     uint32_t heap_n, heap_cap;
     int timer_fd;
-    uint64_t armed_us; /* when it rings; 0 = never */
-    uint32_t clients;  /* that wait */
-    uint32_t looking;  /* of these: those that look at streams first */
-    bytes message;     /* scratch: of wait_queue.c */
-    nd_reply joined;   /* scratch: answers that became one */
+    uint64_t armed_us;      /* when the timer fires; 0 = never */
+    uint32_t clients;       /* number of blocked clients */
+    uint32_t in_first_pass; /* blocked clients that are still in the first pass over their streams */
+    bytes message;          /* scratch buffer of wait_queue.c */
+    nd_reply joined;        /* scratch buffer for the merged reply of several streams */
     const nd_cmdrow *last_id_row;
-    /* A command on keys of one vShard takes its way (front.c). False: not now, it stays in the input. */
+    /* Routes a command whose keys share a vShard (front.c). Returns false if it must stay in the input for now. */
     bool (*keyed)(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
 } blocking;
 
-int blocking_init(nd_engine *e); /* -errno: there is no timer */
+int blocking_init(nd_engine *e); /* returns -errno if the timer cannot be created */
 void blocking_free(nd_engine *e);
 
-/* A command with the flag BLOCKS. */
+/* Starts a command that has the flag BLOCKS. */
 bool blocking_command(nd_engine *e, conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc);
-/* An answer for a client that may wait. True: it found nothing, and the client waits on. */
-bool blocking_goes_on(nd_engine *e, conn *c, const uint8_t **p, size_t *n);
-void blocking_end(nd_engine *e, conn *c);                 /* it waits no more */
-void blocking_give_up(nd_engine *e, conn *c, bool error); /* answer who waits, as its time-out does or with an error */
+/* Inspects the reply to a blocked client's attempt. Returns true if it found nothing and stays blocked. */
+bool blocking_keeps_waiting(nd_engine *e, conn *c, const uint8_t **p, size_t *n);
+void blocking_end(nd_engine *e, conn *c);                 /* removes the client from all wait queues */
+void blocking_unblock(nd_engine *e, conn *c, bool error); /* unblocks as by a timeout, or with an error */
 /* Checks the rights of a blocked client before its next attempt. If they no longer suffice, it gets NOPERM. */
-void blocking_review(nd_engine *e, conn *c);
+void blocking_recheck_acl(nd_engine *e, conn *c);
 
-static inline bool blocking_has_lines(const blocking *b) { return b->n != 0; }
-void blocking_changed(nd_engine *e, const nd_arg *key); /* by what was applied */
-void blocking_changed_all(nd_engine *e);                /* or they may serve no more */
-void blocking_rings(nd_engine *e);                      /* the timer does */
-/* After changes and messages: tell who is next, and try what clients here were told of. */
-void blocking_look(nd_engine *e);
-static inline bool blocking_has_work(const blocking *b) { return b->changed || b->shaken || b->ready.n; }
+static inline bool blocking_has_waiters(const blocking *b) { return b->n != 0; }
+void blocking_on_key_change(nd_engine *e, const nd_arg *key); /* call when an applied write has changed the key */
+void blocking_on_all_keys_changed(nd_engine *e); /* call when any key may have changed or become unavailable */
+void blocking_on_timer(nd_engine *e);            /* call when the timer fires */
+/* Wakes the next waiters, and runs the attempts of woken local clients. Call after changes and messages. */
+void blocking_serve_ready(nd_engine *e);
+static inline bool blocking_has_work(const blocking *b) { return b->changed || b->all_changed || b->ready.n; }
 
-/* peer.c */
-void blocking_push(nd_engine *e, uint32_t worker);
-bool blocking_take(nd_engine *e, uint32_t worker, uint8_t type, const uint8_t *p, size_t n);
+/* Messages between workers, called from peer.c. */
+void blocking_send_to_worker(nd_engine *e, uint32_t worker);
+bool blocking_receive_from_worker(nd_engine *e, uint32_t worker, uint8_t type, const uint8_t *p, size_t n);
 void blocking_peer_died(nd_engine *e, uint32_t worker);
-void blocking_greet(nd_engine *e, uint32_t worker); /* it takes messages now: our clients get in line there */
+void blocking_peer_started(nd_engine *e, uint32_t worker); /* queues our clients at a worker that has started */
 #endif

@@ -1,9 +1,9 @@
 /* wait_queue.c: see wait_queue.h. Messages between nodes (little-endian):
  *
- *   WAIT_QUEUE_ASK   u8 type of collection, u8 1 = somebody waits, 0 = nobody does any more, u16 0, u32 who asks, u32 number of the question
- *   WAIT_QUEUE_TELL  u8 type, u8 1 = the key has another type, u16 0, u32 number of the question, 0 = the key has changed, u32 how many may try
+ *   WAIT_QUEUE_SUBSCRIBE   u8 type of collection, u8 1 = subscribe, 0 = unsubscribe, u16 0, u32 sender, u32 request number
+ *   WAIT_QUEUE_NOTIFY  u8 type, u8 1 = the key has another type, u16 0, u32 request number, 0 = the key has changed, u32 how many may try
  *
- * The name of a stream's group stands behind each.
+ * For a consumer group's queue, the group's name follows.
  */
 #include "waiting/wait_queue.h"
 
@@ -22,49 +22,49 @@
 
 #define BUCKETS_MIN 64
 #define MESSAGE_BYTES 12
-#define AGAIN_US 2000000   /* the leader is asked again after so long */
-#define CONFIRM_US 1000000 /* longest wait for a confirmation: its worker may hang */
-#define FORGET_US 7000000  /* it tells those who have asked for so long */
+#define RENEW_US 2000000        /* interval at which a subscription at the leader is renewed */
+#define CONFIRM_US 1000000      /* longest wait for a confirmation: its worker may hang */
+#define SUBSCRIPTION_US 7000000 /* the leader drops subscriptions that are not renewed for this long */
 
 struct line {
     line *next, *next_changed;
     uint64_t version; /* counts the changes of the key */
     waiter *first, *last;
     uint32_t vshard, key_len, group_len;
-    uint32_t leader, questions; /* led elsewhere: the member that was asked last, 0 = nobody; how often */
-    uint64_t until_us;          /* led elsewhere: when to ask again; here: when `others` are forgotten */
+    uint32_t leader, requests; /* follower: target of the last request, or 0; number of requests */
+    uint64_t until_us;         /* follower: when to renew the subscription; leader: when `others` expire */
     uint64_t held_us;  /* since when a client has not been woken for lack of a confirmation; 0 = there is none */
-    uint64_t offered;  /* how many may try, as far as that was known then */
-    remote_set others; /* led here: nodes that have clients waiting */
+    uint64_t offered;  /* how many clients could be woken at the last check */
+    remote_set others; /* leader: the nodes that have blocked clients */
     uint8_t type;
-    bool changed;  /* in blocking.changed */
-    bool unsure;   /* led elsewhere: somebody was told and took nothing */
-    bool heard;    /* led elsewhere: the leader has answered the last question */
-    uint8_t key[]; /* then the group's name */
+    bool changed;        /* the queue is in the list blocking.changed */
+    bool unsure;         /* follower: a woken client took nothing, so query the leader again */
+    bool leader_replied; /* follower: the leader has answered the last request */
+    uint8_t key[];       /* followed by the consumer group's name */
 };
 
-/* Lines of one key and type are in one bucket. */
+/* All queues of one key and type share a bucket. */
 static line **bucket_of(blocking *b, uint8_t type, const nd_arg *key)
 {
     return &b->buckets[(nd_rowhash_key(key->ptr, key->len) + type) & (b->cap - 1)];
 }
 
-static nd_arg key_of(const line *l) { return (nd_arg){l->key, l->key_len}; }
+static nd_arg queue_key(const line *l) { return (nd_arg){l->key, l->key_len}; }
 
 static nd_arg group_name(const line *l) { return (nd_arg){l->key + l->key_len, l->group_len}; }
 
-static line **find(blocking *b, uint8_t type, const nd_arg *key, const nd_arg *group)
+static line **find_queue(blocking *b, uint8_t type, const nd_arg *key, const nd_arg *group)
 {
     line **at = bucket_of(b, type, key);
     for (; *at; at = &(*at)->next) {
-        nd_arg own = key_of(*at), its_group = group_name(*at);
-        if ((*at)->type == type && nd_same(&own, key) && nd_same(&its_group, group))
+        nd_arg own = queue_key(*at), its_group = group_name(*at);
+        if ((*at)->type == type && nd_bytes_equal(&own, key) && nd_bytes_equal(&its_group, group))
             break;
     }
     return at;
 }
 
-static void grow(blocking *b)
+static void grow_queue_table(blocking *b)
 {
     line **old = b->buckets;
     uint32_t cap = b->cap;
@@ -75,17 +75,17 @@ static void grow(blocking *b)
         for (line *l = old[i], *next; l; l = next) {
             next = l->next;
             l->next = NULL;
-            nd_arg key = key_of(l), group = group_name(l);
-            *find(b, l->type, &key, &group) = l;
+            nd_arg key = queue_key(l), group = group_name(l);
+            *find_queue(b, l->type, &key, &group) = l;
         }
     free(old);
 }
 
-static line *get(blocking *b, uint8_t type, uint32_t vshard, const nd_arg *key, const nd_arg *group)
+static line *find_or_create(blocking *b, uint8_t type, uint32_t vshard, const nd_arg *key, const nd_arg *group)
 {
     if (b->n >= b->cap)
-        grow(b);
-    line **at = find(b, type, key, group);
+        grow_queue_table(b);
+    line **at = find_queue(b, type, key, group);
     if (!*at) {
         line *l = calloc(1, sizeof *l + key->len + group->len);
         ND_ASSERT(l);
@@ -101,7 +101,7 @@ static line *get(blocking *b, uint8_t type, uint32_t vshard, const nd_arg *key, 
     return *at;
 }
 
-static void look_later(blocking *b, line *l)
+static void schedule_check(blocking *b, line *l)
 {
     if (l->changed)
         return;
@@ -110,198 +110,197 @@ static void look_later(blocking *b, line *l)
     b->changed = l;
 }
 
-/* The group of the line, if another node leads it, or nobody. */
-static const group *led_elsewhere(nd_engine *e, const line *l)
+/* Returns the queue's Raft group if this worker does not lead it, otherwise NULL. */
+static const group *group_if_follower(nd_engine *e, const line *l)
 {
-    const group *g = shared_group(e, l->vshard);
+    const group *g = replicated_group_of(e, l->vshard);
     return g && !g->leads ? g : NULL;
 }
 
-/* A client that comes to a stream always tries: there may be entries behind its id. */
-static bool tries_first(const line *l) { return l->type & WAIT_QUEUE_STREAM; }
+/* A stream reader always tries once on joining, because there may be entries after its id. */
+static bool polls_on_joining_queue(const line *l) { return l->type & WAIT_QUEUE_STREAM; }
 
-/* For how many there is something to try: an error is for everybody, another type for who asks first, and a stream's new entry for all
- * who read it. */
-static uint64_t offers(nd_engine *e, const line *l, bool *other_type)
+/* Returns how many waiters may be woken. An error wakes all, and so does a new entry for a stream's plain readers.
+ * *other_type reports a wrong type, which only concerns clients that are joining. */
+static uint64_t count_wakeable_waiters(nd_engine *e, const line *l, bool *other_type)
 {
     int failed = 0;
     nd_coll h = {0};
-    nd_arg key = key_of(l);
+    nd_arg key = queue_key(l);
     *other_type = false;
-    if (halted_text(e, l->vshard) || l->type == WAIT_QUEUE_STREAM)
+    if (halted_vshard_error(e, l->vshard) || l->type == WAIT_QUEUE_STREAM)
         return UINT64_MAX;
     if (l->type == WAIT_QUEUE_GROUP) {
         nd_arg group = group_name(l);
-        uint64_t n = stream_news(e->store, l->vshard, &key, &group, (int64_t)(e->stamp >> 16), &failed);
-        if (failed)
-            e->fatal = failed;
+        uint64_t n = stream_undelivered_count(e->store, l->vshard, &key, &group, (int64_t)(e->stamp >> 16), &failed);
+        store_failed(e, failed);
         return n;
     }
     int rc = nd_coll_open(&h, e->store, l->vshard, &key, l->type, (int64_t)(e->stamp >> 16), (nd_origin){0}, &failed);
     *other_type = rc == -EEXIST;
-    if (failed)
-        e->fatal = failed;
+    store_failed(e, failed);
     return rc == 1 ? nd_coll_count(&h) : 0;
 }
 
-static void tell(nd_engine *e, const line *l, waiter *w, bool ready)
+static void notify_waiter(nd_engine *e, const line *l, waiter *w, bool ready)
 {
     bool answers = w->asked != 0;
     w->asked = 0;
-    w->told = ready;
+    w->woken = ready;
     w->version = l->version;
-    blocking_told(e, w, answers, ready);
+    blocking_notify_waiter(e, w, answers, ready);
 }
 
-/* n may try. Those whose question is answered hear in any case. */
-static void tell_all(nd_engine *e, line *l, uint32_t question, uint64_t n, bool other_type)
+/* Wakes the first n waiters. Those that wait for the reply to request `request` are notified in any case. */
+static void wake_waiters(nd_engine *e, line *l, uint32_t request, uint64_t n, bool other_type)
 {
-    const bool competes = l->type != WAIT_QUEUE_STREAM; /* all who only read a stream get the same */
-    const waiter *ahead = NULL;                         /* the last one whose attempt may not have arrived */
+    const bool competes = l->type != WAIT_QUEUE_STREAM; /* plain stream readers all get the same entries */
+    const waiter *ahead = NULL;                         /* the last waiter whose attempt may not have arrived */
     bool holds = false;
     uint64_t place = 0;
     for (waiter *w = l->first; w; w = w->next, place++) {
-        if (w->asked && (int32_t)(question - w->asked) >= 0) {
-            tell(e, l, w, other_type || tries_first(l) || place < n);
-        } else if (!w->asked && !w->told && place < n) {
+        if (w->asked && (int32_t)(request - w->asked) >= 0) {
+            notify_waiter(e, l, w, other_type || polls_on_joining_queue(l) || place < n);
+        } else if (!w->asked && !w->woken && place < n) {
             holds |= competes && ahead && ahead->src != w->src;
             if (holds)
                 continue;
             w->unconfirmed = competes && w->src != SRC_LOCAL;
-            tell(e, l, w, true);
+            notify_waiter(e, l, w, true);
             ahead = w;
-        } else if (!l->questions && place >= n) {
+        } else if (!l->requests && place >= n) {
             break;
         }
         ahead = w->unconfirmed && !holds ? w : ahead;
     }
     l->offered = n;
     l->held_us = !holds ? 0 : l->held_us ? l->held_us : e->now_us;
-    if (holds && ahead->src == SRC_LOCAL) /* blocking_look makes its attempt before other workers hear anything */
-        look_later(e->blocking, l);
+    if (holds && ahead->src == SRC_LOCAL) /* the local attempt is made before other workers are notified */
+        schedule_check(e->blocking, l);
 }
 
 /* ---- the leader is another node's worker ---- */
 
-static bool send(nd_engine *e, uint32_t member, uint8_t kind, const line *l, uint8_t flag, uint32_t a, uint32_t b)
+static bool send_to_member(nd_engine *e, uint32_t member, uint8_t kind, const line *l, uint8_t flag, uint32_t a,
+                           uint32_t b)
 {
     bytes *body = &e->blocking->message;
-    nd_arg key = key_of(l), group = group_name(l);
+    nd_arg key = queue_key(l), group = group_name(l);
     body->len = 0;
-    uint8_t *p = bytes_room(body, MESSAGE_BYTES + group.len);
+    uint8_t *p = bytes_reserve(body, MESSAGE_BYTES + group.len);
     p[0] = l->type;
     p[1] = flag;
     put16(p + 2, 0);
     put32(p + 4, a);
     put32(p + 8, b);
     memcpy(p + MESSAGE_BYTES, group.ptr, group.len);
-    return pubsub_send(e, member, kind, &key, &(nd_arg){p, MESSAGE_BYTES + group.len});
+    return pubsub_send_to_member(e, member, kind, &key, &(nd_arg){p, MESSAGE_BYTES + group.len});
 }
 
-static void ask(nd_engine *e, line *l)
+static void subscribe_at_leader(nd_engine *e, line *l)
 {
-    uint32_t leader = led_elsewhere(e, l)->leader;
-    l->questions += l->questions + 1 ? 1 : 2; /* 0 is none */
-    l->leader = send(e, leader, WAIT_QUEUE_ASK, l, 1, e->member, l->questions) ? leader : 0;
-    l->until_us = e->now_us + AGAIN_US;
-    l->unsure = l->heard = false;
+    uint32_t leader = group_if_follower(e, l)->leader;
+    l->requests += l->requests + 1 ? 1 : 2; /* skips 0, which means "no request" */
+    l->leader = send_to_member(e, leader, WAIT_QUEUE_SUBSCRIBE, l, 1, e->member, l->requests) ? leader : 0;
+    l->until_us = e->now_us + RENEW_US;
+    l->unsure = l->leader_replied = false;
 }
 
-static void tell_others(nd_engine *e, const line *l, uint64_t n)
+static void notify_subscribers(nd_engine *e, const line *l, uint64_t n)
 {
     uint32_t some = n < UINT32_MAX ? (uint32_t)n : UINT32_MAX;
     for (uint32_t i = 0; i < e->remotes_n; i++)
         if (remote_set_has(&l->others, i))
-            send(e, e->remotes[i].member, WAIT_QUEUE_TELL, l, 0, 0, some);
+            send_to_member(e, e->remotes[i].member, WAIT_QUEUE_NOTIFY, l, 0, 0, some);
 }
 
-/* At the leader. */
-static void answer(nd_engine *e, line *l, bool waits, uint32_t member, uint32_t question)
+/* At the leader: subscribes or unsubscribes a node, and reports to a subscriber how many clients it may wake. */
+static void handle_subscription(nd_engine *e, line *l, bool waits, uint32_t member, uint32_t request)
 {
     for (uint32_t i = 0; i < e->remotes_n; i++)
         if (e->remotes[i].member == member)
-            remote_set_put(&l->others, i, waits);
-    l->until_us = e->now_us + FORGET_US;
+            remote_set_assign_bit(&l->others, i, waits);
+    l->until_us = e->now_us + SUBSCRIPTION_US;
     if (!remote_set_any(&l->others))
-        look_later(e->blocking, l);
+        schedule_check(e->blocking, l);
     if (!waits)
         return;
     bool other_type;
-    uint64_t n = offers(e, l, &other_type);
-    send(e, member, WAIT_QUEUE_TELL, l, other_type, question, n < UINT32_MAX ? (uint32_t)n : UINT32_MAX);
+    uint64_t n = count_wakeable_waiters(e, l, &other_type);
+    send_to_member(e, member, WAIT_QUEUE_NOTIFY, l, other_type, request, n < UINT32_MAX ? (uint32_t)n : UINT32_MAX);
 }
 
-bool wait_queue_hear(nd_engine *e, uint32_t member, uint8_t kind, const nd_arg *key, const nd_arg *message)
+bool wait_queue_receive(nd_engine *e, uint32_t member, uint8_t kind, const nd_arg *key, const nd_arg *message)
 {
     uint32_t vshard = nd_vshard_of_key(key);
-    if (message->len < MESSAGE_BYTES || kind > WAIT_QUEUE_TELL)
+    if (message->len < MESSAGE_BYTES || kind > WAIT_QUEUE_NOTIFY)
         return false;
     if (vshard < e->vshard_first || vshard > e->vshard_last)
-        return true; /* the sender has yet to hear of `node workers`, and asks again */
+        return true; /* the sender does not know of `node workers` yet, and will retry */
     uint8_t type = message->ptr[0], flag = message->ptr[1];
     uint32_t a = get32(message->ptr + 4), b = get32(message->ptr + 8);
     nd_arg name = {message->ptr + MESSAGE_BYTES, message->len - MESSAGE_BYTES};
-    line *l = get(e->blocking, type, vshard, key, &name);
-    const group *g = led_elsewhere(e, l);
-    if (kind == WAIT_QUEUE_ASK && !g) {
-        answer(e, l, flag, member, b);
-    } else if (kind == WAIT_QUEUE_TELL && g && l->first) {
+    line *l = find_or_create(e->blocking, type, vshard, key, &name);
+    const group *g = group_if_follower(e, l);
+    if (kind == WAIT_QUEUE_SUBSCRIBE && !g) {
+        handle_subscription(e, l, flag, member, b);
+    } else if (kind == WAIT_QUEUE_NOTIFY && g && l->first) {
         l->version++;
-        l->heard = true;
-        tell_all(e, l, a, b, flag);
+        l->leader_replied = true;
+        wake_waiters(e, l, a, b, flag);
     } else {
-        if (kind == WAIT_QUEUE_TELL && g)
-            send(e, g->leader, WAIT_QUEUE_ASK, l, 0, e->member, 0);
-        look_later(e->blocking, l); /* to go, if nobody is in it */
+        if (kind == WAIT_QUEUE_NOTIFY && g)
+            send_to_member(e, g->leader, WAIT_QUEUE_SUBSCRIBE, l, 0, e->member, 0);
+        schedule_check(e->blocking, l); /* frees the queue if it is empty */
     }
     return true;
 }
 
-static void confirm_all(nd_engine *e, line *l)
+static void confirm_all_waiters(nd_engine *e, line *l)
 {
     for (waiter *w = l->first; w; w = w->next)
         w->unconfirmed = false;
-    look_later(e->blocking, l);
+    schedule_check(e->blocking, l);
 }
 
 void wait_queue_tick(nd_engine *e)
 {
     for (uint32_t i = 0; i < e->blocking->cap; i++)
         for (line *l = e->blocking->buckets[i]; l; l = l->next) {
-            const group *g = led_elsewhere(e, l);
+            const group *g = group_if_follower(e, l);
             bool late = e->now_us >= l->until_us;
-            if (g && l->first && late && l->leader && !l->heard) /* leaders of older versions say nothing: try */
-                tell_all(e, l, l->questions, UINT64_MAX, false);
+            if (g && l->first && late && l->leader && !l->leader_replied) /* older leaders never reply, so just try */
+                wake_waiters(e, l, l->requests, UINT64_MAX, false);
             if (g && l->first && (late || l->leader != g->leader))
-                ask(e, l);
+                subscribe_at_leader(e, l);
             if (remote_set_any(&l->others) && (g || late)) {
                 l->others = (remote_set){0};
-                look_later(e->blocking, l);
+                schedule_check(e->blocking, l);
             }
             if (l->held_us && e->now_us - l->held_us > CONFIRM_US)
-                confirm_all(e, l);
-            if (!g && l->questions) /* it is led here by now */
-                look_later(e->blocking, l);
+                confirm_all_waiters(e, l);
+            if (!g && l->requests) /* this worker has become the leader */
+                schedule_check(e->blocking, l);
         }
 }
 
-/* ---- who waits here ---- */
+/* ---- waiters of this node ---- */
 
-static bool same(const waiter *a, const waiter *b)
+static bool same_waiter(const waiter *a, const waiter *b)
 {
     return a->conn == b->conn && a->gen == b->gen && a->src == b->src && a->number == b->number;
 }
 
-/* Adds a waiter in order of arrival: nearly always behind the last one. One that is there already asks anew. */
-static void join(nd_engine *e, line *l, const waiter *who)
+/* Inserts a waiter in order of arrival, nearly always at the end. One that is already queued is just answered again. */
+static void add_waiter(nd_engine *e, line *l, const waiter *who)
 {
     waiter **at = &l->first;
     uint64_t place = 0;
     if (l->last && l->last->since_us < who->since_us)
         at = &l->last->next;
-    while (*at && (*at)->since_us <= who->since_us && !same(*at, who))
+    while (*at && (*at)->since_us <= who->since_us && !same_waiter(*at, who))
         at = &(*at)->next;
-    if (!*at || !same(*at, who)) {
+    if (!*at || !same_waiter(*at, who)) {
         waiter *w = malloc(sizeof *w);
         ND_ASSERT(w);
         *w = *who;
@@ -310,26 +309,26 @@ static void join(nd_engine *e, line *l, const waiter *who)
         if (!w->next)
             l->last = w;
     }
-    if (led_elsewhere(e, l)) {
-        ask(e, l);
-        (*at)->asked = l->questions;
+    if (group_if_follower(e, l)) {
+        subscribe_at_leader(e, l);
+        (*at)->asked = l->requests;
         return;
     }
     bool other_type;
-    uint64_t n = offers(e, l, &other_type);
+    uint64_t n = count_wakeable_waiters(e, l, &other_type);
     for (const waiter *w = l->first; w != *at && place < n; w = w->next)
         place++;
     (*at)->asked = 1;
-    tell(e, l, *at, other_type || tries_first(l) || place < n);
+    notify_waiter(e, l, *at, other_type || polls_on_joining_queue(l) || place < n);
 }
 
-/* Tells a client what "$" stands for, if that is certain here. Otherwise it asks with a command. */
-static void tell_end(nd_engine *e, const line *l, const waiter *who)
+/* Sends a client the id that "$" stands for, if that is certain here. Otherwise the client reads it with a command. */
+static void send_last_id(nd_engine *e, const line *l, const waiter *who)
 {
-    const group *g = shared_group(e, l->vshard);
-    if (halted_text(e, l->vshard) || (g && !g->leads))
+    const group *g = replicated_group_of(e, l->vshard);
+    if (halted_vshard_error(e, l->vshard) || (g && !g->leads))
         return;
-    const nd_arg key = key_of(l);
+    const nd_arg key = queue_key(l);
     nd_reply none = {.discard = true};
     nd_cmd c = {.store = e->store,
                 .vshard = l->vshard,
@@ -339,13 +338,12 @@ static void tell_end(nd_engine *e, const line *l, const waiter *who)
                 .reply = &none};
     stream s;
     stream_open(&c, 0, &s);
-    if (c.fatal)
-        e->fatal = c.fatal;
+    store_failed(e, c.fatal);
     if (!cmd_stopped(&c) && (!g || nd_clock_us() < g->lease_us))
-        blocking_told_end(e, who, s.meta.last);
+        blocking_notify_last_id(e, who, s.meta.last);
 }
 
-static void leave(nd_engine *e, line *l, waiter **at)
+static void remove_waiter(nd_engine *e, line *l, waiter **at)
 {
     waiter *gone = *at;
     *at = gone->next;
@@ -354,108 +352,109 @@ static void leave(nd_engine *e, line *l, waiter **at)
         for (waiter *w = l->first; w; w = w->next)
             l->last = w;
     }
-    l->unsure |= gone->told;
-    l->offered -= gone->told && l->offered;
+    l->unsure |= gone->woken;
+    l->offered -= gone->woken && l->offered;
     free(gone);
-    look_later(e->blocking, l); /* for the next one, or to go */
+    schedule_check(e->blocking, l); /* wakes the next waiter, or frees the queue */
 }
 
-void wait_queue_take(nd_engine *e, uint8_t what, uint8_t type, uint32_t vshard, const waiter *who, const nd_arg *key,
-                     const nd_arg *group)
+void wait_queue_apply_operation(nd_engine *e, uint8_t what, uint8_t type, uint32_t vshard, const waiter *who,
+                                const nd_arg *key, const nd_arg *group)
 {
-    line *l = get(e->blocking, type, vshard, key, group);
+    line *l = find_or_create(e->blocking, type, vshard, key, group);
     if (what == WAIT_QUEUE_JOIN_AT_END)
-        tell_end(e, l, who);
+        send_last_id(e, l, who);
     if (what == WAIT_QUEUE_JOIN || what == WAIT_QUEUE_JOIN_AT_END) {
-        join(e, l, who);
+        add_waiter(e, l, who);
         return;
     }
     waiter **at = &l->first;
-    while (*at && !same(*at, who))
+    while (*at && !same_waiter(*at, who))
         at = &(*at)->next;
     if (!*at) {
-        look_later(e->blocking, l);
+        schedule_check(e->blocking, l);
     } else if (what == WAIT_QUEUE_LEAVE) {
-        leave(e, l, at);
+        remove_waiter(e, l, at);
     } else if (what == WAIT_QUEUE_CONFIRM) {
         (*at)->unconfirmed = false;
         if (l->held_us)
-            look_later(e->blocking, l);
-    } else if ((*at)->told) { /* the key is as it found it until it changes */
-        (*at)->told = false;
+            schedule_check(e->blocking, l);
+    } else if ((*at)->woken) { /* another try is useless until the key changes */
+        (*at)->woken = false;
         if ((*at)->version != l->version) {
             l->unsure = true;
-            look_later(e->blocking, l);
+            schedule_check(e->blocking, l);
         }
     }
 }
 
 /* ---- changes ---- */
 
-static void look_at(nd_engine *e, line *l)
+static void wake_waiters_or_free_queue(nd_engine *e, line *l)
 {
     blocking *b = e->blocking;
-    nd_arg key = key_of(l), group = group_name(l);
+    nd_arg key = queue_key(l), group = group_name(l);
     l->changed = false;
     if (!l->first && !remote_set_any(&l->others)) {
-        *find(b, l->type, &key, &group) = l->next;
+        *find_queue(b, l->type, &key, &group) = l->next;
         b->n--;
         free(l);
         return;
     }
-    if (led_elsewhere(e, l)) {
+    if (group_if_follower(e, l)) {
         if (l->held_us)
-            tell_all(e, l, 0, l->offered, false);
+            wake_waiters(e, l, 0, l->offered, false);
         if (l->first && l->unsure)
-            ask(e, l);
+            subscribe_at_leader(e, l);
         return;
     }
     bool other_type;
-    uint64_t n = offers(e, l, &other_type);
-    tell_all(e, l, l->questions, n, other_type);
-    l->questions = l->leader = 0;
+    uint64_t n = count_wakeable_waiters(e, l, &other_type);
+    wake_waiters(e, l, l->requests, n, other_type);
+    l->requests = l->leader = 0;
     if (n)
-        tell_others(e, l, n);
+        notify_subscribers(e, l, n);
 }
 
-static void look_at_all_later(blocking *b)
+static void schedule_all_checks(blocking *b)
 {
-    b->shaken = false;
+    b->all_changed = false;
     for (uint32_t i = 0; i < b->cap; i++)
         for (line *l = b->buckets[i]; l; l = l->next) {
             l->version++;
             l->unsure = true;
-            look_later(b, l);
+            schedule_check(b, l);
         }
 }
 
-void wait_queue_look(nd_engine *e)
+void wait_queue_check_changed(nd_engine *e)
 {
-    if (e->blocking->shaken)
-        look_at_all_later(e->blocking);
+    if (e->blocking->all_changed)
+        schedule_all_checks(e->blocking);
     while (e->blocking->changed) {
         line *l = e->blocking->changed;
         e->blocking->changed = l->next_changed;
-        look_at(e, l);
+        wake_waiters_or_free_queue(e, l);
     }
 }
 
-void blocking_changed(nd_engine *e, const nd_arg *key)
+void blocking_on_key_change(nd_engine *e, const nd_arg *key)
 {
     static const uint8_t types[] = {ND_TYPE_LIST, ND_TYPE_ZSET, WAIT_QUEUE_STREAM, WAIT_QUEUE_GROUP};
-    for (uint32_t i = 0; i < sizeof types && blocking_has_lines(e->blocking); i++)
+    for (uint32_t i = 0; i < sizeof types && blocking_has_waiters(e->blocking); i++)
         for (line *l = *bucket_of(e->blocking, types[i], key); l; l = l->next) {
-            nd_arg own = key_of(l);
-            if (l->type != types[i] || !nd_same(&own, key) || led_elsewhere(e, l)) /* then the leader tells */
+            nd_arg own = queue_key(l);
+            /* For a group that is led elsewhere, the leader reports the changes. */
+            if (l->type != types[i] || !nd_bytes_equal(&own, key) || group_if_follower(e, l))
                 continue;
             l->version++;
-            look_later(e->blocking, l);
+            schedule_check(e->blocking, l);
         }
 }
 
-void blocking_changed_all(nd_engine *e) { e->blocking->shaken = blocking_has_lines(e->blocking); }
+void blocking_on_all_keys_changed(nd_engine *e) { e->blocking->all_changed = blocking_has_waiters(e->blocking); }
 
-/* ---- life ---- */
+/* ---- cleanup ---- */
 
 void wait_queue_peer_died(nd_engine *e, uint32_t worker)
 {
@@ -463,7 +462,7 @@ void wait_queue_peer_died(nd_engine *e, uint32_t worker)
         for (line *l = e->blocking->buckets[i]; l; l = l->next)
             for (waiter **at = &l->first; *at;)
                 if ((*at)->src == worker + 1)
-                    leave(e, l, at);
+                    remove_waiter(e, l, at);
                 else
                     at = &(*at)->next;
 }

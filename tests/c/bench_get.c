@@ -70,7 +70,7 @@ int main(int argc, char **argv)
     nd_acl_user *u =
         user_of(who == 1 ? ND_ACL_ALL_COMMANDS | ND_ACL_ALL_KEYS | ND_ACL_ALL_CHANNELS : ND_ACL_ALL_COMMANDS);
     if (who)
-        nd_engine_default_user(ws[0].engine, u);
+        nd_engine_set_default_user(ws[0].engine, u);
     client c = connect_to(&ws[0]);
     size_t n = prepare(&ws[0], &c, depth, gets, sizeof gets);
     for (int i = 0; i < loops; i++)

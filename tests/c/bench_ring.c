@@ -72,7 +72,7 @@ static void one_way(nd_ringset *set, uint64_t count, uint32_t len, bool spin)
     for (uint64_t i = 0; i < count; i++) {
         if (i % TURN == 0)
             nd_ringset_publish_all(set);
-        while (nd_ringset_queued(set, 2) > KIT_RING_BYTES * 4 || nd_ringset_push(set, 2, 1, i, &arg, 1) != 1)
+        while (nd_ringset_queued_bytes(set, 2) > KIT_RING_BYTES * 4 || nd_ringset_push(set, 2, 1, i, &arg, 1) != 1)
             nd_ringset_publish_all(set);
     }
     nd_ringset_push(set, 2, 3, 0, NULL, 0);
@@ -105,15 +105,15 @@ static void round_trip(nd_ringset *set, uint64_t count, uint32_t len, bool spin)
 static void route_lookup(kit *k)
 {
     static nd_route routes[ND_VSHARDS];
-    nd_page *page;
+    nd_routing_table *page;
     uint64_t sum = 0, count = 50000000;
-    nd_page_write(k->shm, routes);
-    ND_ASSERT(nd_page_open(k->shm, &page) == 0);
+    nd_routing_table_publish(k->shm, routes);
+    ND_ASSERT(nd_routing_table_open(k->shm, &page) == 0);
     uint64_t from = now_ns();
     for (uint64_t i = 0; i < count; i++)
-        sum += nd_page_route(page, (uint32_t)(i * 7919 + sum)).worker;
+        sum += nd_routing_table_lookup(page, (uint32_t)(i * 7919 + sum)).worker;
     printf("route lookup: %.2f ns\n", (double)(now_ns() - from) / (double)count);
-    nd_page_close(page);
+    nd_routing_table_close(page);
 }
 
 int main(int argc, char **argv)

@@ -139,7 +139,7 @@ int LLVMFuzzerInitialize(int *argc, char ***argv)
                         .txn_rows_max = 4096,
                         .txn_bytes_max = 1 << 23};
     ND_ASSERT(mkdtemp(path) != NULL);
-    ND_ASSERT(nd_store_open(&cfg, &store) == 0 && nd_store_own(store, 0, 0) == 0);
+    ND_ASSERT(nd_store_open(&cfg, &store) == 0 && nd_store_acquire_vshard(store, 0, 0) == 0);
     char file[64];
     static const char *const files[] = {"data.mdb", "lock.mdb"};
     for (int i = 0; i < 2; i++) { /* open files outlive their names: nothing stays behind */
@@ -201,7 +201,7 @@ static void run(const nd_arg *argv, uint32_t argc, int64_t now_ms)
                 .argv = argv,
                 .argc = argc,
                 .reply = &reply,
-                .reply_max = 1 << 20};
+                .max_reply_size = 1 << 20};
     reply.len = 0;
     reply.resp = now_ms & 1 ? 2 : 3;
     row->fn(&c);
@@ -225,6 +225,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
             argc = 0;
         }
     }
-    ND_ASSERT(nd_store_flush(store, 0) == 0);
+    ND_ASSERT(nd_store_clear_vshard(store, 0) == 0);
     return 0;
 }

@@ -21,7 +21,7 @@ static void reads_back_the_same(const json_bytes *value)
     const json_style style = {0};
     json_bytes text = {0};
     ND_ASSERT(value->len == json_size(value->p));
-    ND_ASSERT(json_is_whole(value->p, value->len));
+    ND_ASSERT(json_is_valid(value->p, value->len));
     json_print(value->p, &text, &style, 0);
     json_bytes again = read_text(&(nd_arg){text.p, (uint32_t)text.len});
     ND_ASSERT(again.len == value->len && memcmp(again.p, value->p, value->len) == 0);
@@ -33,7 +33,7 @@ static void make_all(json_edits *e, const json_bytes *doc)
 {
     char error[JSON_ERROR_CHARS];
     json_bytes made = {0};
-    if (json_edits_settle(e, doc->p, error) && json_edits_make(e, doc->p, &made))
+    if (json_edits_normalize(e, doc->p, error) && json_edits_apply(e, doc->p, &made))
         reads_back_the_same(&made);
     json_free(&made);
     json_edits_free(e);
@@ -42,8 +42,8 @@ static void make_all(json_edits *e, const json_bytes *doc)
 static void change(const json_bytes *doc, const json_bytes *value, const json_found *found)
 {
     json_edits replaced = {0}, removed = {0}, appended = {0};
-    json_add(&replaced.bytes, value->p, value->len);
-    json_add(&appended.bytes, value->p, value->len);
+    json_add_raw_bytes(&replaced.bytes, value->p, value->len);
+    json_add_raw_bytes(&appended.bytes, value->p, value->len);
     replaced.depth = appended.depth = json_depth(value->p);
     for (uint32_t i = 0; i < found->n; i++) {
         uint32_t at = found->at[i];
@@ -73,7 +73,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     const uint8_t *p = data, *end = data + size;
     char error[JSON_ERROR_CHARS];
     nd_arg text = next_part(&p, end), way = next_part(&p, end), other = next_part(&p, end);
-    (void)json_is_whole(data, size);
+    (void)json_is_valid(data, size);
     json_bytes doc = read_text(&text), value = read_text(&other), merged = {0};
     json_path *path = json_path_new(&way, error);
     json_found found = {0};

@@ -36,11 +36,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     int64_t taken = nd_rdb_read(data[0], exact, size - 1, take, &first);
     ND_ASSERT(taken <= (int64_t)size - 1 && taken == nd_rdb_read(data[0], exact, size - 1, take, &second));
     ND_ASSERT(first.sum == second.sum && first.elements == second.elements);
-    uint32_t kind = nd_rdb_kind(data[0]);
+    uint32_t kind = nd_rdb_row_type(data[0]);
     if (taken >= 0 && kind >= ND_TYPE_HASH && kind <= ND_TYPE_STREAM) {
         uint8_t *commands;
         uint64_t len;
-        ND_ASSERT(nd_rdb_commands(data[0], exact, size - 1, (const uint8_t *)"k", 1, 64, &commands, &len) >= 0);
+        ND_ASSERT(nd_rdb_to_commands(data[0], exact, size - 1, (const uint8_t *)"k", 1, 64, &commands, &len) >= 0);
         nd_rdb_free(commands);
     }
     free(exact);

@@ -39,7 +39,7 @@ static void read_all(kit *k)
         const nd_wal_index_group *g = nd_wal_index_group_get(b, group);
         nd_wal_index_run runs[64];
         ND_ASSERT(g->last + 1 >= g->first && g->first > g->compact_index);
-        ND_ASSERT((nd_wal_index_runs(b, group, runs, 64) == 0) == (g->last < g->first));
+        ND_ASSERT((nd_wal_index_term_runs(b, group, runs, 64) == 0) == (g->last < g->first));
         for (uint32_t i = 1; i < g->configs; i++)
             ND_ASSERT(nd_wal_index_config(b, group, i - 1)->index < nd_wal_index_config(b, group, i)->index);
     }

@@ -55,7 +55,7 @@ static inline void kit_died(kit *k, uint32_t process)
 {
     nd_shm_proc_died(k->shm, process);
     for (int i = 0; i < KIT_PROCS; i++)
-        nd_bell_ring(k->bells[i]);
+        nd_eventfd_signal(k->bells[i]);
 }
 
 static inline bool kit_rung(int bell)
@@ -67,7 +67,7 @@ static inline bool kit_rung(int bell)
 /* One turn's waiting: sleeps on the bell unless there is something to do; fails the test after the deadline. */
 static inline void kit_wait(nd_ringset *set, int deadline_ms)
 {
-    struct pollfd p = {.fd = nd_ringset_bell(set), .events = POLLIN};
+    struct pollfd p = {.fd = nd_ringset_wakeup_fd(set), .events = POLLIN};
     int rung = 0;
     if (nd_ringset_sleep(set))
         ND_ASSERT((rung = poll(&p, 1, deadline_ms)) == 1);

@@ -48,7 +48,7 @@ static inline void one_round(worker *ws)
 static inline uint32_t rounds_to_finish(worker *ws)
 {
     uint32_t n = 0;
-    for (; nd_engine_pending(ws[0].engine) + nd_engine_pending(ws[1].engine); n++) {
+    for (; nd_engine_pending_count(ws[0].engine) + nd_engine_pending_count(ws[1].engine); n++) {
         ND_ASSERT(n < 1000);
         one_round(ws);
     }

@@ -51,7 +51,7 @@ static inline nd_store *open_store(const nd_store_cfg *cfg, uint32_t vshards)
     nd_store *s;
     ND_ASSERT(nd_store_open(cfg, &s) == 0);
     for (uint32_t v = 0; v < vshards; v++)
-        ND_ASSERT(nd_store_own(s, v, v / 2) == 0);
+        ND_ASSERT(nd_store_acquire_vshard(s, v, v / 2) == 0);
     return s;
 }
 

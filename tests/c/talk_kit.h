@@ -49,14 +49,14 @@ static inline void expect(worker *ws, client *c, const char *reply)
 /* One append that is not committed yet; returns how many entries it has, and the first one's group. */
 static inline int propose(worker *w, uint32_t *group)
 {
-    nd_wal_rec *recs = nd_engine_recs(w->engine);
-    int n = nd_engine_seal(w->engine, now_us / 1000 << 16, now_us, now_us, 0);
+    nd_wal_rec *recs = nd_engine_sealed_records(w->engine);
+    int n = nd_engine_seal_batches(w->engine, now_us / 1000 << 16, now_us, now_us, 0);
     for (int i = 0; i < n; i++) {
         recs[i].term = 1;
         recs[i].index = ++w->index[recs[i].group];
         *group = recs[0].group;
     }
-    nd_engine_proposed(w->engine, (uint32_t)n);
+    nd_engine_on_batches_proposed(w->engine, (uint32_t)n);
     return n;
 }
 

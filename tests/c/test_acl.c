@@ -14,9 +14,9 @@ static nd_cmdtab *table(void)
     ND_ASSERT(nd_cmdtab_add(t, "exists", 82, -2, ND_CMD_READ, 1, -1, 1, "exists") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "select", 261, 2, ND_CMD_PYTHON, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "auth", 262, -2, ND_CMD_PYTHON | ND_CMD_NO_AUTH, 0, 0, 0, "") == 0);
-    nd_cmdtab_key_access(t, 2, ND_ACL_READ, ND_ACL_READ);
-    nd_cmdtab_key_access(t, 94, ND_ACL_READ, ND_ACL_WRITE);
-    nd_cmdtab_key_access(t, 3, ND_ACL_READ, ND_ACL_READ);
+    nd_cmdtab_set_key_access(t, 2, ND_ACL_READ, ND_ACL_READ);
+    nd_cmdtab_set_key_access(t, 94, ND_ACL_READ, ND_ACL_WRITE);
+    nd_cmdtab_set_key_access(t, 3, ND_ACL_READ, ND_ACL_READ);
     return t;
 }
 

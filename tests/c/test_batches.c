@@ -1,7 +1,8 @@
-/* test_batches.c: transactions that wait at the coordinator commit together, at one time, and fail separately; reads
- * of other keys pass their locks. */
+/* test_batches.c: transactions that wait at the coordinator commit together, at one time, and fail separately; commands
+ * on other keys pass their locks. */
 #include "rounds_kit.h"
 
+#include "groups/txn/coordinator.h"
 #include "groups/txn/locks.h"
 
 #define CLIENTS 8u
@@ -54,7 +55,7 @@ static void tick(void)
 {
     now_us += 100000;
     for (uint32_t i = 0; i < WORKERS; i++) {
-        ND_ASSERT(nd_engine_expire(ws[i].engine, now_us) >= 0);
+        ND_ASSERT(nd_engine_check_timeouts(ws[i].engine, now_us) >= 0);
         ws[i].more = true;
     }
     settle_both(ws);
@@ -73,6 +74,21 @@ static void hot_transactions_share_rounds(uint32_t level)
         sprintf(reply, QUEUED_2 "*2\r\n:%u\r\n:1\r\n", i + 1);
         expect(ws, &cs[i], reply);
     }
+    end();
+}
+
+static void unrelated_transactions_wait_briefly_to_share_a_batch(void)
+{
+    start();
+    const nd_sequencer *sequencer = ws[0].engine->coordinator->sequencer;
+    const uint64_t before = nd_sequencer_attempt_count(sequencer);
+    SEND(&cs[0], "del %s %s\n", near, far);
+    SEND(&cs[1], "del %s %s\n", near2, far2);
+    ND_ASSERT(nd_sequencer_attempt_count(sequencer) == before + 1);
+    tick(); /* no log has committed */
+    ND_ASSERT(nd_sequencer_attempt_count(sequencer) == before + 2);
+    finish(&cs[0], ":0\r\n");
+    expect(ws, &cs[1], ":0\r\n");
     end();
 }
 
@@ -162,6 +178,38 @@ static void a_transaction_has_one_time(void)
     expire_between_locks(text, "$-1\r\n");
 }
 
+static void lose_request(nd_engine *e, uint32_t to_worker, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                         uint32_t argc, const dest *to)
+{
+}
+
+/* Worker 0 has the batch's latest lock, which two later ones replace. The slice for worker 1 is lost. */
+static void a_new_coordinator_finds_the_same_time(void)
+{
+    start();
+    coordinator *all = ws[0].engine->coordinator;
+    const __typeof__(all->forward) forward = all->forward;
+    SEND(&cs[0], "multi\nset %s 1 px 9000\nset %s 1 px 9000\nexec\n", near, far);
+    commit_once(ws, 1);
+    settle_both(ws);
+    now_us += 20000;
+    all->forward = lose_request;
+    ws[0].has_members = true;
+    for (uint32_t i = 0; i < 2; i++) {
+        SEND(&cs[1], "mset {%s}later 1 %s 1\n", near, near2);
+        for (uint32_t k = 0; k < 5; k++)
+            one_round(ws);
+        expect(ws, &cs[1], "+OK\r\n");
+    }
+    all->forward = forward;
+    all->stale = all->due = true;
+    ws[0].more = true;
+    rounds_to_write(ws, far);
+    SEND(&cs[1], "pttl %s\npttl %s\n", near, far);
+    finish(&cs[1], ":9000\r\n:9000\r\n");
+    end();
+}
+
 static void a_full_disk_fails_only_those_that_need_it(void)
 {
     start();
@@ -232,11 +280,43 @@ static void reads_of_other_keys_pass_a_lock(void)
     expect(ws, &cs[0], "$-1\r\n*2\r\n$-1\r\n$-1\r\n" QUEUED_2 "*2\r\n$-1\r\n$-1\r\n");
     SEND(&cs[1], "get %s\n", near);
     SEND(&cs[2], "mget {%s}other %s\n", near, far);
-    SEND(&cs[3], "set {%s}own 2\nget {%s}own\n", near, near); /* the write waits, so its client's read must too */
     finish(&cs[1], "$1\r\n1\r\n");
     expect(ws, &cs[2], "*2\r\n$-1\r\n$1\r\n1\r\n");
-    expect(ws, &cs[3], "+OK\r\n$1\r\n2\r\n");
     end();
+}
+
+/* Worker 1 commits nothing, so `holder` keeps its lock on `near`. It writes that key, and only reads or watches
+ * {near}read. */
+static void writes_of_other_keys_pass_a_lock(const char *holder)
+{
+    start();
+    SEND(blocker, "%s", holder);
+    commit_once(ws, 0);
+    SEND(&cs[0], "incr {%s}a\nget {%s}a\nget {%s}read\n", near, near, near);
+    SEND(&cs[1], "watch {%s}read\nmulti\nincr {%s}b\nget {%s}read\nexec\n", near, near, near);
+    SEND(&cs[2], "del %s\n", near);
+    SEND(&cs[3], "incr {%s}read\nget {%s}read\n", near, near); /* the write waits, so its client's read must too */
+    SEND(&cs[4], "watch %s\nmulti\nincr {%s}c\nexec\n", near, near);
+    SEND(&cs[5], "multi\nincr {%s}c\nget %s\nexec\n", near, near);
+    for (uint32_t i = 0; i < 4; i++)
+        commit_once(ws, 0);
+    expect(ws, &cs[0], ":1\r\n$1\r\n1\r\n$-1\r\n");
+    expect(ws, &cs[1], "+OK\r\n" QUEUED_2 "*2\r\n:1\r\n$-1\r\n");
+    SEND(&cs[0], "get {%s}read\nget {%s}c\n", near, near);
+    expect(ws, &cs[0], "$-1\r\n$-1\r\n");
+    finish(&cs[2], ":1\r\n");
+    expect(ws, &cs[3], ":1\r\n$1\r\n1\r\n");
+    expect(ws, &cs[4], "+OK\r\n+OK\r\n+QUEUED\r\n*-1\r\n");
+    end();
+}
+
+static void locks_cover_keys_that_are_read_or_watched(void)
+{
+    char text[256];
+    sprintf(text, "multi\nget {%s}read\nincr %s\nincr %s\nexec\n", near, near, far);
+    writes_of_other_keys_pass_a_lock(text);
+    sprintf(text, "watch {%s}read\nmulti\nincr %s\nincr %s\nexec\n", near, near, far);
+    writes_of_other_keys_pass_a_lock(text);
 }
 
 /* Returns how many requests worker 1 serves for a read, if worker 0 writes `prefix` + `near` between its two passes. */
@@ -271,15 +351,18 @@ int main(void)
     near = keys[0][1], near2 = keys[0][2], far = keys[1][1], far2 = keys[1][2];
     hot_transactions_share_rounds(LEVEL_BATCHES);
     hot_transactions_share_rounds(LEVEL_BATCHES - 1);
+    unrelated_transactions_wait_briefly_to_share_a_batch();
     each_member_has_its_own_watches();
     moves_take_one_element_each();
     moves_wait_for_writes_that_outdate_their_reads();
     a_transaction_has_one_time();
+    a_new_coordinator_finds_the_same_time();
     a_full_disk_fails_only_those_that_need_it();
     a_stalled_worker_delays_only_those_that_need_it(false);
     a_stalled_worker_delays_only_those_that_need_it(true);
     the_limit_on_replies_counts_for_each_member();
     reads_of_other_keys_pass_a_lock();
+    locks_cover_keys_that_are_read_or_watched();
     reads_are_validated_by_key();
     return 0;
 }

@@ -33,7 +33,7 @@ static void expire(worker *ws, uint64_t after_us)
 {
     now_us += after_us;
     for (uint32_t i = 0; i < WORKERS; i++)
-        ws[i].more |= (nd_engine_expire(ws[i].engine, now_us) & ND_TURN_MORE) != 0;
+        ws[i].more |= (nd_engine_check_timeouts(ws[i].engine, now_us) & ND_TURN_MORE) != 0;
 }
 
 static uint64_t refusals(const worker *w) { return nd_shm_metrics(w->shm, w->number + 1)->overload_refusals; }

@@ -73,8 +73,8 @@ static uint32_t show_list(worker *w, bool revoked)
     char error[ND_TLS_ERROR_BYTES];
     write_list(revoked);
     nd_tls *t = nd_tls_new(cert_path, key_path, cert_path, list_path, ND_TLS_CLIENTS_OPTIONAL, error);
-    ND_ASSERT(t && nd_tls_lists_end(t) > time(NULL));
-    uint32_t ended = nd_engine_tls(w->engine, t, HANDSHAKE_MS, HANDSHAKES_MAX);
+    ND_ASSERT(t && nd_tls_crl_expiry(t) > time(NULL));
+    uint32_t ended = nd_engine_set_tls(w->engine, t, HANDSHAKE_MS, HANDSHAKES_MAX);
     nd_tls_free(t);
     return ended;
 }
@@ -85,7 +85,7 @@ static void show(worker *w, const char *name)
     write_pem(name);
     nd_tls *t = nd_tls_new(cert_path, key_path, "", "", ND_TLS_CLIENTS_NO, error);
     ND_ASSERT(t && nd_tls_not_after(t) > 0);
-    nd_engine_tls(w->engine, t, HANDSHAKE_MS, HANDSHAKES_MAX);
+    nd_engine_set_tls(w->engine, t, HANDSHAKE_MS, HANDSHAKES_MAX);
     nd_tls_free(t);
 }
 
@@ -219,7 +219,7 @@ static void handshakes_are_bounded(worker *w)
         stalled[i] = connect_plain();
     ND_ASSERT(ended(w, stalled[HANDSHAKES_MAX]));
     now_us += HANDSHAKE_MS * 1000;
-    nd_engine_expire(w->engine, now_us);
+    nd_engine_check_timeouts(w->engine, now_us);
     for (int i = 0; i < HANDSHAKES_MAX; i++)
         ND_ASSERT(ended(w, stalled[i]));
     for (int i = 0; i <= HANDSHAKES_MAX; i++)

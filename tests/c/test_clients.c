@@ -44,7 +44,7 @@ static void a_busy_group_leaves_the_others_their_turn(void)
     listen_only(&ws[0], &other);
     for (int i = 0; i < 2; i++)
         ND_ASSERT(commit_some(&ws[0]) > 0);
-    ND_ASSERT(nd_engine_applied(ws[0].engine, 1) == 1 && nd_engine_applied(ws[0].engine, 2) == 1);
+    ND_ASSERT(nd_engine_applied_index(ws[0].engine, 1) == 1 && nd_engine_applied_index(ws[0].engine, 2) == 1);
     client_end(&busy);
     client_end(&other);
     end_both(ws);
@@ -55,7 +55,7 @@ static void who_writes_too_much_waits_and_who_reads_does_not(void)
     worker ws[WORKERS];
     start_both(ws);
     client writer = write_much(&ws[0], 1, LARGE_WRITES);
-    ND_ASSERT(nd_engine_pending(ws[0].engine) == GATHERED && replies(&writer) == 0);
+    ND_ASSERT(nd_engine_pending_count(ws[0].engine) == GATHERED && replies(&writer) == 0);
     client reader = connect_to(&ws[0]);
     say(&reader, "get", key_in(1), NULL, 0);
     serve_one(&ws[0], &reader, 1);
@@ -88,7 +88,7 @@ static void who_makes_rows_grow_waits_too(void)
     ws[0].stopped = true;
     for (int still = 0; still < 20;)
         still = client_io(&c) + turn_if_called(&ws[0], 0) ? 0 : still + 1;
-    ND_ASSERT(nd_engine_pending(ws[0].engine) == GATHERED);
+    ND_ASSERT(nd_engine_pending_count(ws[0].engine) == GATHERED);
     ws[0].stopped = false;
     ws[0].more = true;
     serve_one(&ws[0], &c, LARGE_WRITES);
@@ -107,7 +107,7 @@ static void who_comes_later_does_not_pass_who_waits(void)
     }
     say(&late, "set", key_in(2), "v", 1);
     listen_only(&ws[0], &late);
-    ND_ASSERT(nd_engine_pending(ws[0].engine) == GATHERED - 2 && replies(&late) == 0);
+    ND_ASSERT(nd_engine_pending_count(ws[0].engine) == GATHERED - 2 && replies(&late) == 0);
     ws[0].stopped = false;
     ws[0].more = true;
     serve_one(&ws[0], &writer, LARGE_WRITES);
@@ -131,7 +131,7 @@ static void other_workers_clients_fare_no_worse(void)
         still = client_io(&waits) + turn_if_called(&ws[0], 0) + turn_if_called(&ws[1], 0) ? 0 : still + 1;
     ND_ASSERT(replies(&waits) == 0);
     now_us += 5000000;
-    ND_ASSERT(nd_engine_expire(ws[1].engine, now_us) & ND_TURN_MORE);
+    ND_ASSERT(nd_engine_check_timeouts(ws[1].engine, now_us) & ND_TURN_MORE);
     ws[1].more = true;
     say(&other, "set", key_in(5), "v", 1);
     serve(ws, &other, 1, 2);
@@ -153,7 +153,7 @@ static void inline_commands_wait_too(void)
     for (int i = 0; i < 100; i++)
         say_raw(&typist, line);
     listen_only(&ws[0], &typist);
-    ND_ASSERT(nd_engine_pending(ws[0].engine) == GATHERED + 1);
+    ND_ASSERT(nd_engine_pending_count(ws[0].engine) == GATHERED + 1);
     ws[0].stopped = false;
     ws[0].more = true;
     serve_one(&ws[0], &typist, 100);
@@ -170,7 +170,7 @@ static void writes_are_refused_while_the_log_is_late(void)
     start_both(ws);
     client c = write_much(&ws[0], 1, LARGE_WRITES);
     now_us += 5000000;
-    ND_ASSERT(nd_engine_expire(ws[0].engine, now_us) & ND_TURN_MORE);
+    ND_ASSERT(nd_engine_check_timeouts(ws[0].engine, now_us) & ND_TURN_MORE);
     ws[0].more = true;
     serve_one(&ws[0], &c, LARGE_WRITES);
     ND_ASSERT(c.in_len == strlen(told) && memcmp(c.in, told, strlen(told)) == 0);
@@ -200,11 +200,11 @@ static void expiry_waits_for_the_log_too(void)
     commit(&ws[0]);
     client c = write_much(&ws[0], 1, LARGE_WRITES);
     uint64_t later = now_us + 1000000;
-    ND_ASSERT(nd_engine_sweep(ws[0].engine, later / 1000 << 16, later, 100, 100) == 0);
-    ND_ASSERT(nd_engine_pending(ws[0].engine) == GATHERED);
+    ND_ASSERT(nd_engine_sweep_expired(ws[0].engine, later / 1000 << 16, later, 100, 100) == 0);
+    ND_ASSERT(nd_engine_pending_count(ws[0].engine) == GATHERED);
     commit(&ws[0]);
-    ND_ASSERT(nd_engine_sweep(ws[0].engine, later / 1000 << 16, later, 100, 100) > 0);
-    ND_ASSERT(nd_engine_pending(ws[0].engine) == 1);
+    ND_ASSERT(nd_engine_sweep_expired(ws[0].engine, later / 1000 << 16, later, 100, 100) > 0);
+    ND_ASSERT(nd_engine_pending_count(ws[0].engine) == 1);
     client_end(&c);
     end_both(ws);
 }
@@ -352,7 +352,7 @@ static void who_is_turned_away_while_it_writes_reads_why(void)
     ND_ASSERT(got == strlen(told) && memcmp(answer, told, got) == 0);
     ND_ASSERT(nd_shm_metrics(ws[0].shm, 1)->connections == 1);
     now_us += 5000000; /* it does not leave by itself */
-    nd_engine_expire(ws[0].engine, now_us);
+    nd_engine_check_timeouts(ws[0].engine, now_us);
     ND_ASSERT(nd_shm_metrics(ws[0].shm, 1)->connections == 0);
     client_end(&c);
     end_both(ws);

@@ -29,11 +29,11 @@ static void run(uint64_t seed, uint32_t lag)
         had[now] = had[now - 1] + (draw(3) ? draw(4) : 0);
         nd_closed_mark *one = &asks[draw(ASKS)];
         if (one->asked_us && draw(4)) /* the others are lost */
-            nd_closed_note(&closed, applied, one);
+            nd_closed_timestamp_add(&closed, applied, one);
         *one = (nd_closed_mark){now, had[now], (int64_t)now};
         const uint64_t reaches = now > lag ? had[now - lag] : 0;
         applied = applied > reaches ? applied : reaches;
-        const nd_closed_mark *mark = nd_closed_reached(&closed, applied);
+        const nd_closed_mark *mark = nd_closed_timestamp_latest_applied(&closed, applied);
         if (!mark)
             continue;
         ND_ASSERT(had[mark->asked_us] <= applied && mark->asked_us >= oldest);

@@ -53,12 +53,12 @@ static void test_keys(void)
 {
     nd_cmdtab *t = table_of_a_few();
     const nd_cmdrow *get = find(t, "get", NULL), *mset = find(t, "mset", NULL), *bitop = find(t, "bitop", NULL);
-    ND_ASSERT(nd_cmdrow_key(get, NULL, 2, 0) == 1 && nd_cmdrow_key(get, NULL, 2, 1) == 0);
-    ND_ASSERT(nd_cmdrow_key(mset, NULL, 5, 0) == 1 && nd_cmdrow_key(mset, NULL, 5, 1) == 3 &&
-              nd_cmdrow_key(mset, NULL, 5, 2) == 0);
-    ND_ASSERT(nd_cmdrow_key(bitop, NULL, 5, 0) == 2 && nd_cmdrow_key(bitop, NULL, 5, 2) == 4 &&
-              nd_cmdrow_key(bitop, NULL, 5, 3) == 0);
-    ND_ASSERT(nd_cmdrow_key(find(t, "cluster", NULL), NULL, 2, 0) == 0);
+    ND_ASSERT(nd_cmdrow_nth_key_index(get, NULL, 2, 0) == 1 && nd_cmdrow_nth_key_index(get, NULL, 2, 1) == 0);
+    ND_ASSERT(nd_cmdrow_nth_key_index(mset, NULL, 5, 0) == 1 && nd_cmdrow_nth_key_index(mset, NULL, 5, 1) == 3 &&
+              nd_cmdrow_nth_key_index(mset, NULL, 5, 2) == 0);
+    ND_ASSERT(nd_cmdrow_nth_key_index(bitop, NULL, 5, 0) == 2 && nd_cmdrow_nth_key_index(bitop, NULL, 5, 2) == 4 &&
+              nd_cmdrow_nth_key_index(bitop, NULL, 5, 3) == 0);
+    ND_ASSERT(nd_cmdrow_nth_key_index(find(t, "cluster", NULL), NULL, 2, 0) == 0);
     ND_ASSERT(nd_cmdrow_arity_fits(get, 2) && !nd_cmdrow_arity_fits(get, 3));
     ND_ASSERT(nd_cmdrow_arity_fits(mset, 3) && nd_cmdrow_arity_fits(mset, 9) && !nd_cmdrow_arity_fits(mset, 2));
     nd_cmdtab_free(t);
@@ -69,14 +69,14 @@ static void test_error_texts(void)
     nd_cmdtab *t = table_of_a_few();
     char text[ND_CMD_ERROR_BYTES], many[400];
     nd_arg unknown[] = {arg("nosuch"), arg("a"), arg("b c")};
-    nd_cmdtab_unknown(t, unknown, 3, text);
+    nd_cmdtab_unknown_command_error(t, unknown, 3, text);
     ND_ASSERT(!strcmp(text, "ERR unknown command 'nosuch', with args beginning with: 'a' 'b c' "));
     nd_arg sub[] = {arg("cluster"), arg("nosuch")};
-    nd_cmdtab_unknown(t, sub, 2, text);
+    nd_cmdtab_unknown_command_error(t, sub, 2, text);
     ND_ASSERT(!strcmp(text, "ERR unknown subcommand 'nosuch'. Try CLUSTER HELP."));
     memset(many, 'y', sizeof many);
     nd_arg large[] = {{(uint8_t *)many, sizeof many}, {(uint8_t *)many, sizeof many}, {(uint8_t *)many, sizeof many}};
-    nd_cmdtab_unknown(t, large, 3, text);
+    nd_cmdtab_unknown_command_error(t, large, 3, text);
     ND_ASSERT(strlen(text) == strlen("ERR unknown command '', with args beginning with: '' ") + 256);
     nd_cmdtab_free(t);
 }

@@ -18,9 +18,9 @@ static nd_coll open_coll(const char *name, uint8_t type, nd_guard *guard)
     nd_coll h;
     const nd_arg key = text(name);
     fatal = 0;
-    nd_store_bar(s, false);
+    nd_store_forbid_writes(s, false);
     if (guard)
-        guard->changes = nd_store_changes(s);
+        guard->changes = nd_store_change_count(s);
     ND_ASSERT(nd_coll_open(&h, s, 1, &key, type, 0, (nd_origin){.stamp = ++stamp, .guard = guard}, &fatal) >= 0);
     return h;
 }
@@ -46,7 +46,7 @@ static uint32_t walk(const char *name)
     uint32_t damage = 0;
     for (nd_check_cursor at = {0}; at.part != ND_CHECK_DONE;) {
         const int rc = nd_check_step(s, 1, &at, &found);
-        ND_ASSERT(rc == 0 || (rc == 1 && nd_same(&key, &(nd_arg){found.key, found.key_len})));
+        ND_ASSERT(rc == 0 || (rc == 1 && nd_bytes_equal(&key, &(nd_arg){found.key, found.key_len})));
         damage |= rc ? found.damage : 0;
     }
     return damage;
@@ -77,7 +77,7 @@ static void miscount(const char *name, uint8_t type, uint8_t tree, uint64_t rank
 static void drop(const char *name)
 {
     const nd_arg key = text(name);
-    nd_store_bar(s, false);
+    nd_store_forbid_writes(s, false);
     ND_ASSERT(nd_store_del(s, 1, &key) == 1);
     while (nd_store_orphans_next(s, 0) == 1)
         ND_ASSERT(nd_coll_free_orphan(s, 1, 100) == 0);

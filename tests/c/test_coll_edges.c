@@ -30,7 +30,7 @@ static void append(const char *name, nd_origin origin, uint32_t n)
     for (uint32_t i = 0; i < n; i++) {
         nd_coll h = open_list(name, origin);
         const nd_arg e = element(name, (uint32_t)nd_coll_count(&h), buf);
-        nd_coll_end(&h, ND_TREE_MAIN, &p);
+        nd_coll_seek_end(&h, ND_TREE_MAIN, &p);
         nd_coll_put(&h, &p, &e, &(nd_arg){0});
     }
 }
@@ -45,7 +45,7 @@ static uint32_t matching(nd_coll *h, const char *source, uint32_t rank, uint32_t
     nd_walker_begin(&w, h, ND_TREE_MAIN, 0, UINT64_MAX, false);
     for (uint32_t i = 0; nd_walker_next(&w, &e); i++) {
         const nd_arg want = element(source, i - rank, buf);
-        same += i >= rank && i - rank < n && nd_same(&e.key, &want);
+        same += i >= rank && i - rank < n && nd_bytes_equal(&e.key, &want);
     }
     nd_walker_end(&w);
     return same;

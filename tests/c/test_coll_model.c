@@ -74,7 +74,7 @@ static void hash_step(world w[2], model *m, uint64_t *seed, uint32_t range, cons
         if (put)
             nd_coll_put(&h, &p, &key, &value);
         else if (patch)
-            nd_coll_patch(&h, &p, val, 1);
+            nd_coll_overwrite_value_prefix(&h, &p, val, 1);
         else if (found)
             ND_ASSERT(nd_coll_remove(&h, &p, 1) == 1);
     }
@@ -143,7 +143,7 @@ static void sorted_check(world *w, const model *m)
     if (n == 0)
         return;
     memset(buf, 0xff, 40); /* above all others */
-    nd_coll_end(&h, 0, &p);
+    nd_coll_seek_end(&h, 0, &p);
     nd_coll_put(&h, &p, &(nd_arg){buf, 40}, &(nd_arg){buf, 3});
     ND_ASSERT(nd_coll_find(&h, 0, &(nd_arg){buf, 40}, &p) && p.rank == n && nd_coll_remove(&h, &p, 1) == 1);
 }
@@ -256,7 +256,7 @@ static void play(uint64_t seed, uint32_t range)
         if (i == 1)
             w[i].cfg.memory_bytes_max = 40000;
         w[i].s = open_store(&w[i].cfg, VSHARDS);
-        nd_store_adjacent_pages(w[i].s, i == (int)(seed % 2)); /* the plays differ in which store has them */
+        nd_store_set_adjacent_pages(w[i].s, i == (int)(seed % 2)); /* the plays differ in which store has them */
     }
     for (uint32_t i = 1; i <= STEPS; i++) {
         hash_step(w, &m, &seed, range, "hash", ND_TYPE_HASH);

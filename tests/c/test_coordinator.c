@@ -105,14 +105,14 @@ static void tell(world *w, uint32_t node, uint32_t g)
 {
     const replica *r = &w->replicas[node][g];
     const group_log *l = &w->logs[g];
-    nd_engine_serve(w->nodes[node].engine, g, r->leads,
-                    !r->leads   ? 0
-                    : r->leased ? UINT64_MAX
-                                : 0,
-                    r->term,
-                    r->leads             ? node + 1
-                    : r->term == l->term ? l->leader
-                                         : 0);
+    nd_engine_set_role(w->nodes[node].engine, g, r->leads,
+                       !r->leads   ? 0
+                       : r->leased ? UINT64_MAX
+                                   : 0,
+                       r->term,
+                       r->leads             ? node + 1
+                       : r->term == l->term ? l->leader
+                                            : 0);
 }
 
 /* A replica hears who leads. */
@@ -133,7 +133,7 @@ static void bring(world *w, uint32_t node, uint32_t g, uint32_t last)
     for (; r->has < last; r->has++) {
         const entry *x = &w->logs[g].v[r->has + 1];
         if (x->node != node || x->life != w->lives[node])
-            nd_engine_keep(w->nodes[node].engine, g, r->has + 1, x->term, x->kind, x->p, x->len);
+            nd_engine_cache_entry(w->nodes[node].engine, g, r->has + 1, x->term, x->kind, x->p, x->len);
     }
 }
 
@@ -182,8 +182,8 @@ static void apply(world *w, uint32_t node, uint32_t g, uint32_t most)
 static void propose(world *w, uint32_t node)
 {
     nd_engine *e = w->nodes[node].engine;
-    nd_wal_rec *recs = nd_engine_recs(e);
-    int n = nd_engine_seal(e, now_us / 1000 << 16, w->seed, now_us, 0);
+    nd_wal_rec *recs = nd_engine_sealed_records(e);
+    int n = nd_engine_seal_batches(e, now_us / 1000 << 16, w->seed, now_us, 0);
     for (int i = 0; i < n; i++) {
         const uint32_t g = recs[i].group;
         replica *r = &w->replicas[node][g];
@@ -206,7 +206,7 @@ static void propose(world *w, uint32_t node)
             recs[i].term = ND_TEXT_DEPOSED;
         }
     }
-    nd_engine_proposed(e, (uint32_t)n);
+    nd_engine_on_batches_proposed(e, (uint32_t)n);
 }
 
 static void turn_of(world *w, uint32_t node)
@@ -228,7 +228,7 @@ static void elect(world *w, uint32_t g, uint32_t node)
             if (w->replicas[i][g].term == l->term)
                 w->replicas[i][g].last = l->n;
             w->replicas[i][g].leased = false;
-            nd_engine_serve(w->nodes[i].engine, g, 1, 1, w->replicas[i][g].term, i + 1);
+            nd_engine_set_role(w->nodes[i].engine, g, 1, 1, w->replicas[i][g].term, i + 1);
         }
     for (; l->n > stays; l->n--)
         free(l->v[l->n].p);
@@ -263,15 +263,15 @@ static void lane(world *w, uint32_t a, uint32_t b, bool up)
     drop_letters(w, a, b);
     drop_letters(w, b, a);
     if (w->up[a])
-        nd_engine_remote_up(w->nodes[a].engine, b + 1, up);
+        nd_engine_set_remote_connected(w->nodes[a].engine, b + 1, up);
     if (w->up[b])
-        nd_engine_remote_up(w->nodes[b].engine, a + 1, up);
+        nd_engine_set_remote_connected(w->nodes[b].engine, a + 1, up);
 }
 
 static void carry(world *w, uint32_t from)
 {
     nd_remote_out out;
-    while (nd_engine_remote_next(w->nodes[from].engine, &out)) {
+    while (nd_engine_next_outgoing_message(w->nodes[from].engine, &out)) {
         const uint32_t to = out.member - 1;
         letter *m = malloc(sizeof *m + out.n), **last = &w->letters[from][to];
         ND_ASSERT(m);
@@ -293,8 +293,8 @@ static void receive(world *w, uint32_t from, uint32_t to)
     if (!m || !w->up[to])
         return;
     w->letters[from][to] = m->next;
-    ND_ASSERT(nd_engine_remote_take(w->nodes[to].engine, from + 1, m->kind, m->p, m->n, now_us, now_us / 1000 << 16) >=
-              0);
+    ND_ASSERT(
+        nd_engine_remote_receive(w->nodes[to].engine, from + 1, m->kind, m->p, m->n, now_us, now_us / 1000 << 16) >= 0);
     free(m);
 }
 
@@ -306,10 +306,10 @@ static void start_node(world *w, uint32_t node)
     strcpy(w->paths[node], dirs[0]);
     worker_start(&w->nodes[node], 0, ++w->lives[node]);
     nd_engine *e = w->nodes[node].engine;
-    nd_engine_text(e, ND_TEXT_DEPOSED, "TRYAGAIN deposed");
+    nd_engine_set_error_text(e, ND_TEXT_DEPOSED, "TRYAGAIN deposed");
     w->up[node] = true;
     for (uint32_t g = 0; g < LOGS; g++) {
-        nd_engine_share(e, g, 1);
+        nd_engine_set_replicated(e, g, 1);
         w->replicas[node][g] = (replica){0};
         tell(w, node, g);
     }
@@ -357,7 +357,7 @@ static bool read_stale(const world *w, uint32_t number, uint32_t ms)
     for (uint32_t i = 0; i < e->cfg.connections_max; i++)
         if (e->conns[i] && getpeername(e->conns[i]->fd, (struct sockaddr *)&peer, &len) == 0 &&
             peer.sin_port == own.sin_port)
-            return nd_engine_conn_stale(e, i, e->conns[i]->origin.gen, ms) == 1;
+            return nd_engine_set_conn_staleness(e, i, e->conns[i]->origin.gen, ms) == 1;
     return false;
 }
 
@@ -486,7 +486,7 @@ static void tick(world *w)
         return;
     w->ticked_us = now_us;
     for (uint32_t i = 0; i < NODES; i++) {
-        ND_ASSERT(nd_engine_expire(w->nodes[i].engine, now_us) >= 0);
+        ND_ASSERT(nd_engine_check_timeouts(w->nodes[i].engine, now_us) >= 0);
         for (uint32_t g = 0; g < LOGS; g++)
             if (w->replicas[i][g].leads && w->replicas[i][g].leased)
                 tell(w, i, g); /* as leases are told anew all the time */
@@ -532,7 +532,7 @@ static bool rests(world *w)
                 return false;
     uint64_t epoch;
     nd_tx *kept;
-    int left = nd_commit_records(w->nodes[0].store, &epoch, &kept);
+    int left = nd_list_commit_records(w->nodes[0].store, &epoch, &kept);
     free(kept);
     for (uint32_t v = 0; v < ND_VSHARDS / WORKERS && !left; v++) {
         nd_lock lock;
@@ -689,7 +689,7 @@ static uint32_t run_world(uint64_t seed, uint32_t txns, uint64_t *stale_reads)
             (nd_route){.epoch = 1, .group = (uint16_t)(v * GROUPS / ND_VSHARDS), .here = (uint8_t)(v / 512 + 1)};
     for (uint32_t i = 0; i < NODES; i++) {
         w.kits[i] = kit_new();
-        nd_page_write(w.kits[i].shm, routes);
+        nd_routing_table_publish(w.kits[i].shm, routes);
         start_node(&w, i);
     }
     for (uint32_t i = 0; i < NODES; i++)

@@ -16,7 +16,7 @@ static void count(void *ctx, uint32_t vshard, const nd_arg *key, int64_t expire_
 static uint32_t due(nd_store *s, int64_t now_ms)
 {
     met = 0;
-    uint32_t found = nd_store_due(s, now_ms, OTHERS, count, &now_ms);
+    uint32_t found = nd_store_find_expired(s, now_ms, OTHERS, count, &now_ms);
     ND_ASSERT(found == met);
     return found;
 }
@@ -35,7 +35,7 @@ int main(void)
     ND_ASSERT(due(s, 1000 + OTHERS / 2) == 1 + OTHERS / 2 / (OTHERS / EXPIRING + 1));
     ND_ASSERT(due(s, 1000 + OTHERS / 2) == 0);
     ND_ASSERT(due(s, 3000 + OTHERS + EXPIRING) == EXPIRING);
-    ND_ASSERT(nd_store_flush(s, 0) == 0);
+    ND_ASSERT(nd_store_clear_vshard(s, 0) == 0);
     ND_ASSERT(due(s, 9000 + OTHERS + EXPIRING) == EXPIRING / 2);
     housekeep_all(s);
     ND_ASSERT(due(s, 19000 + OTHERS + EXPIRING) == EXPIRING / 2);

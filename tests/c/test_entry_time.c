@@ -12,10 +12,10 @@ static uint32_t kept_n;
 /* As the turn of a worker does it whose clock reads now_us. */
 static void commit_ahead(worker *w)
 {
-    nd_wal_rec *recs = nd_engine_recs(w->engine);
+    nd_wal_rec *recs = nd_engine_sealed_records(w->engine);
     nd_commit commits[ND_GROUPS_MAX];
     nd_engine_set_expiry_time(w->engine, (int64_t)(now_us / 1000));
-    int n = nd_engine_seal(w->engine, (now_us / 1000 + HOUR_MS) << 16, now_us, now_us, 1);
+    int n = nd_engine_seal_batches(w->engine, (now_us / 1000 + HOUR_MS) << 16, now_us, now_us, 1);
     for (int i = 0; i < n; i++) {
         recs[i].term = 1;
         recs[i].index = ++w->index[recs[i].group];
@@ -27,7 +27,7 @@ static void commit_ahead(worker *w)
         kept[kept_n] = recs[i];
         kept[kept_n++].data = copy;
     }
-    nd_engine_proposed(w->engine, (uint32_t)n);
+    nd_engine_on_batches_proposed(w->engine, (uint32_t)n);
     ND_ASSERT(nd_engine_commit(w->engine, commits, (uint32_t)n, now_us) >= 0);
     flush(w);
 }
@@ -81,24 +81,24 @@ int main(void)
     expect(w, &c, said, "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n:700\r\n");
 
     /* Who deletes what has expired looks at the clock as well. */
-    ND_ASSERT(nd_engine_sweep(w->engine, now_us / 1000 << 16, now_us, 100, 100) == 0);
+    ND_ASSERT(nd_engine_sweep_expired(w->engine, now_us / 1000 << 16, now_us, 100, 100) == 0);
     now_us += 700000;
-    ND_ASSERT(nd_engine_sweep(w->engine, now_us / 1000 << 16, now_us, 100, 100) == 1);
+    ND_ASSERT(nd_engine_sweep_expired(w->engine, now_us / 1000 << 16, now_us, 100, 100) == 1);
     commit_ahead(w);
     ND_ASSERT(nd_store_count(w->store, nd_vshard_of_key(&arg)) == 0);
     snprintf(said, sizeof said, "set %s d px 60000\n", key);
     expect(w, &c, said, "+OK\r\n");
 
     /* The same entries make the same rows at a later start, and its clock goes on above their stamps. */
-    const uint64_t hash = rows_of(w, group), stamp = nd_engine_stamp(w->engine);
+    const uint64_t hash = rows_of(w, group), stamp = nd_engine_newest_timestamp(w->engine);
     ND_ASSERT(stamp >> 16 >= now_us / 1000 + HOUR_MS && hash);
     client_end(&c);
     worker_end(w);
     worker_start(w, 0, 2);
     now_us += 10 * (uint64_t)HOUR_MS * 1000;
     ND_ASSERT(nd_engine_replay(w->engine, kept, kept_n) == (int)kept_n);
-    ND_ASSERT(nd_engine_stopped_at(w->engine, group) == 0);
-    ND_ASSERT(rows_of(w, group) == hash && nd_engine_stamp(w->engine) == stamp);
+    ND_ASSERT(nd_engine_failed_entry_index(w->engine, group) == 0);
+    ND_ASSERT(rows_of(w, group) == hash && nd_engine_newest_timestamp(w->engine) == stamp);
     for (uint32_t i = 0; i < kept_n; i++)
         free((void *)(uintptr_t)kept[i].data);
     end_both(ws);

@@ -38,7 +38,8 @@ static void a_pipeline_keeps_its_order(void)
           " %s\n",
           a, b, b, a, a);
     listen_only(&ws[0], &c);
-    ND_ASSERT(c.in_len == 0 && nd_engine_pending(ws[0].engine) == 4);
+    ND_ASSERT(c.in_len == 0 &&
+              nd_engine_pending_count(ws[0].engine) == 5); /* four scripts, and the queue behind them */
     ws[0].stopped = false;
     ws[0].more = true;
     expect(ws, &c, ":1\r\n:2\r\n:3\r\n$-1\r\n$1\r\n3\r\n:4\r\n:5\r\n");
@@ -84,7 +85,7 @@ static void errors_and_limits(void)
     start_both(ws);
     const char *a = keys[0][0];
     client c = connect_to(&ws[0]);
-    nd_engine_script_ms(ws[0].engine, 20);
+    nd_engine_set_script_time_limit(ws[0].engine, 20);
     lines(&c, "eval \"redis.call('incr', KEYS[1]) return redis.call('incr')\" 1 %s\nget %s\n", a, a);
     expect(ws, &c,
            "-ERR Wrong number of args calling Redis command from script script: "

@@ -17,7 +17,8 @@ static void ask(worker *w, uint32_t argc, const char *const *words)
         argv[i] = (nd_arg){(const uint8_t *)words[i], (uint32_t)strlen(words[i])};
     ND_ASSERT(nd_engine_call(w->engine, 1, 0, HERE, argv, argc, 2, now_us) == 0);
     commit(w);
-    ND_ASSERT(nd_engine_call_next(w->engine, &token, &reply, &n) == 1 && n == 5 && memcmp(reply, "+OK\r\n", 5) == 0);
+    ND_ASSERT(nd_engine_next_call_result(w->engine, &token, &reply, &n) == 1 && n == 5 &&
+              memcmp(reply, "+OK\r\n", 5) == 0);
 }
 
 static void fill(worker *w, uint32_t keys)
@@ -36,15 +37,15 @@ static uint32_t level_of_entries(worker *w)
 {
     uint32_t highest = 0;
     nd_commit commits[ND_GROUPS_MAX];
-    nd_wal_rec *recs = nd_engine_recs(w->engine);
-    const int n = nd_engine_seal(w->engine, now_us / 1000 << 16, now_us, now_us, 1);
+    nd_wal_rec *recs = nd_engine_sealed_records(w->engine);
+    const int n = nd_engine_seal_batches(w->engine, now_us / 1000 << 16, now_us, now_us, 1);
     for (int i = 0; i < n; i++) {
         highest = recs[i].data[0] > highest ? recs[i].data[0] : highest;
         recs[i].term = 1;
         recs[i].index = ++w->index[recs[i].group];
         commits[i] = (nd_commit){recs[i].group, recs[i].index, recs[i].index};
     }
-    nd_engine_proposed(w->engine, (uint32_t)n);
+    nd_engine_on_batches_proposed(w->engine, (uint32_t)n);
     ND_ASSERT(nd_engine_commit(w->engine, commits, (uint32_t)n, now_us) >= 0);
     return highest;
 }
@@ -54,14 +55,14 @@ static void members_of_an_older_version_understand_what_is_written(worker *w)
     for (uint32_t level = LEVEL_OF_EVICT - 1; level <= LEVEL_OF_EVICT; level++) {
         fill(w, 50);
         const uint64_t keys = nd_store_count(w->store, HERE);
-        nd_engine_level(w->engine, level);
-        nd_engine_evict(w->engine, ND_EVICT_RANDOM, 10000);
+        nd_engine_set_apply_level(w->engine, level);
+        nd_engine_set_eviction(w->engine, ND_EVICT_RANDOM, 10000);
         now_us += 2000000;
         flush(w);
         const uint32_t written = level_of_entries(w);
         ND_ASSERT(level == LEVEL_OF_EVICT ? written == level : written > 0 && written <= level);
         ND_ASSERT(nd_store_count(w->store, HERE) < keys);
-        nd_engine_evict(w->engine, ND_EVICT_NONE, 0);
+        nd_engine_set_eviction(w->engine, ND_EVICT_NONE, 0);
     }
 }
 
@@ -69,7 +70,7 @@ static void members_of_an_older_version_understand_what_is_written(worker *w)
 static void where_no_key_may_leave_turns_stay_short(worker *w)
 {
     fill(w, 50);
-    nd_engine_evict(w->engine, ND_EVICT_RANDOM | ND_EVICT_VOLATILE, 10000);
+    nd_engine_set_eviction(w->engine, ND_EVICT_RANDOM | ND_EVICT_VOLATILE, 10000);
     now_us += 2000000; /* the key that was evicted last is there again */
     flush(w);
     ND_ASSERT(w->engine->refuse == ND_TEXT_OOM);
@@ -90,16 +91,16 @@ static void what_has_room_again_is_still_bounded(worker *w)
 {
     now_us += 2000000;
     flush(w);
-    nd_engine_evict(w->engine, ND_EVICT_RANDOM | ND_EVICT_VOLATILE, 10000);
+    nd_engine_set_eviction(w->engine, ND_EVICT_RANDOM | ND_EVICT_VOLATILE, 10000);
     flush(w);
     ND_ASSERT(w->engine->refuse == ND_TEXT_OOM);
-    nd_engine_evict(w->engine, ND_EVICT_RANDOM | ND_EVICT_VOLATILE, nd_store_data_bytes(w->store) + 500);
+    nd_engine_set_eviction(w->engine, ND_EVICT_RANDOM | ND_EVICT_VOLATILE, nd_store_data_bytes(w->store) + 500);
     flush(w);
     ND_ASSERT(w->engine->refuse == -1);
     fill(w, 51); /* one more than there are */
     flush(w);
     ND_ASSERT(w->engine->refuse == ND_TEXT_OOM);
-    nd_engine_evict(w->engine, ND_EVICT_NONE, 0);
+    nd_engine_set_eviction(w->engine, ND_EVICT_NONE, 0);
     flush(w);
 }
 
@@ -108,18 +109,18 @@ static void keys_that_were_read_a_moment_ago_stay(worker *w)
 {
     char name[16];
     uint32_t left = 0;
-    nd_engine_evict(w->engine, ND_EVICT_LRU, 1u << 30);
+    nd_engine_set_eviction(w->engine, ND_EVICT_LRU, 1u << 30);
     fill(w, 400);
     now_us += 5000;
     flush(w);
     for (uint32_t i = 0; i < 100; i++) {
         snprintf(name, sizeof name, "k%u", i);
         nd_arg argv[2] = {{(const uint8_t *)"get", 3}, {(const uint8_t *)name, (uint32_t)strlen(name)}};
-        evict_used(w->engine, nd_cmdtab_find(w->engine->tab, argv, 2), argv, 2);
+        evict_record_command_access(w->engine, nd_cmdtab_find(w->engine->tab, argv, 2), argv, 2);
     }
     now_us += 5000;
     while (nd_store_count(w->store, HERE) > 300) {
-        nd_engine_evict(w->engine, ND_EVICT_LRU, 300000);
+        nd_engine_set_eviction(w->engine, ND_EVICT_LRU, 300000);
         flush(w);
         commit(w);
     }

@@ -25,15 +25,15 @@ static void lead(cluster *c, uint32_t leader)
     c->term++;
     for (uint32_t i = 0; i < NODES; i++)
         for (uint32_t group = 0; group < GROUPS / WORKERS; group++)
-            nd_engine_serve(c->nodes[i].engine, group, leader == i + 1, leader == i + 1 ? UINT64_MAX : 0, c->term,
-                            leader);
+            nd_engine_set_role(c->nodes[i].engine, group, leader == i + 1, leader == i + 1 ? UINT64_MAX : 0, c->term,
+                               leader);
 }
 
 static void connect_lanes(cluster *c, uint32_t a, uint32_t b, bool up)
 {
     c->cut[a][b] = c->cut[b][a] = !up;
-    nd_engine_remote_up(c->nodes[a].engine, b + 1, up);
-    nd_engine_remote_up(c->nodes[b].engine, a + 1, up);
+    nd_engine_set_remote_connected(c->nodes[a].engine, b + 1, up);
+    nd_engine_set_remote_connected(c->nodes[b].engine, a + 1, up);
 }
 
 static void cluster_start(cluster *c)
@@ -45,16 +45,16 @@ static void cluster_start(cluster *c)
             (nd_route){.epoch = 1, .group = (uint16_t)(v * GROUPS / ND_VSHARDS), .here = (uint8_t)(v / 512 + 1)};
     for (uint32_t i = 0; i < NODES; i++) {
         c->kits[i] = the_kit = kit_new();
-        nd_page_write(the_kit.shm, routes);
+        nd_routing_table_publish(the_kit.shm, routes);
         strcpy(dirs[0], "/tmp/nd_remote_XXXXXX");
         ND_ASSERT(mkdtemp(dirs[0]) != NULL);
         strcpy(c->paths[i], dirs[0]);
         worker_start(&c->nodes[i], 0, 1);
         c->nodes[i].has_members = true;
         for (uint32_t group = 0; group < GROUPS / WORKERS; group++)
-            nd_engine_share(c->nodes[i].engine, group, 1);
+            nd_engine_set_replicated(c->nodes[i].engine, group, 1);
         for (uint32_t absent = 0; absent < REMOTES_MAX - NODES; absent++) /* the real lanes get the highest places */
-            nd_engine_remote_up(c->nodes[i].engine, 1000 + absent, 0);
+            nd_engine_set_remote_connected(c->nodes[i].engine, 1000 + absent, 0);
     }
     for (uint32_t i = 0; i < NODES; i++)
         connect_lanes(c, i, (i + 1) % NODES, true);
@@ -77,13 +77,13 @@ static uint32_t carry(cluster *c)
     uint32_t carried = 0;
     nd_remote_out out;
     for (uint32_t i = 0; i < NODES; i++)
-        for (; nd_engine_remote_next(c->nodes[i].engine, &out); carried++) {
+        for (; nd_engine_next_outgoing_message(c->nodes[i].engine, &out); carried++) {
             worker *to = &c->nodes[out.member - 1];
             ND_ASSERT(out.n <= ND_ENTRY_BYTES_MAX + (1 << 20));
             if (c->cut[i][out.member - 1])
                 continue;
-            ND_ASSERT(nd_engine_remote_take(to->engine, i + 1, out.kind, out.p, out.n, now_us, now_us / 1000 << 16) >=
-                      0);
+            ND_ASSERT(
+                nd_engine_remote_receive(to->engine, i + 1, out.kind, out.p, out.n, now_us, now_us / 1000 << 16) >= 0);
             commit(to);
             flush(to);
         }
@@ -97,7 +97,7 @@ static void go_on(cluster *c, client *one, uint32_t wanted)
     while (replies(one) < wanted && idle < 3) {
         uint32_t moved = (uint32_t)client_io(one) + carry(c);
         for (uint32_t i = 0; i < NODES; i++) {
-            if (nd_engine_went_on(c->nodes[i].engine))
+            if (nd_engine_forwarding_resumed(c->nodes[i].engine))
                 c->nodes[i].more = true;
             moved += (uint32_t)turn_if_called(&c->nodes[i], 5);
         }
@@ -217,7 +217,7 @@ static void a_new_leader_that_loses_the_group_gives_commands_back(void)
     cluster_start(&c);
     lead(&c, 2);
     for (uint32_t group = 0; group < GROUPS / WORKERS; group++)
-        nd_engine_serve(c.nodes[1].engine, group, 1, 0, c.term, 2);
+        nd_engine_set_role(c.nodes[1].engine, group, 1, 0, c.term, 2);
     client one = connect_to(&c.nodes[0]);
     say_raw(&one, "INCR n\r\nGET n\r\n");
     go_on(&c, &one, 2);
@@ -254,8 +254,8 @@ static client start_tracking(cluster *c, uint32_t flags)
     hears(c, &one, ":1\r\n");
     nd_engine *e = c->nodes[0].engine;
     const conn *its = e->conns[0];
-    ND_ASSERT(nd_engine_conn_set(e, its->idx, its->origin.gen, 3, 0) == 1);
-    nd_engine_track(e, its->idx, its->origin.gen, flags, &(nd_track_to){0});
+    ND_ASSERT(nd_engine_conn_set_modes(e, its->idx, its->origin.gen, 3, 0) == 1);
+    nd_engine_set_tracking(e, its->idx, its->origin.gen, flags, &(nd_track_to){0});
     tracking_peer_died(e, 1); /* the node has no other worker that could say that it knows */
     return one;
 }
@@ -269,7 +269,7 @@ static void a_transaction_that_reads_waits_for_the_next_leader(void)
     lead(&c, 1);
     client one = connect_to(&c.nodes[0]), other = connect_to(&c.nodes[1]);
     for (uint32_t group = 0; group < GROUPS / WORKERS; group++)
-        nd_engine_serve(c.nodes[0].engine, group, 1, 1, c.term, 1);
+        nd_engine_set_role(c.nodes[0].engine, group, 1, 1, c.term, 1);
     say_raw(&one, "MULTI\r\nGET n\r\nEXEC\r\n");
     say_raw(&other, "MULTI\r\nGET n\r\nEXEC\r\n");
     hears(&c, &one, "+OK\r\n+QUEUED\r\n");
@@ -321,7 +321,7 @@ static void a_node_without_replicas_hears_of_changes_or_flushes(void)
 
     say_raw(&one, "GET n\r\n");
     hears(&c, &one, "$1\r\n3\r\n");
-    nd_engine_level(c.nodes[0].engine, ND_LEVEL_REMOTE_TRACKING - 1);
+    nd_engine_set_apply_level(c.nodes[0].engine, ND_LEVEL_REMOTE_TRACKING - 1);
     subscribe(&c);
     hears(&c, &one, FLUSH);
     client_end(&one);
@@ -348,7 +348,8 @@ static void lead_group(cluster *c, uint32_t group, uint32_t leader)
 {
     c->term++;
     for (uint32_t i = 0; i < NODES; i++)
-        nd_engine_serve(c->nodes[i].engine, group, leader == i + 1, leader == i + 1 ? UINT64_MAX : 0, c->term, leader);
+        nd_engine_set_role(c->nodes[i].engine, group, leader == i + 1, leader == i + 1 ? UINT64_MAX : 0, c->term,
+                           leader);
 }
 
 static void name_in(uint32_t group, char name[16])
@@ -375,7 +376,7 @@ static void who_asked_about_a_lock_finds_the_next_leader(void)
     go_on(&c, &writes, 1);
     c.cut[0][1] = false;
     now_us += 400000;
-    ND_ASSERT(nd_engine_expire(c.nodes[0].engine, now_us) >= 0);
+    ND_ASSERT(nd_engine_check_timeouts(c.nodes[0].engine, now_us) >= 0);
     go_on(&c, &reads, 1);
     lead_group(&c, 0, 3);
     snprintf(text, sizeof text, "GET %s\r\n", a);
@@ -402,7 +403,7 @@ static void an_answer_larger_than_a_message_is_whole(void)
         go_on(&c, &one, 12);
         ND_ASSERT(one.in_len == 5 + 10 * (10 + 3000001 + 2) + 5 && one.in[one.in_len - 8] == 'x');
     }
-    nd_engine_level(c.nodes[1].engine, 6); /* an older one may ask */
+    nd_engine_set_apply_level(c.nodes[1].engine, 6); /* an older one may ask */
     connect_lanes(&c, 0, 1, true);
     one.in_len = 0;
     say_raw(&one, "MGET n n n n n n n n n n\r\n");
@@ -418,11 +419,11 @@ static void nodes_come_and_go(void)
     cluster c;
     cluster_start(&c);
     for (uint32_t member = 10; member < 200; member++) {
-        nd_engine_remote_up(c.nodes[0].engine, member, 1);
-        nd_engine_remote_up(c.nodes[0].engine, member, 0);
+        nd_engine_set_remote_connected(c.nodes[0].engine, member, 1);
+        nd_engine_set_remote_connected(c.nodes[0].engine, member, 0);
     }
     const uint8_t nothing = 0;
-    ND_ASSERT(nd_engine_remote_take(c.nodes[0].engine, 200, ND_REMOTE_COMMANDS, &nothing, 0, now_us, 0) == 0);
+    ND_ASSERT(nd_engine_remote_receive(c.nodes[0].engine, 200, ND_REMOTE_COMMANDS, &nothing, 0, now_us, 0) == 0);
     cluster_end(&c);
 }
 
@@ -436,14 +437,14 @@ static void a_transaction_publishes_once(void)
     say_raw(&listener, "SUBSCRIBE news\r\n");
     go_on(&c, &listener, 1);
     for (uint32_t group = 0; group < GROUPS / WORKERS; group++)
-        nd_engine_serve(c.nodes[0].engine, group, 1, 1, c.term, 1);
+        nd_engine_set_role(c.nodes[0].engine, group, 1, 1, c.term, 1);
     say_raw(&one, "MULTI\r\nGET n\r\nPUBLISH news a\r\nEXEC\r\n");
     hears(&c, &one, "+OK\r\n+QUEUED\r\n+QUEUED\r\n");
     lead(&c, 1);
     hears(&c, &one, "*2\r\n$-1\r\n:1\r\n");
     size_t kept = 0; /* the listener's output waits for worker 1, which this test does not have */
     for (uint32_t i = 0; i < c.nodes[0].engine->cfg.connections_max; i++)
-        kept += c.nodes[0].engine->conns[i] ? conn_unsent(c.nodes[0].engine->conns[i]) : 0;
+        kept += c.nodes[0].engine->conns[i] ? conn_unsent_bytes(c.nodes[0].engine->conns[i]) : 0;
     ND_ASSERT(kept ==
               strlen("*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$1\r\na\r\n"));
     client_end(&one);
@@ -460,7 +461,7 @@ static void a_read_of_two_streams_tells_of_an_unknown_outcome(void)
     lead(&c, 1);
     lead_group(&c, 1, 2);
     for (uint32_t i = 0; i < NODES; i++)
-        nd_engine_member(c.nodes[i].engine, i + 1);
+        nd_engine_set_member_id(c.nodes[i].engine, i + 1);
     name_in(0, first);
     name_in(1, second);
     client one = connect_to(&c.nodes[0]);
@@ -521,8 +522,8 @@ static void a_lane_that_comes_up_is_told_of_subscribers(void)
     say_raw(&listener, "SUBSCRIBE news\r\n");
     go_on(&c, &listener, 1);
     for (uint32_t up = 0; up < 2; up++) {
-        nd_engine_listeners_up(c.nodes[0].engine, 2, up);
-        nd_engine_listeners_up(c.nodes[1].engine, 1, up);
+        nd_engine_pubsub_link_changed(c.nodes[0].engine, 2, up);
+        nd_engine_pubsub_link_changed(c.nodes[1].engine, 1, up);
         pubsub_tick(c.nodes[1].engine);
         carry(&c);
         say_raw(&one, "PUBLISH news a\r\n");

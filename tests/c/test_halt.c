@@ -43,7 +43,7 @@ static void answered(uint32_t token, const char *reply)
     uint32_t got;
     const uint8_t *p;
     uint64_t n;
-    ND_ASSERT(nd_engine_call_next(e, &got, &p, &n) == 1);
+    ND_ASSERT(nd_engine_next_call_result(e, &got, &p, &n) == 1);
     ND_ASSERT(got == token && n == strlen(reply) && memcmp(p, reply, n) == 0);
 }
 
@@ -53,7 +53,7 @@ static void counted(uint32_t token, const char *rows)
     uint32_t got;
     const uint8_t *p;
     uint64_t n;
-    ND_ASSERT(nd_engine_call_next(e, &got, &p, &n) == 1 && got == token);
+    ND_ASSERT(nd_engine_next_call_result(e, &got, &p, &n) == 1 && got == token);
     ND_ASSERT(n > 5 + strlen(rows) && memcmp(p, "*32\r\n", 5) == 0 && memcmp(p + 5, rows, strlen(rows)) == 0);
 }
 
@@ -62,14 +62,14 @@ static void nothing_more(void)
     uint32_t got;
     const uint8_t *p;
     uint64_t n;
-    ND_ASSERT(nd_engine_call_next(e, &got, &p, &n) == 0);
+    ND_ASSERT(nd_engine_next_call_result(e, &got, &p, &n) == 0);
 }
 
 /* Seal and propose; records of `refused` (a group) are not taken. */
 static int propose(uint32_t refused, nd_commit *commits)
 {
-    int n = nd_engine_seal(e, now_us / 1000 << 16, now_us, now_us, 1), taken = 0;
-    nd_wal_rec *recs = nd_engine_recs(e);
+    int n = nd_engine_seal_batches(e, now_us / 1000 << 16, now_us, now_us, 1), taken = 0;
+    nd_wal_rec *recs = nd_engine_sealed_records(e);
     for (int i = 0; i < n; i++) {
         uint32_t g = recs[i].group;
         recs[i].index = g == refused ? 0 : ++last[g];
@@ -77,7 +77,7 @@ static int propose(uint32_t refused, nd_commit *commits)
         if (g != refused)
             commits[taken++] = (nd_commit){g, recs[i].index, recs[i].index};
     }
-    ND_ASSERT(nd_engine_proposed(e, (uint32_t)n) == (uint32_t)(n - taken));
+    ND_ASSERT(nd_engine_on_batches_proposed(e, (uint32_t)n) == (uint32_t)(n - taken));
     return taken;
 }
 
@@ -127,7 +127,7 @@ static void the_others_go_on(void)
     nd_engine_halt(e, group_of(HERE), "another reason");
     ask(12, HERE, "get", "k", NULL);
     answered(12, "-" GONE "\r\n");
-    ND_ASSERT(nd_engine_pending(e) == 0 && metrics.halted_refusals == 4);
+    ND_ASSERT(nd_engine_pending_count(e) == 0 && metrics.halted_refusals == 4);
 }
 
 /* An entry that cannot be applied stops its group at the start, and nothing else. */
@@ -146,9 +146,9 @@ static void replay_stops_at_what_it_cannot_apply(void)
                           .len = sizeof nonsense},
                          {.type = ND_WAL_ENTRY, .kind = ND_WAL_NOOP, .group = 4, .term = 1, .index = 1}};
     ND_ASSERT(nd_engine_replay(e, recs, 5) == 5);
-    ND_ASSERT(nd_engine_stopped_at(e, 2) == 1 && nd_engine_applied(e, 2) == 0);
-    ND_ASSERT(nd_engine_stopped_at(e, 3) == 2 && nd_engine_applied(e, 3) == 1);
-    ND_ASSERT(nd_engine_stopped_at(e, 4) == 0 && nd_engine_applied(e, 4) == 1);
+    ND_ASSERT(nd_engine_failed_entry_index(e, 2) == 1 && nd_engine_applied_index(e, 2) == 0);
+    ND_ASSERT(nd_engine_failed_entry_index(e, 3) == 2 && nd_engine_applied_index(e, 3) == 1);
+    ND_ASSERT(nd_engine_failed_entry_index(e, 4) == 0 && nd_engine_applied_index(e, 4) == 1);
 }
 
 /* Nor is a part of it done: the version that knows the rest does all of it again. */
@@ -165,7 +165,7 @@ static void replay_does_all_of_an_entry_or_nothing(void)
                       .index = 1,
                       .data = entry,
                       .len = sizeof entry};
-    ND_ASSERT(nd_engine_replay(e, &rec, 1) == 1 && nd_engine_stopped_at(e, 5) == 1);
+    ND_ASSERT(nd_engine_replay(e, &rec, 1) == 1 && nd_engine_failed_entry_index(e, 5) == 1);
     ask(20, 5 * ND_VSHARDS / GROUPS, "nd.dbsize", NULL, NULL);
     counted(20, ":0\r\n");
 }
@@ -196,10 +196,10 @@ int main(void)
                             .forward_bytes_max = 1 << 20};
     ND_ASSERT(nd_store_open(&cfg, &store) == 0);
     for (uint32_t v = 0; v < ND_VSHARDS; v++)
-        ND_ASSERT(nd_store_own(store, v, group_of(v)) == 0);
+        ND_ASSERT(nd_store_acquire_vshard(store, v, group_of(v)) == 0);
     ND_ASSERT(nd_engine_new(&engine, store, tab, &metrics, &e) == 0);
     for (uint32_t i = 0; i < ND_TEXTS; i++)
-        nd_engine_text(e, i, texts[i]);
+        nd_engine_set_error_text(e, i, texts[i]);
     what_is_on_its_way_is_answered();
     the_others_go_on();
     replay_stops_at_what_it_cannot_apply();

@@ -27,10 +27,11 @@ static void split(const char *text, size_t cut)
     reply r = {.keeps = true};
     size_t n = strlen(text);
     bool whole = false;
-    int64_t took = load_scan(&r, (const uint8_t *)text, cut, &whole);
+    int64_t took = load_scan_reply(&r, (const uint8_t *)text, cut, &whole);
     ND_ASSERT(took >= 0 && (size_t)took <= cut && whole == (cut == n));
     if (!whole)
-        ND_ASSERT(load_scan(&r, (const uint8_t *)text + took, n - (size_t)took, &whole) == (int64_t)n - took && whole);
+        ND_ASSERT(load_scan_reply(&r, (const uint8_t *)text + took, n - (size_t)took, &whole) == (int64_t)n - took &&
+                  whole);
     ND_ASSERT(r.type == (uint8_t)text[0]);
     ND_ASSERT(r.nil == (strcmp(text, "$-1\r\n") == 0 || strcmp(text, "*-1\r\n") == 0 || text[0] == '_'));
     if (text[0] == '$' && !r.nil)
@@ -46,7 +47,7 @@ static void test_replies(void)
     for (size_t i = 0; i < sizeof(wrong) / sizeof(*wrong); i++) {
         reply r = {0};
         bool whole;
-        ND_ASSERT(load_scan(&r, (const uint8_t *)wrong[i], strlen(wrong[i]), &whole) == -1);
+        ND_ASSERT(load_scan_reply(&r, (const uint8_t *)wrong[i], strlen(wrong[i]), &whole) == -1);
     }
 }
 
@@ -67,9 +68,9 @@ static void test_zipf(void)
     nd_load_common common = {0};
     nd_load *l = nd_load_new(1, 1, 7, (const uint8_t *)"", 0, 0, &common, NULL);
     nd_load_phase phase = {.order = ND_LOAD_ZIPF, .keys = KEYS, .stride = 1, .theta = 0.99};
-    load_picker(&l->picker, &phase);
+    load_init_key_picker(&l->picker, &phase);
     for (int i = 0; i < DRAWS; i++) {
-        uint64_t key = load_pick(l, 0);
+        uint64_t key = load_pick_key(l, 0);
         ND_ASSERT(key < KEYS);
         count[key]++;
     }

@@ -15,20 +15,20 @@ static uint32_t group_of(const char *key)
 
 static void lead(worker *w, uint32_t group, uint64_t term)
 {
-    nd_engine_share(w->engine, group, 1);
-    nd_engine_serve(w->engine, group, 1, UINT64_MAX, term, 1);
+    nd_engine_set_replicated(w->engine, group, 1);
+    nd_engine_set_role(w->engine, group, 1, UINT64_MAX, term, 1);
     w->stopped = w->has_members = true; /* the test says what is committed */
 }
 
 /* What has gathered becomes the group's entry at index. */
 static void log_next(worker *w, uint32_t group, uint64_t index, uint64_t term)
 {
-    ND_ASSERT(nd_engine_seal(w->engine, now_us / 1000 << 16, now_us, now_us, 0) == 1);
-    nd_wal_rec *rec = nd_engine_recs(w->engine);
+    ND_ASSERT(nd_engine_seal_batches(w->engine, now_us / 1000 << 16, now_us, now_us, 0) == 1);
+    nd_wal_rec *rec = nd_engine_sealed_records(w->engine);
     ND_ASSERT(rec->group == group);
     rec->index = index;
     rec->term = term;
-    nd_engine_proposed(w->engine, 1);
+    nd_engine_on_batches_proposed(w->engine, 1);
 }
 
 static void propose(worker *w, client *c, const char *key, const char *value, uint64_t index, uint64_t term)
@@ -51,7 +51,7 @@ static uint8_t *sent(worker *w, uint32_t group, uint64_t first, uint64_t last, s
     *n = nd_engine_entries_bytes(w->engine, group, first, last);
     uint8_t *p = malloc(*n + 1);
     ND_ASSERT(p && *n);
-    nd_engine_entries(w->engine, group, first, last, p);
+    nd_engine_copy_cached_entries(w->engine, group, first, last, p);
     return p;
 }
 
@@ -72,7 +72,7 @@ static void members_are_sent_what_is_applied_here(void)
     size_t n, again;
     lead(&ws[0], group, 1);
     client c = connect_to(&ws[0]);
-    ND_ASSERT(nd_engine_kept_from(ws[0].engine, group) == 0);
+    ND_ASSERT(nd_engine_first_cached_index(ws[0].engine, group) == 0);
     propose(&ws[0], &c, key, "one", 1, 1);
     propose(&ws[0], &c, key, "two", 2, 1);
     uint8_t *before = sent(&ws[0], group, 1, 2, &n);
@@ -81,16 +81,17 @@ static void members_are_sent_what_is_applied_here(void)
     serve_one(&ws[0], &c, 2);
     uint8_t *after = sent(&ws[0], group, 1, 2, &again);
     ND_ASSERT(n == again && memcmp(before, after, n) == 0);
-    ND_ASSERT(nd_engine_kept_from(ws[0].engine, group) == 1);
+    ND_ASSERT(nd_engine_first_cached_index(ws[0].engine, group) == 1);
     ND_ASSERT(nd_engine_entries_bytes(ws[0].engine, group, 2, 3) == 0); /* the third is not there */
 
-    nd_engine_share(ws[0].engine, group, 0); /* what was kept goes; then the same worker is given it as a member */
-    nd_engine_share(ws[0].engine, group, 1);
-    ND_ASSERT(nd_engine_kept_from(ws[0].engine, group) == 0);
+    nd_engine_set_replicated(ws[0].engine, group,
+                             0); /* what was kept goes; then the same worker is given it as a member */
+    nd_engine_set_replicated(ws[0].engine, group, 1);
+    ND_ASSERT(nd_engine_first_cached_index(ws[0].engine, group) == 0);
     uint32_t first = *(uint32_t *)before, kind = *(uint32_t *)(before + 4);
     ND_ASSERT(kind == ND_WAL_DATA && first < n);
-    nd_engine_keep(ws[0].engine, group, 3, 2, kind, before + 8, first);
-    nd_engine_serve(ws[0].engine, group, 1, UINT64_MAX, 2, 1);
+    nd_engine_cache_entry(ws[0].engine, group, 3, 2, kind, before + 8, first);
+    nd_engine_set_role(ws[0].engine, group, 1, UINT64_MAX, 2, 1);
     apply(&ws[0], group, 3, 3);
     say(&c, "get", key, NULL, 0);
     heard(&ws[0], &c, "$3\r\none\r\n");
@@ -112,8 +113,8 @@ static void a_batch_that_was_overwritten_is_decided_at_its_index(void)
     client c = connect_to(&ws[0]);
     propose(&ws[0], &c, key, "lost", 1, 1);
     propose(&ws[0], &c, key, "last", 2, 1);
-    nd_engine_keep(ws[0].engine, group, 1, 2, ND_WAL_NOOP, (const uint8_t *)"",
-                   0); /* a leader's first entry has no commands */
+    nd_engine_cache_entry(ws[0].engine, group, 1, 2, ND_WAL_NOOP, (const uint8_t *)"",
+                          0); /* a leader's first entry has no commands */
     ND_ASSERT(nd_engine_entries_bytes(ws[0].engine, group, 2, 2) == 0);
     listen_only(&ws[0], &c);
     ND_ASSERT(c.in_len == 0);
@@ -141,7 +142,7 @@ static void a_read_behind_its_client_s_write_needs_no_lease(void)
     say(&c, "get", key, NULL, 0);
     listen_only(&ws[0], &c);
     log_next(&ws[0], group, 1, 1);
-    nd_engine_serve(ws[0].engine, group, 0, 0, 1, 0);
+    nd_engine_set_role(ws[0].engine, group, 0, 0, 1, 0);
     c.in_len = 0;
     apply(&ws[0], group, 1, 1);
     serve_one(&ws[0], &c, 2);
@@ -165,20 +166,20 @@ static void commands_that_the_log_returns_keep_their_order(void)
         say(&c, "set", key, large, sizeof large);
     }
     listen_only(&ws[0], &c);
-    nd_engine_serve(ws[0].engine, group, 0, 0, 1, 0);
+    nd_engine_set_role(ws[0].engine, group, 0, 0, 1, 0);
     uint32_t n, all = 0;
-    while ((n = (uint32_t)nd_engine_seal(ws[0].engine, now_us / 1000 << 16, now_us, now_us, 0)) > 0) {
+    while ((n = (uint32_t)nd_engine_seal_batches(ws[0].engine, now_us / 1000 << 16, now_us, now_us, 0)) > 0) {
         for (uint32_t i = 0; i < n; i++) {
-            nd_engine_recs(ws[0].engine)[i].index = 0;
-            nd_engine_recs(ws[0].engine)[i].term = ND_TEXT_DEPOSED;
+            nd_engine_sealed_records(ws[0].engine)[i].index = 0;
+            nd_engine_sealed_records(ws[0].engine)[i].term = ND_TEXT_DEPOSED;
         }
-        ND_ASSERT(nd_engine_proposed(ws[0].engine, n) == n);
+        ND_ASSERT(nd_engine_on_batches_proposed(ws[0].engine, n) == n);
         all += n;
     }
-    ND_ASSERT(all == 3 && !nd_engine_went_on(ws[0].engine));
+    ND_ASSERT(all == 3 && !nd_engine_forwarding_resumed(ws[0].engine));
     ND_ASSERT(c.in_len == 0);
-    nd_engine_serve(ws[0].engine, group, 1, UINT64_MAX, 2, 1);
-    ND_ASSERT(nd_engine_went_on(ws[0].engine));
+    nd_engine_set_role(ws[0].engine, group, 1, UINT64_MAX, 2, 1);
+    ND_ASSERT(nd_engine_forwarding_resumed(ws[0].engine));
     ws[0].stopped = false;
     ws[0].more = true;
     serve_one(&ws[0], &c, 3);
@@ -200,11 +201,11 @@ static void the_tail_is_bounded(void)
     lead(&ws[0], 0, 1);
     uint64_t n = ND_TAIL_BYTES_MAX / LARGE;
     for (uint64_t i = 1; i <= 2 * n; i++)
-        nd_engine_keep(ws[0].engine, 0, i, 1, ND_WAL_NOOP, payload, LARGE);
-    ND_ASSERT(nd_engine_kept_from(ws[0].engine, 0) == 1);
+        nd_engine_cache_entry(ws[0].engine, 0, i, 1, ND_WAL_NOOP, payload, LARGE);
+    ND_ASSERT(nd_engine_first_cached_index(ws[0].engine, 0) == 1);
     apply(&ws[0], 0, 1, 2 * n);
-    nd_engine_keep(ws[0].engine, 0, 2 * n + 1, 1, ND_WAL_NOOP, payload, LARGE);
-    ND_ASSERT(nd_engine_kept_from(ws[0].engine, 0) == n + 2);
+    nd_engine_cache_entry(ws[0].engine, 0, 2 * n + 1, 1, ND_WAL_NOOP, payload, LARGE);
+    ND_ASSERT(nd_engine_first_cached_index(ws[0].engine, 0) == n + 2);
     ND_ASSERT(nd_engine_entries_bytes(ws[0].engine, 0, n + 1, n + 2) == 0);
     ND_ASSERT(nd_engine_entries_bytes(ws[0].engine, 0, n + 2, n + 3) == 2 * (LARGE + 8));
     end_both(ws);
@@ -219,9 +220,9 @@ static void behind_a_snapshot_the_outcome_is_not_known(void)
     lead(&ws[0], group, 1);
     client c = connect_to(&ws[0]);
     propose(&ws[0], &c, key, "one", 1, 1);
-    nd_engine_installed(ws[0].engine, group, 5, 3);
-    ND_ASSERT(nd_engine_kept_from(ws[0].engine, group) == 0);
-    ND_ASSERT(nd_engine_applied(ws[0].engine, group) == 5 && nd_engine_applied_term(ws[0].engine, group) == 3);
+    nd_engine_snapshot_installed(ws[0].engine, group, 5, 3);
+    ND_ASSERT(nd_engine_first_cached_index(ws[0].engine, group) == 0);
+    ND_ASSERT(nd_engine_applied_index(ws[0].engine, group) == 5 && nd_engine_applied_term(ws[0].engine, group) == 3);
     flush(&ws[0]);
     heard(&ws[0], &c, "-UNKNOWN\r\n");
     propose(&ws[0], &c, key, "two", 6, 4);

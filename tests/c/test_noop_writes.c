@@ -60,21 +60,22 @@ static void a_held_store_keeps_its_rows(void)
     nd_arg key = {(const uint8_t *)"here", 4}, none = {(const uint8_t *)"gone", 4};
     uint8_t *p;
     nd_spot spot = {0};
-    ND_ASSERT(nd_store_put(s, 1, &key, ND_TYPE_STRING, (const uint8_t *)"value", 5, 0) == 0 && nd_store_touched(s));
+    ND_ASSERT(nd_store_put(s, 1, &key, ND_TYPE_STRING, (const uint8_t *)"value", 5, 0) == 0 &&
+              nd_store_take_modified_flag(s));
     uint64_t hash = nd_store_hash(s, 1);
-    nd_store_hold(s, true);
+    nd_store_hold_writes(s, true);
     ND_ASSERT(nd_store_del(s, 1, &none) == 0 && nd_store_set_expire(s, 1, &none, 5) == 0);
-    ND_ASSERT(nd_store_flush(s, 2) == 0 && !nd_store_touched(s));
+    ND_ASSERT(nd_store_clear_vshard(s, 2) == 0 && !nd_store_take_modified_flag(s));
     ND_ASSERT(nd_store_put(s, 1, &none, ND_TYPE_STRING, (const uint8_t *)"value", 5, 0) == ND_STORE_HELD);
-    ND_ASSERT(nd_store_touched(s) && !nd_store_touched(s));
+    ND_ASSERT(nd_store_take_modified_flag(s) && !nd_store_take_modified_flag(s));
     ND_ASSERT(nd_store_put(s, 1, &key, ND_TYPE_STRING, (const uint8_t *)"other", 5, 0) == ND_STORE_HELD);
     ND_ASSERT(nd_store_del(s, 1, &key) == ND_STORE_HELD && nd_store_set_expire(s, 1, &key, 5) == ND_STORE_HELD);
     ND_ASSERT(nd_store_edit_begin(s, 1, &key, ND_TYPE_STRING, 0, 1, 5, &p) == ND_STORE_HELD);
     ND_ASSERT(nd_store_splice(s, 1, ND_TYPE_STRING, &key, &spot, 0, 1, 1, &p) == ND_STORE_HELD);
     ND_ASSERT(nd_store_page_put(s, 1, &key, (const uint8_t *)"page", 4) == ND_STORE_HELD);
-    ND_ASSERT(nd_store_rename(s, 1, &key, &none) == ND_STORE_HELD && nd_store_flush(s, 1) == ND_STORE_HELD);
+    ND_ASSERT(nd_store_rename(s, 1, &key, &none) == ND_STORE_HELD && nd_store_clear_vshard(s, 1) == ND_STORE_HELD);
     ND_ASSERT(nd_store_hash(s, 1) == hash && nd_store_count(s, 1) == 1);
-    nd_store_hold(s, false);
+    nd_store_hold_writes(s, false);
     ND_ASSERT(nd_store_del(s, 1, &key) == 1 && nd_store_count(s, 1) == 0);
     end_both(ws);
 }
@@ -138,7 +139,7 @@ static void who_waits_for_a_lock_does_not_wait_for_the_log(void)
     listen_only(w, &owner);
     sprintf(text, "set %s yours nx px 60000\n", k);
     expect(w, &other, text, "$-1\r\n");
-    ND_ASSERT(nd_engine_pending(w->engine) == 1);
+    ND_ASSERT(nd_engine_pending_count(w->engine) == 1);
     client_end(&owner);
     client_end(&other);
     end_both(ws);
@@ -215,15 +216,15 @@ static void without_a_lease_the_log_is_asked(void)
     uint32_t group = nd_vshard_of_key(&key) * GROUPS / ND_VSHARDS;
     client c = connect_to(w);
     w->has_members = true;
-    nd_engine_share(w->engine, group, 1);
-    nd_engine_serve(w->engine, group, 1, UINT64_MAX, 1, 1);
+    nd_engine_set_replicated(w->engine, group, 1);
+    nd_engine_set_role(w->engine, group, 1, UINT64_MAX, 1, 1);
     sprintf(text, "sadd %s a\nsadd %s a\n", k, k);
     expect(w, &c, text, ":1\r\n:0\r\n");
     uint64_t before = entries(w);
     sprintf(text, "sadd %s a\n", k);
     expect(w, &c, text, ":0\r\n");
     ND_ASSERT(entries(w) == before);
-    nd_engine_serve(w->engine, group, 1, 1, 1, 1);
+    nd_engine_set_role(w->engine, group, 1, 1, 1, 1);
     expect(w, &c, text, ":0\r\n");
     ND_ASSERT(entries(w) == before + 1);
     client_end(&c);

@@ -88,7 +88,8 @@ static client hold_back(worker *ws)
         still = moved ? 0 : still + 1;
     }
     ND_ASSERT(replies(&c) == 0 && c.sent < c.out_len);
-    ND_ASSERT(nd_engine_pending(ws[1].engine) == 2); /* 12 MB of 20, of which 5 are for reads: a third does not fit */
+    ND_ASSERT(nd_engine_pending_count(ws[1].engine) ==
+              2); /* 12 MB of 20, of which 5 are for reads: a third does not fit */
     return c;
 }
 
@@ -132,7 +133,7 @@ static void the_deadline_ends_the_wait_for_room(void)
     start_both(ws);
     client c = hold_back(ws);
     now_us += 5000000;
-    ND_ASSERT(nd_engine_expire(ws[0].engine, now_us) & ND_TURN_MORE);
+    ND_ASSERT(nd_engine_check_timeouts(ws[0].engine, now_us) & ND_TURN_MORE);
     ws[0].more = true;
     while (replies(&c) < 2)
         ND_ASSERT(client_io(&c) + turn_if_called(&ws[0], 0) + turn_if_called(&ws[1], 0));
@@ -216,10 +217,10 @@ static void a_former_lifes_call(void)
     const uint8_t *p;
     while (turn_if_called(&ws[0], 0)) {
     }
-    ND_ASSERT(nd_engine_call_next(ws[0].engine, &token, &p, &n) == 0);
+    ND_ASSERT(nd_engine_next_call_result(ws[0].engine, &token, &p, &n) == 0);
     while (turn_if_called(&ws[1], 0) || turn_if_called(&ws[0], 0)) {
     }
-    ND_ASSERT(nd_engine_call_next(ws[0].engine, &token, &p, &n) == 1 && token == 5 && n > 9);
+    ND_ASSERT(nd_engine_next_call_result(ws[0].engine, &token, &p, &n) == 1 && token == 5 && n > 9);
     ND_ASSERT(memcmp(p, "*32\r\n:0\r\n", 9) == 0);
     end_both(ws);
 }

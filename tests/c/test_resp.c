@@ -20,7 +20,7 @@ static void scan_whole(const char *bytes, size_t len, uint32_t argc, const char 
         for (uint32_t i = 0; i < argc; i++)
             ND_ASSERT(r.argv[i].len == strlen(want[i]) && memcmp(r.argv[i].ptr, want[i], r.argv[i].len) == 0);
         nd_resp_next(&r);
-        ND_ASSERT(!nd_resp_partial(&r));
+        ND_ASSERT(!nd_resp_has_partial_command(&r));
         free(all);
         nd_resp_free(&r);
     }
@@ -99,7 +99,7 @@ static void too_long(const char *head, uint32_t args, size_t each, const char *w
         at += (size_t)used;
         nd_resp_next(&r);
     }
-    ND_ASSERT(refused == 1 && commands == 1 && !nd_resp_partial(&r));
+    ND_ASSERT(refused == 1 && commands == 1 && !nd_resp_has_partial_command(&r));
     nd_resp_free(&r);
     free(bytes);
 }

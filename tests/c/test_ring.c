@@ -27,9 +27,9 @@ static pair new_pair(void)
     const uint8_t *payload;
     pair p = {.mem = new_mem()};
     nd_ring_rx_attach(&p.rx, p.mem, SIZE, 1, 1);
-    ND_ASSERT(nd_ring_next(&p.rx, &rec, &payload) == 0 && !nd_ring_pending(&p.rx));
+    ND_ASSERT(nd_ring_next(&p.rx, &rec, &payload) == 0 && !nd_ring_has_unread(&p.rx));
     nd_ring_tx_attach(&p.tx, p.mem, SIZE, 1, 1);
-    ND_ASSERT(nd_ring_pending(&p.rx));
+    ND_ASSERT(nd_ring_has_unread(&p.rx));
     ND_ASSERT(nd_ring_next(&p.rx, &rec, &payload) == 2);
     ND_ASSERT(nd_ring_next(&p.rx, &rec, &payload) == 0);
     return p;
@@ -65,9 +65,9 @@ static void invisible_until_published(void)
     pair p = new_pair();
     ND_ASSERT(nd_ring_publish(&p.tx) == 0);
     ND_ASSERT(push(&p.tx, 7, 100) == 1 && push(&p.tx, 8, 0) == 1);
-    ND_ASSERT(next_code(&p.rx) == 0 && !nd_ring_pending(&p.rx));
+    ND_ASSERT(next_code(&p.rx) == 0 && !nd_ring_has_unread(&p.rx));
     ND_ASSERT(nd_ring_publish(&p.tx) == 1);
-    ND_ASSERT(nd_ring_pending(&p.rx));
+    ND_ASSERT(nd_ring_has_unread(&p.rx));
     expect(&p.rx, 7, 100);
     expect(&p.rx, 8, 0);
     ND_ASSERT(next_code(&p.rx) == 0);
@@ -90,7 +90,7 @@ static void laps(void)
             ND_ASSERT(rec->len == 0 || (payload[0] == (got & 255) && payload[rec->len - 1] == (got & 255)));
         }
         ND_ASSERT(next_code(&p.rx) == 0);
-        nd_ring_release(&p.rx);
+        nd_ring_release_consumed(&p.rx);
     }
     ND_ASSERT(p.tx.head > 20 * SIZE);
     free(p.mem);
@@ -105,18 +105,18 @@ static void full_refuses_and_keeps_order(void)
     ND_ASSERT(sent == SIZE / 1040);
     ND_ASSERT(push(&p.tx, 999999, ND_RING_RECORD_BYTES_MAX) == 0);
     nd_ring_publish(&p.tx);
-    ND_ASSERT(nd_ring_want_room(&p.tx) == 0);
+    ND_ASSERT(nd_ring_request_space(&p.tx) == 0);
     for (uint64_t i = 0; i < 100; i++)
         expect(&p.rx, i, 1000);
-    ND_ASSERT(push(&p.tx, sent, 1000) == 0); /* read is not given back yet */
-    ND_ASSERT(nd_ring_release(&p.rx) == 1);  /* and giving it back tells that someone waits */
-    ND_ASSERT(nd_ring_release(&p.rx) == 0);
+    ND_ASSERT(push(&p.tx, sent, 1000) == 0);         /* read is not given back yet */
+    ND_ASSERT(nd_ring_release_consumed(&p.rx) == 1); /* and giving it back tells that someone waits */
+    ND_ASSERT(nd_ring_release_consumed(&p.rx) == 0);
     while (push(&p.tx, sent, 1000) == 1)
         sent++;
     nd_ring_publish(&p.tx);
     for (uint64_t i = 100; i < sent; i++)
         expect(&p.rx, i, 1000);
-    ND_ASSERT(next_code(&p.rx) == 0 && nd_ring_release(&p.rx) == 0);
+    ND_ASSERT(next_code(&p.rx) == 0 && nd_ring_release_consumed(&p.rx) == 0);
     free(p.mem);
 }
 
@@ -136,9 +136,9 @@ static void producer_restart(void)
     nd_ring_publish(&reborn);
     expect(&p.rx, 2, 50);             /* cached as published by the generation this end still believes in */
     ND_ASSERT(next_code(&p.rx) == 0); /* the new generation is not known here yet */
-    ND_ASSERT(!nd_ring_pending(&p.rx));
-    nd_ring_rx_peer(&p.rx, 2);
-    ND_ASSERT(nd_ring_pending(&p.rx));
+    ND_ASSERT(!nd_ring_has_unread(&p.rx));
+    nd_ring_rx_set_peer(&p.rx, 2);
+    ND_ASSERT(nd_ring_has_unread(&p.rx));
     ND_ASSERT(next_code(&p.rx) == 2);
     expect(&p.rx, 4, 60);
     ND_ASSERT(next_code(&p.rx) == 0);
@@ -152,8 +152,8 @@ static void known_death_hides_what_is_left(void)
     push(&p.tx, 2, 50);
     nd_ring_publish(&p.tx);
     expect(&p.rx, 1, 50);
-    nd_ring_rx_peer(&p.rx, 2);
-    ND_ASSERT(next_code(&p.rx) == 0 && !nd_ring_pending(&p.rx));
+    nd_ring_rx_set_peer(&p.rx, 2);
+    ND_ASSERT(next_code(&p.rx) == 0 && !nd_ring_has_unread(&p.rx));
     free(p.mem);
 }
 
@@ -169,15 +169,15 @@ static void consumer_restart(void)
     ND_ASSERT(next_code(&reborn) == 0); /* addressed to the dead one */
     push(&p.tx, 3, 50);
     nd_ring_publish(&p.tx);
-    ND_ASSERT(next_code(&reborn) == 0 && !nd_ring_pending(&reborn));
+    ND_ASSERT(next_code(&reborn) == 0 && !nd_ring_has_unread(&reborn));
     push(&p.tx, 4, 50); /* never published: the producer learns of the death before */
-    nd_ring_tx_epoch(&p.tx, 2);
+    nd_ring_tx_begin_epoch(&p.tx, 2);
     push(&p.tx, 5, 50);
     nd_ring_publish(&p.tx);
     ND_ASSERT(next_code(&reborn) == 2);
     expect(&reborn, 5, 50);
     ND_ASSERT(next_code(&reborn) == 0);
-    ND_ASSERT(nd_ring_release(&reborn) == 0 && p.mem->tail == p.mem->head);
+    ND_ASSERT(nd_ring_release_consumed(&reborn) == 0 && p.mem->tail == p.mem->head);
     free(p.mem);
 }
 
@@ -190,10 +190,10 @@ static void consumer_restart_on_a_full_ring(void)
     nd_ring_publish(&p.tx);
     nd_ring_rx reborn;
     nd_ring_rx_attach(&reborn, p.mem, SIZE, 2, 1);
-    nd_ring_tx_epoch(&p.tx, 2);
+    nd_ring_tx_begin_epoch(&p.tx, 2);
     ND_ASSERT(push(&p.tx, 2, 5000) == 0);
     ND_ASSERT(next_code(&reborn) == 2);
-    nd_ring_release(&reborn);
+    nd_ring_release_consumed(&reborn);
     ND_ASSERT(push(&p.tx, 2, 5000) == 1 && nd_ring_publish(&p.tx) == 1);
     expect(&reborn, 2, 5000);
     free(p.mem);
@@ -209,13 +209,13 @@ static void damage_is_fenced(void)
         nd_ring_publish(&p.tx);
         p.tx.data[at] ^= 1 + (at * 37) % 255;
         ND_ASSERT(next_code(&p.rx) == -EBADMSG);
-        ND_ASSERT(next_code(&p.rx) == 0 && !nd_ring_pending(&p.rx));
+        ND_ASSERT(next_code(&p.rx) == 0 && !nd_ring_has_unread(&p.rx));
         push(&p.tx, 3, 40);
         nd_ring_publish(&p.tx);
         ND_ASSERT(next_code(&p.rx) == 0);
         nd_ring_rx reborn;
         nd_ring_rx_attach(&reborn, p.mem, SIZE, 2, 1);
-        nd_ring_tx_epoch(&p.tx, 2);
+        nd_ring_tx_begin_epoch(&p.tx, 2);
         push(&p.tx, 4, 40);
         nd_ring_publish(&p.tx);
         ND_ASSERT(next_code(&reborn) == 2);
@@ -233,7 +233,7 @@ static void a_former_lap_is_fenced(void)
     nd_ring_publish(&p.tx);
     for (uint64_t id = 0; id < SIZE / 64; id++)
         expect(&p.rx, id, 32);
-    nd_ring_release(&p.rx);
+    nd_ring_release_consumed(&p.rx);
     p.mem->head += 64;
     ND_ASSERT(next_code(&p.rx) == -EBADMSG);
     free(p.mem);
@@ -249,7 +249,7 @@ static void damaged_positions_are_fenced(void)
         ND_ASSERT(next_code(&p.rx) == 0);
         nd_ring_tx reborn;
         nd_ring_tx_attach(&reborn, p.mem, SIZE, 2, 1);
-        nd_ring_rx_peer(&p.rx, 2);
+        nd_ring_rx_set_peer(&p.rx, 2);
         push(&reborn, 5, 10);
         nd_ring_publish(&reborn);
         ND_ASSERT(next_code(&p.rx) == 2);
@@ -259,9 +259,9 @@ static void damaged_positions_are_fenced(void)
     pair p = new_pair();
     p.mem->start = 3;
     p.mem->stamp = (uint64_t)2 << 32 | 1;
-    nd_ring_rx_peer(&p.rx, 2);
+    nd_ring_rx_set_peer(&p.rx, 2);
     ND_ASSERT(next_code(&p.rx) == -EBADMSG);
-    ND_ASSERT(next_code(&p.rx) == 0 && !nd_ring_pending(&p.rx));
+    ND_ASSERT(next_code(&p.rx) == 0 && !nd_ring_has_unread(&p.rx));
     free(p.mem);
 }
 

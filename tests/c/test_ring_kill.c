@@ -102,7 +102,7 @@ static pid_t start(kit *k, uint32_t self)
         child(k, self);
     nd_shm_proc_started(k->shm, self, (uint32_t)pid);
     for (int i = 0; i < KIT_PROCS; i++)
-        nd_bell_ring(k->bells[i]);
+        nd_eventfd_signal(k->bells[i]);
     return pid;
 }
 

@@ -76,7 +76,7 @@ static void overflow_is_bounded(void)
         sent++;
     ND_ASSERT(sent == (KIT_OVERFLOW_BYTES - 1) / 500000);
     ND_ASSERT(nd_shm_metrics(k.shm, 1)->ring_tx_full == 1);
-    ND_ASSERT(nd_ringset_queued(a, 2) >= sent * 500000);
+    ND_ASSERT(nd_ringset_queued_bytes(a, 2) >= sent * 500000);
     while (got < sent) {
         nd_ring_msg msg;
         uint32_t peer;
@@ -125,7 +125,7 @@ static void a_restarted_process_uses_other_tickets(void)
         nd_ringset *b = kit_open(&k, 2);
         for (int i = 0; i < 20; i++, n++) {
             ND_ASSERT(nd_ringset_sleep(b) == 1);
-            tickets[n] = nd_shm_proc(k.shm, 2)->sleeping;
+            tickets[n] = nd_shm_process_entry(k.shm, 2)->sleeping;
             for (int earlier = 0; earlier < n; earlier++)
                 ND_ASSERT(tickets[earlier] != tickets[n]);
             nd_ringset_wake(b, 0);
@@ -159,7 +159,7 @@ static void a_new_epoch_wakes_the_consumer(uint32_t victim)
         ;
     ND_ASSERT(kit_push(sets[1], 2, 2, ND_RING_RECORD_BYTES_MAX) == 1);
     nd_ringset_publish_all(sets[1]);
-    ND_ASSERT(nd_ringset_queued(sets[1], 2) > 0 && kit_rung(k.bells[2]));
+    ND_ASSERT(nd_ringset_queued_bytes(sets[1], 2) > 0 && kit_rung(k.bells[2]));
     expect_none(sets[2]);
     nd_ringset_publish_all(sets[1]);
     expect(sets[2], 1, 2, ND_RING_RECORD_BYTES_MAX);

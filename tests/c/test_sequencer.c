@@ -79,9 +79,9 @@ static void on_due(void *ctx, const nd_due_step *step)
         const uint32_t more = 1 + draw(w, t->hidden), had = t->n;
         t->n += more;
         t->hidden -= more;
-        nd_sequencer_widen(w->sequencer, step->id, &again, draw(w, 2), t->vshards + had, more);
+        nd_sequencer_request_more_locks(w->sequencer, step->id, &again, draw(w, 2), t->vshards + had, more);
     } else if (step->what == ND_DUE_JUDGE) {
-        nd_sequencer_judge(w->sequencer, step->id, draw(w, 8) != 0 || w->kind);
+        nd_sequencer_commit_or_abort(w->sequencer, step->id, draw(w, 8) != 0 || w->kind);
     } else if (step->what == ND_DUE_RESULT) {
         t->done = true;
     } else if (step->what == ND_DUE_REFUSE) {
@@ -108,7 +108,7 @@ static void take_over(world *w)
     for (uint32_t i = 0; i < w->kept_n; i++) {
         const txn *t = &w->txns[w->kept[i].about];
         w->about[++w->ids] = w->kept[i].about;
-        nd_sequencer_found(w->sequencer, w->ids, w->kept[i].tx, t->vshards, t->n, t->at_once);
+        nd_sequencer_add_recovered(w->sequencer, w->ids, w->kept[i].tx, t->vshards, t->n, t->at_once);
     }
 }
 
@@ -148,14 +148,14 @@ static void deliver(world *w)
     const bool whole = m.step.what == ND_DUE_COMMIT || m.step.what == ND_DUE_SETTLE;
     enum nd_answer answer = whole ? ND_DONE : at_vshard(w, &m);
     if (m.life == w->life && luck < 90)
-        nd_sequencer_answer(w->sequencer, &m.step, answer, w->now);
+        nd_sequencer_report_step_result(w->sequencer, &m.step, answer, w->now);
 }
 
 /* As groups ask about locks that stay open. */
 static void ask_outcome(world *w)
 {
     vshard *v = &w->vshards[draw(w, VSHARDS)];
-    if (v->open && nd_sequencer_forsaken(w->sequencer, v->last, (uint32_t)(v - w->vshards)))
+    if (v->open && nd_sequencer_is_abandoned(w->sequencer, v->last, (uint32_t)(v - w->vshards)))
         v->open = false;
 }
 
@@ -178,7 +178,7 @@ static void cannot_be_done(world *w, uint32_t number)
 {
     for (uint32_t id = 1; id <= w->ids; id++)
         if (w->about[id] == number)
-            w->txns[number].refused |= nd_sequencer_drop(w->sequencer, id);
+            w->txns[number].refused |= nd_sequencer_try_abort_txn(w->sequencer, id);
 }
 
 static bool has(const vshard *v, uint32_t number, uint32_t *at)
@@ -219,7 +219,7 @@ static uint32_t history(uint64_t seed)
     w = (world){.now = 1000, .seed = seed * 0x9e3779b97f4a7c15u + 1, .sequencer = NULL};
     const uint32_t deaths = (uint32_t)(seed % 4);
     take_over(&w);
-    for (uint32_t step = 0, next = 0; step < 20000 || w.kept_n || nd_sequencer_count(w.sequencer); step++) {
+    for (uint32_t step = 0, next = 0; step < 20000 || w.kept_n || nd_sequencer_txn_count(w.sequencer); step++) {
         ND_ASSERT(step < 200000); /* else something is stuck */
         w.kind = step > 15000;
         w.now += draw(&w, 4);
@@ -259,7 +259,7 @@ static void answer_at_once(void *ctx, const nd_due_step *step)
     if (step->what == ND_DUE_RESULT)
         w->results++;
     else if (step->what != ND_DUE_FORGET && !(step->what == ND_DUE_SLICE && step->part == 1 && w->holds_slices))
-        nd_sequencer_answer(w->o, step, ND_DONE, 0);
+        nd_sequencer_report_step_result(w->o, step, ND_DONE, 0);
 }
 
 static void run_until_idle(willing *w, uint64_t now_ms)
@@ -278,7 +278,7 @@ static void test_pauses(void)
     nd_sequencer_add(w.o, 2, (uint16_t[]){2, 3}, 2, 9000, true);
     w.holds_slices = false;
     run_until_idle(&w, ND_AGAIN_MS);
-    ND_ASSERT(w.results == 1 && nd_sequencer_pause(w.o, 7, ND_AGAIN_MS, 1000) && nd_sequencer_begun(w.o) == 1);
+    ND_ASSERT(w.results == 1 && nd_sequencer_pause(w.o, 7, ND_AGAIN_MS, 1000) && nd_sequencer_attempt_count(w.o) == 1);
 
     /* A later pause waits for the transaction that the first one held back. */
     ND_ASSERT(!nd_sequencer_pause(w.o, 8, 600, 2000));
@@ -289,11 +289,11 @@ static void test_pauses(void)
 
     /* Nobody ends it: it expires, and the count tells. */
     run_until_idle(&w, 2000);
-    ND_ASSERT(w.results == 3 && nd_sequencer_begun(w.o) == 3);
+    ND_ASSERT(w.results == 3 && nd_sequencer_attempt_count(w.o) == 3);
 
     /* What a former leader has ordered counts, although it is found after the pause began. */
     ND_ASSERT(nd_sequencer_pause(w.o, 9, 2000, 3000));
-    nd_sequencer_found(w.o, 4, (nd_tx){0, 1}, (uint16_t[]){0, 1}, 2, false);
+    nd_sequencer_add_recovered(w.o, 4, (nd_tx){0, 1}, (uint16_t[]){0, 1}, 2, false);
     ND_ASSERT(!nd_sequencer_pause(w.o, 9, 2000, 3000));
     nd_sequencer_free(w.o);
 }

@@ -17,7 +17,7 @@ static void serve_all_sizes(void)
         uint64_t capacity = nd_slab_capacity(p, bytes);
         ND_ASSERT(p && capacity >= bytes && capacity <= bytes + 16 + bytes / 4);
         memset(p, 1, capacity);
-        ND_ASSERT(nd_slab_alike(bytes, capacity == ND_SLAB_SEGMENT ? bytes : capacity));
+        ND_ASSERT(nd_slab_same_class(bytes, capacity == ND_SLAB_SEGMENT ? bytes : capacity));
         nd_slab_free(&s, p, bytes);
     }
     for (int i = 0; i < OBJECTS / 8; i++)

@@ -58,7 +58,7 @@ static uint32_t named_at(nd_store *s, int64_t now_ms, nd_wanted_fn wanted)
 {
     uint32_t count = 0;
     for (int found = 1; found;)
-        ND_ASSERT((found = nd_store_cold_due(s, now_ms, 50, wanted, count_named, &count)) >= 0);
+        ND_ASSERT((found = nd_store_find_expired_on_disk(s, now_ms, 50, wanted, count_named, &count)) >= 0);
     return count;
 }
 
@@ -90,7 +90,7 @@ static uint64_t entries(nd_store *s, MDB_dbi dbi)
 static bool is_indexed(nd_store *s)
 {
     ND_ASSERT(nd_lmdb_read_begin(&s->io) == 0);
-    const int rc = nd_lmdb_unindexed_first(&s->io, s->io.reader, &(uint32_t){0}, &(nd_unindexed){0});
+    const int rc = nd_lmdb_unindexed_slice_first(&s->io, s->io.reader, &(uint32_t){0}, &(nd_unindexed){0});
     nd_lmdb_read_end(&s->io);
     return rc == 0;
 }
@@ -99,7 +99,7 @@ static bool is_indexed(nd_store *s)
 static void move_entry(nd_store *s, uint32_t i, int64_t old_ms, int64_t new_ms)
 {
     nd_wtx w;
-    const nd_disk_row row = {.hash = nd_key_place(s, KEY(i)), .key = *KEY(i), .expire_ms = new_ms};
+    const nd_disk_row row = {.hash = nd_key_table_hash(s, KEY(i)), .key = *KEY(i), .expire_ms = new_ms};
     ND_ASSERT(nd_lmdb_write_begin(&s->io, 1 << 20, &w) == 0);
     ND_ASSERT(nd_lmdb_write_end(&s->io, &w, nd_lmdb_expiry_move(&s->io, &w, s->vs[i % VSHARDS].slice, &row, old_ms)) ==
               0);
@@ -195,7 +195,7 @@ static void test_filters_keep_up_with_growth_and_come_back_after_a_restart(void)
     ND_ASSERT(stats_of(s).filter_bytes == 0); /* no key was missed yet */
     AWAIT(absent_percent(s) < 3);
     assert_rows(s, 0, 2 * ROWS);
-    nd_store_limit(s, 60000); /* 3 bits for each key */
+    nd_store_set_memory_limit(s, 60000); /* 3 bits for each key */
     for (int i = 0; i < 3; i++) {
         AWAIT(s->ckpt.builds_done == s->ckpt.builds_asked);
         housekeep_all(s);
@@ -214,11 +214,11 @@ static void test_a_filter_that_was_built_for_flushed_rows_is_not_used(void)
     nd_store_cfg cfg = cfg_of(&dir);
     cfg.memory_bytes_max = 400000;
     nd_store *s = cold_store(&cfg, 10);
-    pthread_mutex_lock(&s->io.write_lock);
+    pthread_mutex_lock(&s->io.growth_turn);
     ND_ASSERT(absent_percent(s) == 100 && s->ckpt.builds_asked == VSHARDS);
     for (uint32_t v = 0; v < VSHARDS; v++)
-        ND_ASSERT(nd_store_flush(s, v) == 0);
-    pthread_mutex_unlock(&s->io.write_lock);
+        ND_ASSERT(nd_store_clear_vshard(s, v) == 0);
+    pthread_mutex_unlock(&s->io.growth_turn);
     put_rows(s, ROWS, 2 * ROWS, 100);
     checkpoint(s, VSHARDS, 2);
     AWAIT(s->ckpt.builds_done == s->ckpt.builds_asked);
@@ -281,12 +281,12 @@ static void install_again(nd_store *s)
 {
     uint8_t chunk[1000];
     uint64_t index, count, hash;
-    nd_cut *cut;
+    nd_vshard_export *cut;
     nd_install *in;
-    ND_ASSERT(nd_cut_open(s, 0, &cut, &index, &count, &hash) == 0 && nd_install_begin(s, 0, 0, &in) == 0);
-    for (int64_t n; (n = nd_cut_next(cut, chunk, sizeof chunk)) != 0;)
+    ND_ASSERT(nd_vshard_export_open(s, 0, &cut, &index, &count, &hash) == 0 && nd_install_begin(s, 0, 0, &in) == 0);
+    for (int64_t n; (n = nd_vshard_export_next_chunk(cut, chunk, sizeof chunk)) != 0;)
         ND_ASSERT(n > 0 && nd_install_chunk(in, chunk, (uint64_t)n) == 0);
-    nd_cut_close(cut);
+    nd_vshard_export_close(cut);
     ND_ASSERT(nd_install_commit(in, index, count, hash) == 0);
 }
 
@@ -298,12 +298,12 @@ static void test_a_slice_keeps_its_order_of_pages_and_cuts_fit_both(void)
     nd_store *s = open_store(&cfg, VSHARDS);
     put_pages(s, 0, PAGES);
     checkpoint(s, VSHARDS, 1);
-    nd_store_adjacent_pages(s, true);
+    nd_store_set_adjacent_pages(s, true);
     put_pages(s, 0, COLLECTIONS * PAGES);
     checkpoint(s, VSHARDS, 2);
     s = reopen(s, &cfg);
     ND_ASSERT(jumps(s) > PAGES && s->io.version == FORMAT_PAGES);
-    nd_store_adjacent_pages(s, true);
+    nd_store_set_adjacent_pages(s, true);
     install_again(s);
     s = reopen(s, &cfg);
     put_pages(s, 0, COLLECTIONS * PAGES);
@@ -353,7 +353,7 @@ static void test_flushed_rows_give_their_space_back(void)
     const uint64_t full = bytes_on_disk(s);
     ND_ASSERT(mdb_env_info(s->io.env, &before) == 0);
     for (uint32_t v = 0; v < VSHARDS; v++)
-        ND_ASSERT(nd_store_flush(s, v) == 0);
+        ND_ASSERT(nd_store_clear_vshard(s, v) == 0);
     checkpoint(s, VSHARDS, 2);
     nd_store_punch_free_pages(s);
     AWAIT(bytes_on_disk(s) < full / 20 && entries(s, s->io.rows) == 0 && entries(s, s->io.expiry) == 0);

@@ -43,7 +43,7 @@ static void step(nd_store *s, uint64_t i, uint64_t only_after[VSHARDS])
 static void child_write(const nd_store_cfg *cfg, bool adjacent_pages, int progress)
 {
     nd_store *s = open_store(cfg, VSHARDS);
-    nd_store_adjacent_pages(s, adjacent_pages);
+    nd_store_set_adjacent_pages(s, adjacent_pages);
     for (uint64_t i = 1;; i++) {
         step(s, i, NULL);
         if (i % 500 == 0 && nd_store_checkpoint_end(s) == 1)
@@ -249,20 +249,20 @@ static void test_free_pages_go_back(void)
     scratch dir = scratch_new();
     nd_store_cfg cfg = cfg_of(&dir);
     nd_store *s = open_store(&cfg, VSHARDS);
-    nd_cut *cut;
+    nd_vshard_export *cut;
     uint64_t index, count, hash, row = 24 + 2500;
     put_many(s, 0, 1600, 2500);
     checkpoint(s, VSHARDS, 1);
     uint64_t full = bytes_on_disk(&dir);
-    ND_ASSERT(full > 1600 * 2500 && nd_cut_open(s, 0, &cut, &index, &count, &hash) == 0 && count == 200);
+    ND_ASSERT(full > 1600 * 2500 && nd_vshard_export_open(s, 0, &cut, &index, &count, &hash) == 0 && count == 200);
     for (uint32_t i = 0; i < 1600; i++)
         ND_ASSERT(nd_store_del(s, i % VSHARDS, &(nd_arg){(const uint8_t *)&i, sizeof i}) == 1);
     checkpoint(s, VSHARDS, 2);
     usleep(100000); /* for what must not happen now */
-    ND_ASSERT(nd_cut_next(cut, chunk, sizeof chunk) == (int64_t)(200 * row));
+    ND_ASSERT(nd_vshard_export_next_chunk(cut, chunk, sizeof chunk) == (int64_t)(200 * row));
     for (uint32_t i = 0; i < 200; i++)
         ND_ASSERT(chunk[i * row + 24] == chunk[i * row + 20] && chunk[i * row + row - 1] == chunk[i * row + 20]);
-    nd_cut_close(cut);
+    nd_vshard_export_close(cut);
     put_many(s, 0, 1, 10);
     checkpoint(s, VSHARDS, 3);
     for (int i = 0; bytes_on_disk(&dir) > full / 8; i++)
@@ -465,7 +465,7 @@ static void test_refusals(void)
     ND_ASSERT(nd_install_commit(in, 1, 5, 5) == -EBADMSG);
     check_many(s, 100, 10);
     nd_store_close(s);
-    ND_ASSERT(nd_store_open(&cfg, &s) == 0 && nd_store_own(s, 0, 3) == -EINVAL); /* it belongs to group 0 */
+    ND_ASSERT(nd_store_open(&cfg, &s) == 0 && nd_store_acquire_vshard(s, 0, 3) == -EINVAL); /* it belongs to group 0 */
     nd_store_close(s);
     set_format_version(dir.path, 1000);
     ND_ASSERT(nd_store_open(&cfg, &other) == -ENOTSUP);

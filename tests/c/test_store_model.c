@@ -184,8 +184,8 @@ static void check_expired(world *w)
 {
     w->now_ms += 1500; /* those that were named the last time are named again */
     for (int found = 1; found;)
-        ND_ASSERT((found = nd_store_cold_due(w->s, w->now_ms, 7, every_vshard, met_expired, w)) >= 0);
-    while (nd_store_due(w->s, w->now_ms, 100, met_expired, w) > 0)
+        ND_ASSERT((found = nd_store_find_expired_on_disk(w->s, w->now_ms, 7, every_vshard, met_expired, w)) >= 0);
+    while (nd_store_find_expired(w->s, w->now_ms, 100, met_expired, w) > 0)
         ;
     for (uint32_t v = 0; v < VSHARDS; v++)
         for (uint32_t k = 0; k < KEYS; k++) {
@@ -216,7 +216,7 @@ static void check_all(world *w)
         check_scan(w, v);
         ND_ASSERT(!expiry_index_differs(w->s, v));
         nd_arg key;
-        int found = nd_store_random(w->s, v, rnd(&w->seed), 0, &key);
+        int found = nd_store_random_key(w->s, v, rnd(&w->seed), 0, &key);
         ND_ASSERT(found == (count > 0) && (!found || w->rows[v][number_of(&key)].val));
     }
     nd_store_stats_get(w->s, &stats);
@@ -245,17 +245,17 @@ static void move_all(world *w)
     static uint8_t chunk[8192];
     reopen(w);
     for (uint32_t v = 0; v < VSHARDS; v++) {
-        nd_cut *cut;
+        nd_vshard_export *cut;
         nd_install *in;
         uint64_t index, count, hash;
         int64_t n;
-        ND_ASSERT(nd_cut_open(w->s, v, &cut, &index, &count, &hash) == 0);
+        ND_ASSERT(nd_vshard_export_open(w->s, v, &cut, &index, &count, &hash) == 0);
         ND_ASSERT(index == w->index && count == nd_store_count(w->s, v) && hash == nd_store_hash(w->s, v));
         ND_ASSERT(nd_install_begin(w->s, v, v / 2, &in) == 0);
-        while ((n = nd_cut_next(cut, chunk, sizeof chunk)) > 0)
+        while ((n = nd_vshard_export_next_chunk(cut, chunk, sizeof chunk)) > 0)
             ND_ASSERT(nd_install_chunk(in, chunk, (uint64_t)n) == 0);
         ND_ASSERT(n == 0);
-        nd_cut_close(cut);
+        nd_vshard_export_close(cut);
         ND_ASSERT(nd_install_commit(in, index, count, hash) == 0);
     }
 }
@@ -275,7 +275,7 @@ static void op_world(world *w)
         break;
     case 3: {
         uint32_t v = (uint32_t)(rnd(&w->seed) % VSHARDS);
-        ND_ASSERT(nd_store_flush(w->s, v) == 0);
+        ND_ASSERT(nd_store_clear_vshard(w->s, v) == 0);
         for (uint32_t k = 0; k < KEYS; k++)
             model_clear(&w->rows[v][k]);
         break;

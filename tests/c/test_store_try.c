@@ -76,19 +76,19 @@ int main(void)
         for (uint32_t i = (uint32_t)(rnd(&seed) % 4); i > 0; i--)
             change(s);
         const seen before = look(s);
-        const size_t first = nd_store_try(s);
+        const size_t first = nd_store_savepoint(s);
         for (uint32_t i = (uint32_t)(rnd(&seed) % 20); i > 0; i--)
             change(s);
         const seen between = look(s);
-        const size_t mark = nd_store_try(s);
+        const size_t mark = nd_store_savepoint(s);
         ND_ASSERT(first == 0);
         for (uint32_t i = (uint32_t)(rnd(&seed) % 20); i > 0; i--)
             change(s);
         if (round % 2) {
-            ND_ASSERT(nd_store_take_back(s, mark) == 0);
+            ND_ASSERT(nd_store_rollback(s, mark) == 0);
             ND_ASSERT(is_same(look(s), between));
         }
-        ND_ASSERT(nd_store_take_back(s, 0) == 0 && nd_store_tried(s) == 0);
+        ND_ASSERT(nd_store_rollback(s, 0) == 0 && nd_store_undo_bytes(s) == 0);
         ND_ASSERT(is_same(look(s), before));
         if (round % 50 == 0) /* what it writes is changed and put back meanwhile */
             ND_ASSERT(checkpoint_begin(s, 2, round + 1) == 0);

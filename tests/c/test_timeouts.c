@@ -9,7 +9,7 @@ static void advance(worker *w, client *c, uint64_t us)
     now_us += us;
     for (int i = 0; i < 4; i++) {
         client_io(c);
-        nd_engine_expire(w->engine, now_us);
+        nd_engine_check_timeouts(w->engine, now_us);
         w->more = true;
         turn_if_called(w, 0);
     }

@@ -105,7 +105,7 @@ static void of_two_that_watch_a_key_one_goes_on(void)
     listen_only(&ws[0], &one);
     lines(&two, "multi\nincr %s\nincr %s\nexec\n", a, b);
     listen_only(&ws[0], &two);
-    ND_ASSERT(nd_engine_pending(ws[0].engine) == 2);
+    ND_ASSERT(nd_engine_pending_count(ws[0].engine) == 2);
     one.in_len = two.in_len = 0;
     ws[0].stopped = false;
     ws[0].more = true;
@@ -183,12 +183,12 @@ static void what_the_log_refuses_is_refused_as_a_whole(void)
     lines(&gone, "multi\nincr %s\nincr %s\nexec\n", a, b);
     listen_only(&ws[0], &gone);
     client_end(&gone);
-    ND_ASSERT(nd_engine_seal(ws[0].engine, now_us / 1000 << 16, now_us, now_us, 1) == 2);
+    ND_ASSERT(nd_engine_seal_batches(ws[0].engine, now_us / 1000 << 16, now_us, now_us, 1) == 2);
     nd_engine_refuse_sealed(ws[0].engine, ND_TEXT_NOSPACE);
     flush(&ws[0]);
     ws[0].stopped = false;
     expect(ws, &c, "-NOSPACE\r\n");
-    ND_ASSERT(nd_engine_pending(ws[0].engine) == 0);
+    ND_ASSERT(nd_engine_pending_count(ws[0].engine) == 0);
     lines(&c, "mget %s %s\n", a, b);
     expect(ws, &c, "*2\r\n$-1\r\n$-1\r\n");
     ws[0].stopped = true; /* and one that still waits when the worker ends */
@@ -243,7 +243,7 @@ static void pass_time(worker *ws)
 {
     now_us += 100000;
     for (uint32_t i = 0; i < WORKERS; i++) {
-        ND_ASSERT(nd_engine_expire(ws[i].engine, now_us) >= 0);
+        ND_ASSERT(nd_engine_check_timeouts(ws[i].engine, now_us) >= 0);
         ws[i].more = true;
     }
     rest(ws);
@@ -277,7 +277,7 @@ static void a_worker_whose_disk_hangs_keeps_no_keys_of_others(void)
     expect(ws, &c, "+OK\r\n");
     lines(&other, "mget %s %s\n", near, far);
     expect(ws, &other, "*2\r\n$1\r\n1\r\n$1\r\n2\r\n");
-    ND_ASSERT(nd_engine_pending(ws[0].engine) + nd_engine_pending(ws[1].engine) == 0);
+    ND_ASSERT(nd_engine_pending_count(ws[0].engine) + nd_engine_pending_count(ws[1].engine) == 0);
     client_end(&c);
     client_end(&other);
     end_both(ws);
@@ -335,7 +335,7 @@ static void a_read_sees_no_write_without_an_earlier_one(void)
     ND_ASSERT(rounds_of_read(ws, &c, "*2\r\n$-1\r\n$-1\r\n") == 1);
     ws[1].stopped = true;
     lines(&far, "set %s 2\n", keys[1][0]);
-    while (!nd_engine_pending(ws[1].engine))
+    while (!nd_engine_pending_count(ws[1].engine))
         rest_one(&ws[1], &far);
     begin_read(ws, &c);
     lines(&near, "set %s 1\n", keys[0][0]);

@@ -34,7 +34,7 @@ ssize_t sendmsg(int fd, const struct msghdr *msg, int flags)
 static int bound(const char *host, nd_udp_addr *own)
 {
     nd_udp_addr any;
-    ND_ASSERT(nd_udp_addr_of(host, 0, &any) == 0);
+    ND_ASSERT(nd_udp_parse_addr(host, 0, &any) == 0);
     int fd = socket(strchr(host, ':') ? AF_INET6 : AF_INET, SOCK_DGRAM | SOCK_NONBLOCK, 0);
     ND_ASSERT(fd >= 0 && bind(fd, (struct sockaddr *)any.raw, any.len) == 0);
     socklen_t len = sizeof own->raw;
@@ -83,7 +83,7 @@ static void through(const char *host, uint32_t features, uint32_t segment, uint3
         ND_ASSERT(tries < 1000);
         ND_ASSERT(nd_udp_send(ua, &b, data, 1, 1) == 0);
         ND_ASSERT(nd_udp_recv(ua, got, from) == 0);
-        found = nd_udp_unreachable(ua, from);
+        found = nd_udp_next_unreachable(ua, from);
         ND_ASSERT(!found || memcmp(from[0].raw, b.raw, 8) == 0);
     }
     nd_udp_close(ua);
@@ -99,9 +99,9 @@ static void sizes_and_names(void)
     nd_udp *u;
     ND_ASSERT(nd_udp_open(fd, ND_UDP_GSO | ND_UDP_GRO, 1 << 16, &u) == 0);
     int port = nd_udp_addr_text(&own, text);
-    ND_ASSERT(strcmp(text, "127.0.0.1") == 0 && nd_udp_addr_of(text, (uint16_t)port, &back) == 0);
+    ND_ASSERT(strcmp(text, "127.0.0.1") == 0 && nd_udp_parse_addr(text, (uint16_t)port, &back) == 0);
     ND_ASSERT(memcmp(&own, &back, sizeof own) == 0);
-    ND_ASSERT(nd_udp_addr_of("localhost", 1, &back) == -EINVAL);
+    ND_ASSERT(nd_udp_parse_addr("localhost", 1, &back) == -EINVAL);
     ND_ASSERT(nd_udp_route_mtu(&own) >= 1500);
     static const uint8_t large[65507];
     ND_ASSERT(nd_udp_send(u, &own, large, sizeof large, sizeof large) >= 0);
@@ -118,7 +118,7 @@ static void refused_by_the_kernel(void)
     nd_udp_stats stats;
     nd_udp *u;
     int fd = bound("127.0.0.1", &own);
-    ND_ASSERT(nd_udp_open(fd, ND_UDP_GSO, 1 << 16, &u) == 0 && nd_udp_addr_of("255.255.255.255", 9, &all) == 0);
+    ND_ASSERT(nd_udp_open(fd, ND_UDP_GSO, 1 << 16, &u) == 0 && nd_udp_parse_addr("255.255.255.255", 9, &all) == 0);
     nd_udp_stats_get(u, &stats);
     uint32_t features = stats.features;
     ND_ASSERT(nd_udp_send(u, &all, train, sizeof train, 1200) == 0); /* EACCES: the socket may not broadcast */
@@ -176,7 +176,7 @@ static void both_families(void)
     nd_udp_close(ub);
     close(fb);
     ND_ASSERT(nd_udp_send(ua, &b, train, 1200, 1200) == 0 && nd_udp_recv(ua, got, from) == 0);
-    ND_ASSERT(nd_udp_unreachable(ua, from) == 1);
+    ND_ASSERT(nd_udp_next_unreachable(ua, from) == 1);
     ND_ASSERT(nd_udp_addr_text(&from[0], text) == port && strcmp(text, "127.0.0.1") == 0);
     nd_udp_close(ua);
     close(fa);

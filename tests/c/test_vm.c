@@ -93,26 +93,26 @@ static void nothing_is_left_of_a_script(void)
 /* Also one that catches errors, is in a function of the library, or in a coroutine. */
 static void a_script_that_never_ends_is_ended(void)
 {
-    nd_vm_limit(vm, 30);
+    nd_vm_set_cpu_limit(vm, 30);
     expect_end("while true do end", "too much time");
     expect_end("while true do pcall(function() while true do end end) end", "too much time");
     expect_end("coroutine.wrap(function() while true do end end)()", "too much time");
     expect_end("return string.find(string.rep('a', 60), string.rep('a*', 30) .. 'b')", "too much time");
     expect_end("while true do redis.pcall('get', 'x') end", "too much time");
     expect_end("local t = {} while true do t[1] = cjson.encode({1, 2}) end", "too much time");
-    nd_vm_limit(vm, 10000);
+    nd_vm_set_cpu_limit(vm, 10000);
     expect("return 1", ":1\r\n");
 }
 
 /* The host's code may run for most of the time, or for all of it once the reply is being made. */
 static void time_in_the_host_counts(void)
 {
-    nd_vm_limit(vm, 30);
+    nd_vm_set_cpu_limit(vm, 30);
     expect_end("while true do redis.call('slow') end", "too much time");
     answer_max = 0;
     expect_end("local t = {} for i = 1, 100 do t = {t, t} end return t", "too much time");
     answer_max = 1 << 20;
-    nd_vm_limit(vm, 10000);
+    nd_vm_set_cpu_limit(vm, 10000);
 }
 
 static void count_call(void *n) { ++*(uint32_t *)n; }
@@ -120,15 +120,15 @@ static void count_call(void *n) { ++*(uint32_t *)n; }
 static void a_long_script_keeps_its_worker_alive(void)
 {
     uint32_t n = 0;
-    nd_vm_keep_alive(vm, count_call, &n);
-    nd_vm_limit(vm, 250);
+    nd_vm_set_keep_alive(vm, count_call, &n);
+    nd_vm_set_cpu_limit(vm, 250);
     expect_end("while true do end", "too much time");
     ND_ASSERT(n >= 1);
     n = 0;
     expect_end("while true do redis.call('slow') end", "too much time");
     ND_ASSERT(n >= 1);
-    nd_vm_keep_alive(vm, NULL, NULL);
-    nd_vm_limit(vm, 10000);
+    nd_vm_set_keep_alive(vm, NULL, NULL);
+    nd_vm_set_cpu_limit(vm, 10000);
 }
 
 static void expect_error(const char *text, const char *begins)
@@ -243,12 +243,12 @@ static void scripts_are_kept_within_bounds(void)
         int n = snprintf(text, sizeof text, "return %d", i);
         ND_ASSERT(nd_vm_compile(vm, &(nd_arg){(const uint8_t *)text, (uint32_t)n}, &error));
     }
-    ND_ASSERT(nd_vm_bytes(vm) <= 65u << 20 && nd_vm_count(vm) < 3000);
-    ND_ASSERT(nd_vm_find(vm, sha) == loaded && !loaded->image);
+    ND_ASSERT(nd_vm_bytes(vm) <= 65u << 20 && nd_vm_script_count(vm) < 3000);
+    ND_ASSERT(nd_vm_find_script_by_sha(vm, sha) == loaded && !loaded->image);
     expect("return 'me'", "$2\r\nme\r\n");
     nd_script_ref(loaded);
-    nd_vm_forget_all(vm);
-    ND_ASSERT(nd_vm_count(vm) == 0 && nd_vm_bytes(vm) == 0 && !nd_vm_find(vm, sha));
+    nd_vm_flush_scripts(vm);
+    ND_ASSERT(nd_vm_script_count(vm) == 0 && nd_vm_bytes(vm) == 0 && !nd_vm_find_script_by_sha(vm, sha));
     reply.len = 0;
     ND_ASSERT(nd_vm_run_script(vm, loaded, &(nd_vm_run){.call = answer}, &reply) == ND_RAN && reply.len == 8);
     nd_script_unref(loaded);

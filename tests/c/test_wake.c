@@ -91,7 +91,7 @@ static void open_stage(stage *s)
                        .buffer_bytes = 8192};
     ND_ASSERT(nd_walio_open(&io, &s->io) == 0);
     s->wal_index = nd_wal_index_new();
-    ND_ASSERT(nd_wal_index_take(s->wal_index, &first, 1, 1, 4096, s->last) == 0);
+    ND_ASSERT(nd_wal_index_add_append(s->wal_index, &first, 1, 1, 4096, s->last) == 0);
     s->steady = nd_fast_path_new(&limits);
     s->carrier = (nd_carrier){(nd_quic *)s, read_one, note, count_sends, .armed = UINT64_MAX, .own = UINT64_MAX};
     s->carrier.timer = nd_timer_open();
@@ -104,7 +104,7 @@ static void start_alone(stage *s)
 {
     open_stage(s);
     s->terms[s->group] = s->ends[s->group] = 1;
-    nd_wake_lend(s->wake, &(nd_wake_log){.segment = nd_walio_segment(s->io), .terms = s->terms, .ends = s->ends});
+    nd_wake_lend_log(s->wake, &(nd_wake_log){.segment = nd_walio_segment(s->io), .terms = s->terms, .ends = s->ends});
 }
 
 /* The group has one entry, which everybody has. leads: it is led here, else by the member. */
@@ -114,8 +114,8 @@ static void start(stage *s, bool leads)
         .leads = leads, .term = 1, .replica = 1, .last = 1, .durable = 1, .commit = 1, .delivered = 1};
     open_stage(s);
     state.group = s->group;
-    nd_engine_share(s->ws[0].engine, s->group, 1);
-    nd_engine_serve(s->ws[0].engine, s->group, leads, leads ? UINT64_MAX : 0, 1, leads ? 1 : MEMBER);
+    nd_engine_set_replicated(s->ws[0].engine, s->group, 1);
+    nd_engine_set_role(s->ws[0].engine, s->group, leads, leads ? UINT64_MAX : 0, 1, leads ? 1 : MEMBER);
     if (leads) {
         state.members_n = 1;
         state.members[0] = (nd_fast_path_member){.node = MEMBER,
@@ -130,11 +130,11 @@ static void start(stage *s, bool leads)
         state.leader = MEMBER;
         state.leader_replica = 2;
     }
-    nd_fast_path_hold(s->steady, &state, NULL);
+    nd_fast_path_adopt_group(s->steady, &state, NULL);
     s->lane = (nd_lane){.conn = CONN, .room = {1 << 18, 1 << 20, 1 << 20}};
-    nd_wake_carrier(s->wake, &s->carrier);
-    nd_wake_lane(s->wake, MEMBER, &s->lane);
-    nd_wake_lend(s->wake, &(nd_wake_log){.turn = 1, .flying = 1, .durable = 1, .segment = nd_walio_segment(s->io)});
+    nd_wake_set_transport(s->wake, &s->carrier);
+    nd_wake_set_lane(s->wake, MEMBER, &s->lane);
+    nd_wake_lend_log(s->wake, &(nd_wake_log){.turn = 1, .flying = 1, .durable = 1, .segment = nd_walio_segment(s->io)});
 }
 
 static void end(stage *s)
@@ -224,7 +224,8 @@ static void a_client_is_answered_once_a_majority_has_the_entry(void)
     }
     ND_ASSERT(told_n == 1 && told[0].kind == ND_FAST_PATH_APPEND && told[0].last == 2);
     see_it_durable(&s);
-    ND_ASSERT(nd_fast_path_look(s.steady, s.group)->durable == 2 && nd_fast_path_look(s.steady, s.group)->commit == 1);
+    ND_ASSERT(nd_fast_path_get_state(s.steady, s.group)->durable == 2 &&
+              nd_fast_path_get_state(s.steady, s.group)->commit == 1);
     const nd_fast_path_msg answer = {.kind = ND_FAST_PATH_ANSWER, .request = told[0].request, .last = 2};
     ND_ASSERT(hear(&s, ND_FRAME_BUNDLE, answer, NULL) & ND_WAKE_COMMITTED);
     struct pollfd p = {.fd = c.fd, .events = POLLIN};
@@ -263,7 +264,7 @@ static void a_single_node_replies_once_the_entry_is_durable(void)
     client c = connect_to(&s.ws[0]);
     say(&c, "set", key_of(0, 1), "value", 5);
     ND_ASSERT(serve_request(&s, &c) == 0 && s.ends[s.group] == 2 && s.last[s.group] == 2);
-    ND_ASSERT(wake(&s, ND_WAKE_CLIENTS) == 0 && nd_engine_applied(s.ws[0].engine, s.group) == 1);
+    ND_ASSERT(wake(&s, ND_WAKE_CLIENTS) == 0 && nd_engine_applied_index(s.ws[0].engine, s.group) == 1);
     client_io(&c);
     ND_ASSERT(c.in_len == 0);
     ND_ASSERT(see_it_durable(&s) == ND_WAKE_COMMITTED);
@@ -281,9 +282,9 @@ static void an_append_in_flight_changes_hands(void)
     client c = connect_to(&s.ws[0]);
     say(&c, "set", key_of(0, 1), "value", 5);
     serve_request(&s, &c);
-    nd_wake_back(s.wake, &log);
-    ND_ASSERT(log.busy && log.proposed == 1 && nd_engine_recs(s.ws[0].engine)->index == 2);
-    nd_wake_lend(s.wake, &log);
+    nd_wake_reclaim_log(s.wake, &log);
+    ND_ASSERT(log.busy && log.proposed == 1 && nd_engine_sealed_records(s.ws[0].engine)->index == 2);
+    nd_wake_lend_log(s.wake, &log);
     see_it_durable(&s);
     expect_reply(&c, "+OK\r\n");
     client_end(&c);
@@ -299,7 +300,7 @@ static void records_that_need_several_appends_are_left_for_python(void)
     client c = connect_to(&s.ws[0]);
     say(&c, "set", key_of(0, 1), value, sizeof value);
     ND_ASSERT(serve_request(&s, &c) == ND_WAKE_BACK);
-    nd_wake_back(s.wake, &log);
+    nd_wake_reclaim_log(s.wake, &log);
     ND_ASSERT(!log.busy && log.proposed == 1 && s.ends[s.group] == 2 && s.last[s.group] == 1);
     client_end(&c);
     end(&s);
@@ -371,23 +372,23 @@ static void what_is_unusual_is_left_for_python(void)
     uint32_t n;
     start(&s, false);
     ND_ASSERT(hear(&s, ND_FRAME_BUNDLE + 1, append, "other") & ND_WAKE_TOLD);
-    ND_ASSERT(nd_wake_events(s.wake, &n)->conn == CONN && n == 1 && !nd_wake_busy(s.wake));
+    ND_ASSERT(nd_wake_unhandled_events(s.wake, &n)->conn == CONN && n == 1 && !nd_wake_busy(s.wake));
     s.lane.begun = 1u << 1; /* the frame is the rest of a message */
     ND_ASSERT(hear(&s, ND_FRAME_BUNDLE, append, "rest") & ND_WAKE_TOLD);
     s.lane.begun = 0;
     append.prev = 2;
     append.last = 3;
     ND_ASSERT(hear(&s, ND_FRAME_BUNDLE, append, "a gap is before it") & ND_WAKE_LEFT);
-    ND_ASSERT(nd_wake_left_next(s.wake, &left) && left.came && left.numbers_n == 1 && left.numbers[0] == 0);
-    ND_ASSERT(!nd_wake_left_next(s.wake, &left));
+    ND_ASSERT(nd_wake_next_unhandled(s.wake, &left) && left.came && left.numbers_n == 1 && left.numbers[0] == 0);
+    ND_ASSERT(!nd_wake_next_unhandled(s.wake, &left));
     append.prev = 1;
     append.last = 2;
     s.lane.room[0] = 10;
     ND_ASSERT(hear(&s, ND_FRAME_BUNDLE, append, "an entry") == 0);
     ND_ASSERT(see_it_durable(&s) & ND_WAKE_LEFT);
-    ND_ASSERT(nd_wake_left_next(s.wake, &left) && !left.came && left.member == MEMBER && told_n == 0);
+    ND_ASSERT(nd_wake_next_unhandled(s.wake, &left) && !left.came && left.member == MEMBER && told_n == 0);
     ND_ASSERT(s.lane.room[0] == 0); /* what comes after it waits too */
-    nd_wake_back(s.wake, &log);
+    nd_wake_reclaim_log(s.wake, &log);
     ND_ASSERT(log.turn == log.durable && log.flying == log.durable && !log.busy && log.n == 0);
     end(&s);
 }
@@ -399,7 +400,7 @@ static void another_nodes_client_is_served(void)
     uint8_t frame[512] = {0}, *p = frame + ND_FRAME_HEADER_BYTES;
     const char *const argv[] = {"set", key_of(0, 1), "value"};
     start(&s, true);
-    nd_engine_remote_up(s.ws[0].engine, MEMBER, 1);
+    nd_engine_set_remote_connected(s.ws[0].engine, MEMBER, 1);
     const nd_arg key = {(const uint8_t *)argv[1], (uint32_t)strlen(argv[1])};
     const uint32_t id = 9, vshard = nd_vshard_of_key(&key), argc = 3;
     const uint64_t term = 1;
@@ -460,23 +461,23 @@ static void only_what_is_left_is_told(void)
     const int64_t boot_ms = (int64_t)(nd_clock_us() / 1000), wall_ms = (int64_t)(nd_clock_ns(CLOCK_REALTIME) / 1000000);
     nd_time time = {.own = wall_ms - boot_ms, .judged = wall_ms - boot_ms};
     start(&s, false);
-    nd_wake_owner(s.wake, &time, note_rest, &r);
-    ND_ASSERT(nd_wake_watch(s.wake, nd_walio_fd(s.io), ND_WAKE_DISK) == 0);
+    nd_wake_set_callback(s.wake, &time, note_rest, &r);
+    ND_ASSERT(nd_wake_watch_fd(s.wake, nd_walio_fd(s.io), ND_WAKE_DISK) == 0);
     const nd_fast_path_msg append = {
         .kind = ND_FAST_PATH_APPEND, .entries = 1, .request = 1, .prev = 1, .last = 2, .commit = 1};
     hear(&s, ND_FRAME_BUNDLE, append, "an entry");
     for (struct pollfd p = {.fd = nd_wake_fd(s.wake), .events = POLLIN}; nd_wake_busy(s.wake);) {
         ND_ASSERT(poll(&p, 1, 60000) == 1);
-        nd_wake_turn(s.wake);
+        nd_wake_on_readable(s.wake);
     }
     ND_ASSERT(told_n == 1 && told[0].last == 2 && !(r.bits & ~ND_TURN_MORE)); /* this engine has rings */
     r.calls = 0;
     time.own += 5000; /* the clock was set */
-    nd_wake_turn(s.wake);
+    nd_wake_on_readable(s.wake);
     ND_ASSERT(r.calls == 1 && r.bits == ND_WAKE_UNDONE);
     time.own -= 5000;
-    nd_wake_back(s.wake, &log);
-    nd_wake_turn(s.wake);
+    nd_wake_reclaim_log(s.wake, &log);
+    nd_wake_on_readable(s.wake);
     ND_ASSERT(r.calls == 2 && r.bits == ND_WAKE_UNDONE);
     end(&s);
 }

@@ -14,7 +14,7 @@ static void crc_known_values(void)
     for (unsigned i = 0; i < sizeof buf; i++)
         buf[i] = (uint8_t)(i * 31);
     for (unsigned len = 0; len < sizeof buf; len += 7) {
-        ND_ASSERT(nd_crc32c(0, buf, len) == nd_crc32c_table(0, buf, len));
+        ND_ASSERT(nd_crc32c(0, buf, len) == nd_crc32c_software(0, buf, len));
         ND_ASSERT(nd_crc32c(nd_crc32c(0, buf, len / 3), buf + len / 3, len - len / 3) == nd_crc32c(0, buf, len));
     }
 }
@@ -67,7 +67,7 @@ static void append_round_trip(void)
     ND_ASSERT(nd_wal_append_raw(k.bytes, &at, raw, 3) == 3 && raw[2].type == ND_WAL_REWRITE && raw[2].len == 4);
     ND_ASSERT(nd_wal_append_check(k.bytes, SEGMENT, off, KIT_SEGMENT_ID + 1, &at) == 0);
     ND_ASSERT(nd_wal_append_encode(k.bytes, 511, &at, in, 3) == -ENOBUFS);
-    ND_ASSERT(nd_wal_append_fit(in, 3, 512) == 3 && nd_wal_append_fit(in, 3, 100) == 0);
+    ND_ASSERT(nd_wal_count_fitting_records(in, 3, 512) == 3 && nd_wal_count_fitting_records(in, 3, 100) == 0);
     kit_close(&k);
 }
 
@@ -237,7 +237,8 @@ static void index_of_a_life(void)
     const nd_wal_index_config_row *c = nd_wal_index_config(b, 1, 0);
     ND_ASSERT(c->len == 3 && memcmp(c->bytes, "cfg", 3) == 0 && c->index == 8 && c->term == 2);
     nd_wal_index_run runs[2];
-    ND_ASSERT(nd_wal_index_runs(b, 1, runs, 2) == 2 && runs[0].first == 5 && runs[0].last == 6 && runs[1].last == 8);
+    ND_ASSERT(nd_wal_index_term_runs(b, 1, runs, 2) == 2 && runs[0].first == 5 && runs[0].last == 6 &&
+              runs[1].last == 8);
     ND_ASSERT(runs[0].term == 1 && runs[1].term == 2);
     ND_ASSERT(g->quarantined && !g->reordered && last[1] == 10);
     after[1] = 5;
@@ -296,21 +297,21 @@ static void configurations_follow_the_log(void)
                          member(ND_WAL_CONFIG, 0, 0, "a"),
                          member(ND_WAL_ENTRY, 1, 1, "ab"),
                          member(ND_WAL_ENTRY, 1, 2, "abc")};
-    ND_ASSERT(nd_wal_index_take(b, life, 4, 3, 4096, last) == 0);
+    ND_ASSERT(nd_wal_index_add_append(b, life, 4, 3, 4096, last) == 0);
     ND_ASSERT(nd_wal_index_group_get(b, 1)->configs == 3 &&
               nd_wal_index_entry(b, 1, 1)->at == (3ull << 32 | (4096 + 64 + 40 + 40)));
     nd_wal_rec over[] = {{.type = ND_WAL_ENTRY, .kind = ND_WAL_NOOP, .group = 1, .term = 2, .index = 2}};
-    ND_ASSERT(nd_wal_index_take(b, over, 1, 3, 8192, last) == 0);
+    ND_ASSERT(nd_wal_index_add_append(b, over, 1, 3, 8192, last) == 0);
     ND_ASSERT(nd_wal_index_group_get(b, 1)->configs == 2 && nd_wal_index_group_get(b, 1)->last_term == 2);
     nd_wal_rec mark[] = {{.type = ND_WAL_COMPACT, .group = 1, .term = 1, .index = 1},
                          {.type = ND_WAL_TRUNCATE, .group = 1, .index = 2}};
-    ND_ASSERT(nd_wal_index_take(b, mark, 2, 4, 4096, last) == 0);
+    ND_ASSERT(nd_wal_index_add_append(b, mark, 2, 4, 4096, last) == 0);
     const nd_wal_index_group *g = nd_wal_index_group_get(b, 1);
     ND_ASSERT(g->configs == 1 && nd_wal_index_config(b, 1, 0)->len == 2 && g->first == 2 && g->last == 1 &&
               g->last_term == 1);
     nd_wal_rec gone[] = {{.type = ND_WAL_REPLICA, .group = 1, .index = 0, .data = (const uint8_t *)"\0", .len = 1}};
-    ND_ASSERT(nd_wal_index_take(b, gone, 1, 4, 8192, last) == 0 && g->removed && g->configs == 0 && g->first == 1 &&
-              g->last == 0);
+    ND_ASSERT(nd_wal_index_add_append(b, gone, 1, 4, 8192, last) == 0 && g->removed && g->configs == 0 &&
+              g->first == 1 && g->last == 0);
     nd_wal_index_free(b);
 }
 
@@ -323,7 +324,7 @@ static void a_rewritten_replica_keeps_entries_before_it(void)
                          {.type = ND_WAL_REWRITE, .group = 1, .data = (const uint8_t *)"\12\1", .len = 2},
                          {.type = ND_WAL_ENTRY, .kind = ND_WAL_DATA, .group = 1, .term = 1, .index = 8}};
     _Static_assert(ND_WAL_REPLICA == 10, "the octal escape above");
-    ND_ASSERT(nd_wal_index_take(b, recs, 3, 3, 4096, last) == 0);
+    ND_ASSERT(nd_wal_index_add_append(b, recs, 3, 3, 4096, last) == 0);
     const nd_wal_index_group *g = nd_wal_index_group_get(b, 1);
     ND_ASSERT(g->first == 7 && g->last == 8 && g->has_replica && !g->removed && last[1] == 8);
     nd_wal_index_free(b);
@@ -338,7 +339,7 @@ static void entries_between_two_marks_may_be_gone(void)
         {.type = ND_WAL_REWRITE, .group = 1, .term = 1, .index = 61, .data = (const uint8_t *)"\4", .len = 1},
         {.type = ND_WAL_ENTRY, .kind = ND_WAL_DATA, .group = 1, .term = 1, .index = 102},
         {.type = ND_WAL_REWRITE, .group = 1, .term = 1, .index = 101, .data = (const uint8_t *)"\4", .len = 1}};
-    ND_ASSERT(nd_wal_index_take(b, recs, 3, 3, 4096, last) == 0);
+    ND_ASSERT(nd_wal_index_add_append(b, recs, 3, 3, 4096, last) == 0);
     const nd_wal_index_group *g = nd_wal_index_group_get(b, 1);
     ND_ASSERT(g->first == 102 && g->last == 102 && g->compact_index == 101);
     nd_wal_index_free(b);

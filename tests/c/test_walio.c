@@ -226,7 +226,7 @@ static void slow_appends_show_their_age(uint32_t backend)
     ND_ASSERT(nd_walio_wait(io, &seq, 1) == 0 && nd_walio_inflight_us(io) >= 1000);
     while (nd_walio_inflight_us(io) > 0) /* it ends by itself: a late loop does not take it for a disk that hangs */
         usleep(1000);
-    ND_ASSERT(nd_walio_wait(io, &seq, WAIT_MS) == 1 && nd_walio_last_us(io) >= 50000);
+    ND_ASSERT(nd_walio_wait(io, &seq, WAIT_MS) == 1 && nd_walio_last_append_us(io) >= 50000);
     nd_walio_close(io);
 }
 

@@ -55,7 +55,7 @@ static void a_pipeline_of_reads(uint32_t owner)
     ND_ASSERT(nd_shm_metrics(ws[owner].shm, owner + 1)->commands_read * VALUE <= OUTPUT_MAX);
     for (int i = 0; i < 3; i++) { /* it reads a little, and rests for less than it may, but longer than a command */
         now_us += 3000000;
-        nd_engine_expire(ws[0].engine, now_us);
+        nd_engine_check_timeouts(ws[0].engine, now_us);
         client_io(&c);
         write_only(ws, &c);
     }
@@ -233,7 +233,7 @@ static void every_reply_comes_whatever_is_asked_and_when_it_is_read(uint64_t see
         if (roll(50) == 0)
             now_us += 100000;
         if (roll(50) == 0)
-            nd_engine_expire(ws[roll(WORKERS)].engine, now_us);
+            nd_engine_check_timeouts(ws[roll(WORKERS)].engine, now_us);
     }
     for (uint32_t i = 0; i < READERS; i++)
         while (all[i].n > 0 || all[i].c.sent < all[i].c.out_len)

@@ -128,7 +128,7 @@ static void *write_pages(void *arg)
     for (uint32_t version = 1; version <= VERSIONS; version++) {
         for (uint32_t i = 0; i < ROWS_THAT_TELL; i++)
             routes[i * (ND_VSHARDS - 1) / (ROWS_THAT_TELL - 1)].epoch = version;
-        ND_ASSERT(nd_page_write(r->k->shm, routes) == version);
+        ND_ASSERT(nd_routing_table_publish(r->k->shm, routes) == version);
     }
     atomic_store(r->end, true);
     return NULL;
@@ -140,23 +140,23 @@ static void pages(void)
     atomic_bool end = false;
     page_role r = {&k, &end};
     pthread_t thread;
-    nd_page *page;
-    ND_ASSERT(nd_page_open(k.shm, &page) == 0 && nd_page_version(page) == 0);
-    ND_ASSERT(nd_page_route(page, 7).state == ND_ROUTE_NONE);
+    nd_routing_table *page;
+    ND_ASSERT(nd_routing_table_open(k.shm, &page) == 0 && nd_routing_table_version(page) == 0);
+    ND_ASSERT(nd_routing_table_lookup(page, 7).state == ND_ROUTE_NONE);
     ND_ASSERT(pthread_create(&thread, NULL, write_pages, &r) == 0);
     uint64_t before = 0;
     for (bool last = false; !last;) {
         last = atomic_load(&end);
-        nd_route first = nd_page_route(page, 0);
-        uint64_t version = nd_page_version(page);
+        nd_route first = nd_routing_table_lookup(page, 0);
+        uint64_t version = nd_routing_table_version(page);
         ND_ASSERT(version >= before && first.epoch == version);
         before = version;
         for (uint32_t i = 0; i < ROWS_THAT_TELL; i++)
-            ND_ASSERT(nd_page_routes(page)[i * (ND_VSHARDS - 1) / (ROWS_THAT_TELL - 1)].epoch == version);
+            ND_ASSERT(nd_routing_table_routes(page)[i * (ND_VSHARDS - 1) / (ROWS_THAT_TELL - 1)].epoch == version);
     }
-    ND_ASSERT(nd_page_version(page) == VERSIONS);
+    ND_ASSERT(nd_routing_table_version(page) == VERSIONS);
     pthread_join(thread, NULL);
-    nd_page_close(page);
+    nd_routing_table_close(page);
     kit_free(&k);
 }
 

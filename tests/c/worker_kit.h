@@ -21,7 +21,7 @@ typedef struct worker {
     uint32_t number;
     nd_shm *shm;
     nd_ringset *rings;
-    nd_page *page;
+    nd_routing_table *page;
     nd_store *store;
     nd_cmdtab *tab;
     nd_engine *engine;
@@ -54,13 +54,13 @@ static inline nd_cmdtab *new_table(void)
     ND_ASSERT(nd_cmdtab_add(t, "mget", 3, -2, ND_CMD_READ | ND_CMD_SPLIT, 1, -1, 1, "mget") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "pttl", 4, 2, ND_CMD_READ, 1, 1, 1, "pttl") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "getdel", 7, 2, ND_CMD_WRITE | ND_CMD_VALUE, 1, 1, 1, "getdel") == 0);
-    nd_cmdtab_key_access(t, 1, ND_ACL_READ, ND_ACL_READ);
-    nd_cmdtab_key_access(t, 7, ND_ACL_READ | ND_ACL_WRITE, ND_ACL_READ | ND_ACL_WRITE);
+    nd_cmdtab_set_key_access(t, 1, ND_ACL_READ, ND_ACL_READ);
+    nd_cmdtab_set_key_access(t, 7, ND_ACL_READ | ND_ACL_WRITE, ND_ACL_READ | ND_ACL_WRITE);
     ND_ASSERT(nd_cmdtab_add(t, "nd.expire", 48, 3, ND_CMD_WRITE | ND_CMD_INTERNAL, 1, 1, 1, "nd_expire") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.evict", 683, 2, ND_CMD_WRITE | ND_CMD_INTERNAL, 1, 1, 1, "delete") == 0);
-    nd_cmdtab_level(t, 683, 6);
+    nd_cmdtab_set_apply_level(t, 683, 6);
     ND_ASSERT(nd_cmdtab_add(t, "nd.time", 590, -2, ND_CMD_WRITE | ND_CMD_INTERNAL, 0, 0, 0, "nd_time") == 0);
-    nd_cmdtab_level(t, 590, 6);
+    nd_cmdtab_set_apply_level(t, 590, 6);
     ND_ASSERT(nd_cmdtab_add(t, "nd.flush", 49, 1, ND_CMD_WRITE | ND_CMD_INTERNAL | ND_CMD_GROUP_ALL, 0, 0, 0,
                             "nd_flush") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "mset", 5, -3, ND_CMD_WRITE | ND_CMD_SPLIT, 1, -1, 2, "mset") == 0);
@@ -75,8 +75,8 @@ static inline nd_cmdtab *new_table(void)
     ND_ASSERT(nd_cmdtab_add(t, "bitop", 24, -4, ND_CMD_WRITE | ND_CMD_TIMED, 2, -1, 1, "bitop") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "xread", 25, -4, ND_CMD_READ | ND_CMD_BLOCKS, 0, 0, 0, "xread") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "xreadgroup", 26, -7, ND_CMD_WRITE | ND_CMD_BLOCKS, 0, 0, 0, "xreadgroup") == 0);
-    nd_cmdtab_keys_streams(t, 25);
-    nd_cmdtab_keys_streams(t, 26);
+    nd_cmdtab_set_keys_after_streams(t, 25);
+    nd_cmdtab_set_keys_after_streams(t, 26);
     ND_ASSERT(nd_cmdtab_add(t, "xadd", 27, -5, ND_CMD_WRITE, 1, 1, 1, "xadd") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "xgroup", 28, -5, ND_CMD_WRITE, 2, 2, 1, "xgroup_create") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "multi", 8, 1, ND_CMD_SESSION, 0, 0, 0, "") == 0);
@@ -95,7 +95,7 @@ static inline nd_cmdtab *new_table(void)
     ND_ASSERT(nd_cmdtab_add(t, "restore", 122, -4, ND_CMD_WRITE, 1, 1, 1, "restore") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "unlink", 123, -2, ND_CMD_WRITE | ND_CMD_SPLIT, 1, -1, 1, "delete") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "eval", 60, -3, ND_CMD_SCRIPT, 0, 0, 0, "") == 0);
-    nd_cmdtab_keys_counted(t, 60, 2, 1);
+    nd_cmdtab_set_numkeys_position(t, 60, 2, 1);
     ND_ASSERT(nd_cmdtab_add(t, "nd.script", 61, -4, ND_CMD_WRITE | ND_CMD_INTERNAL | ND_CMD_TXN, 0, 0, 0, "") == 0);
     ND_ASSERT(nd_cmdtab_add(t, "nd.dbsize", 50, 1, ND_CMD_READ | ND_CMD_INTERNAL | ND_CMD_GROUP_ALL, 0, 0, 0,
                             "nd_dbsize") == 0);
@@ -152,13 +152,13 @@ static inline void worker_start(worker *w, uint32_t number, uint64_t generation)
                          .forward_bytes_max = OVERFLOW_BYTES / 2};
     ND_ASSERT(nd_store_open(&store, &w->store) == 0);
     for (uint32_t v = number * 512; v < (number + 1) * 512; v++)
-        ND_ASSERT(nd_store_own(w->store, v, v * GROUPS / ND_VSHARDS) == 0);
+        ND_ASSERT(nd_store_acquire_vshard(w->store, v, v * GROUPS / ND_VSHARDS) == 0);
     ND_ASSERT(nd_engine_new(&cfg, w->store, w->tab, nd_shm_metrics(w->shm, number + 1), &w->engine) == 0);
     for (uint32_t i = 0; i < ND_TEXTS; i++)
-        nd_engine_text(w->engine, i, texts[i]);
+        nd_engine_set_error_text(w->engine, i, texts[i]);
     ND_ASSERT(nd_ringset_open(w->shm, number + 1, the_kit.bells, OVERFLOW_BYTES, &w->rings) == 0);
-    ND_ASSERT(nd_page_open(w->shm, &w->page) == 0);
-    nd_engine_rings(w->engine, w->rings, w->page);
+    ND_ASSERT(nd_routing_table_open(w->shm, &w->page) == 0);
+    nd_engine_attach_rings(w->engine, w->rings, w->page);
     ND_ASSERT(nd_engine_listen(w->engine, listen_on(&w->port), ND_PORT_SHARED) == 0);
     w->more = true;
 }
@@ -167,7 +167,7 @@ static inline void worker_end(worker *w)
 {
     nd_engine_free(w->engine);
     nd_ringset_close(w->rings);
-    nd_page_close(w->page);
+    nd_routing_table_close(w->page);
     nd_store_close(w->store);
     nd_cmdtab_free(w->tab);
 }
@@ -177,14 +177,14 @@ static inline int commit_some(worker *w)
 {
     uint32_t alone = !w->has_members;
     nd_commit commits[ND_GROUPS_MAX];
-    nd_wal_rec *recs = nd_engine_recs(w->engine);
-    int n = nd_engine_seal(w->engine, now_us / 1000 << 16, now_us, now_us, alone);
+    nd_wal_rec *recs = nd_engine_sealed_records(w->engine);
+    int n = nd_engine_seal_batches(w->engine, now_us / 1000 << 16, now_us, now_us, alone);
     for (int i = 0; i < n; i++) {
         recs[i].term = 1;
         recs[i].index = ++w->index[recs[i].group];
         commits[i] = (nd_commit){recs[i].group, recs[i].index, recs[i].index};
     }
-    nd_engine_proposed(w->engine, (uint32_t)n);
+    nd_engine_on_batches_proposed(w->engine, (uint32_t)n);
     ND_ASSERT(nd_engine_commit(w->engine, commits, (uint32_t)n, now_us) >= 0);
     return n;
 }
@@ -209,7 +209,7 @@ static inline void turn(worker *w, int rung)
 static inline int turn_if_called(worker *w, int timeout_ms)
 {
     struct pollfd p[2] = {{.fd = nd_engine_epoll_fd(w->engine), .events = POLLIN},
-                          {.fd = nd_ringset_bell(w->rings), .events = POLLIN}};
+                          {.fd = nd_ringset_wakeup_fd(w->rings), .events = POLLIN}};
     int ready = poll(p, 2, w->more ? 0 : timeout_ms);
     if (!w->more && ready == 0)
         return 0;
@@ -299,7 +299,7 @@ static inline bool somebody_is_called(worker *ws, client *cs, uint32_t n_clients
     uint32_t n = 0;
     for (uint32_t i = 0; i < WORKERS; i++) {
         p[n++] = (struct pollfd){.fd = nd_engine_epoll_fd(ws[i].engine), .events = POLLIN};
-        p[n++] = (struct pollfd){.fd = nd_ringset_bell(ws[i].rings), .events = POLLIN};
+        p[n++] = (struct pollfd){.fd = nd_ringset_wakeup_fd(ws[i].rings), .events = POLLIN};
     }
     ND_ASSERT(n_clients <= 16);
     for (uint32_t i = 0; i < n_clients; i++)
@@ -365,7 +365,7 @@ static inline void start_both(worker *ws)
                                .worker = (uint16_t)(v / 512),
                                .state = ND_ROUTE_SERVING,
                                .here = (uint8_t)(v / 512 + 1)};
-    nd_page_write(the_kit.shm, routes);
+    nd_routing_table_publish(the_kit.shm, routes);
     for (uint32_t i = 0; i < WORKERS; i++) {
         strcpy(dirs[i], "/tmp/nd_worker_XXXXXX");
         ND_ASSERT(mkdtemp(dirs[i]) != NULL);

@@ -80,6 +80,7 @@ class Checkers:
     """All rules over all groups."""
 
     def __init__(self) -> None:
+        self.slice_times: dict[tuple[int, ...], bytes] = {}  # by transaction: lock_rules.py
         self.truths: dict[int, Truth] = {}
 
     def add_group(self, group: int, founders: Configuration) -> None:

@@ -90,7 +90,7 @@ class Cluster:
     def _found(self, group: int) -> None:
         shape = self.spec.cluster
         founders = sorted((group + i) % shape.nodes + 1 for i in range(shape.voters))
-        configuration = configurations.founding(founders)  # type: ignore[arg-type]
+        configuration = configurations.initial_configuration(founders)  # type: ignore[arg-type]
         self.checkers.add_group(group, configuration)
         for node in founders:
             self.processes[node, self.worker_of(group)].found(group, configuration)
@@ -117,7 +117,9 @@ class Cluster:
                 now_us = process.now()
                 for group, core in process.machine.groups.items():
                     if core.role is Role.LEADER:
-                        contact_us = max(reads.quorum_contact(core, now_us), core.voters_since_us, process.resumed_us)
+                        contact_us = max(
+                            reads.last_quorum_contact_us(core, now_us), core.voters_since_us, process.resumed_us
+                        )
                         row = (process.node, process.life, group, core.term)
                         if now_us - contact_us >= 2 * core.config.election_max_us:
                             self.out_of_contact.add(row)

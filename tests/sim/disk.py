@@ -13,9 +13,9 @@ from itertools import pairwise
 from typing import Any
 
 from nodedb_node.native import wal
-from nodedb_node.native.wal import Record, Segment, WalIndex
+from nodedb_node.native.wal import Record, SegmentHeader, WalIndex
 from nodedb_node.storage import recovery
-from nodedb_node.storage.recovery import Recovered
+from nodedb_node.storage.recovery import RecoveredLog
 from nodedb_node.storage.segments import SegmentUsage
 
 SECTOR = 512
@@ -24,7 +24,7 @@ LOG_ID = 7
 
 
 class SimDisk:
-    """storage.directory.Segments over bytearrays, and what `crash` leaves of them."""
+    """storage.directory.SegmentFiles over bytearrays, and what `crash` leaves of them."""
 
     path = "sim"
 
@@ -58,12 +58,12 @@ class SimDisk:
 
     # ---- what the writer does ----
 
-    def make(self, number: int) -> Segment:
+    def make(self, number: int) -> SegmentHeader:
         """A synced segment of zeros with its header."""
         self.ids += 1
-        segment = Segment(LOG_ID, number, self.ids << 8 | number & 0xFF, SEGMENT_BYTES)
+        segment = SegmentHeader(LOG_ID, number, self.ids << 8 | number & 0xFF, SEGMENT_BYTES)
         data = bytearray(SEGMENT_BYTES)
-        data[: wal.HEADER_BYTES] = wal.segment_encode(segment)
+        data[: wal.HEADER_BYTES] = wal.encode_segment_header(segment)
         self.files[number] = data
         return segment
 
@@ -136,7 +136,7 @@ class SimDisk:
         self.appends = [row for row in self.appends if row[0] < number or (row[0] == number and row[1] < offset)]
         self.dirty = []
 
-    def recover(self) -> Recovered:
+    def recover(self) -> RecoveredLog:
         """Real recovery on these bytes; LogDamaged as in production."""
         return recovery.recover(self)
 
@@ -145,12 +145,12 @@ class SimLog:
     """The writer: one append in flight, segments that fill and die, and the live WAL index of all that is in them.
     `full` refuses appends that are no reserve."""
 
-    def __init__(self, disk: SimDisk, recovered: Recovered | None) -> None:
+    def __init__(self, disk: SimDisk, recovered: RecoveredLog | None) -> None:
         """Continues behind what was recovered, whose WAL index it takes; `again` has to be written first if not
         empty."""
         self.disk = disk
         self.segments = SegmentUsage()
-        self.last = wal.group_array()
+        self.last = wal.to_c_array_by_group()
         self.full = False
         rows = recovered.segments if recovered else []
         for known in rows:
@@ -158,7 +158,7 @@ class SimLog:
             for group, index in known.last.items():
                 self.last[group] = max(index, self.last[group])
         end = recovered.end if recovered else None
-        self.again = recovered.again() if recovered else []
+        self.again = recovered.last_append_records() if recovered else []
         self.wal_index = recovered.wal_index if recovered else WalIndex()
         self.flags = wal.FLAG_AGAIN if self.again else 0
         self.sequence = (recovered.sequence if recovered else 0) + (0 if self.again else 1)
@@ -180,7 +180,7 @@ class SimLog:
     def begin(self, records: list[Record], known: bool = False) -> int:
         """Write one append to the page cache; its bytes. It is durable when `complete` was called."""
         assert not self.busy and records
-        array, keep = wal.records_array(records)
+        array, keep = wal.to_c_record_array(records)
         data, crc = self._encode(array, len(records))
         if len(data) > self.segment.bytes - self.used:
             self._next_segment()
@@ -214,9 +214,9 @@ class SimLog:
 
     def _encode(self, array: Any, n: int) -> tuple[bytes, int]:
         at = (self.segment.segment_id, self.sequence, self.prev_crc, self.used, self.flags)
-        return wal.array_encode(array, n, *at)
+        return wal.encode_append_from_array(array, n, *at)
 
     def _next_segment(self) -> None:
-        self.segments.close_segment(self.segment.number, wal.by_group(self.last), self.segment.bytes)
+        self.segments.close_segment(self.segment.number, wal.nonzero_values_by_group(self.last), self.segment.bytes)
         self.segment = self.disk.make(self.segment.number + 1)
         self.used = wal.HEADER_BYTES

@@ -4,7 +4,7 @@ over several groups; its turns are the worker's (workers/shard/turn.py), on the 
 What differs from a worker: its groups' logs are never compacted, so a new life and a new member begin with empty rows.
 A new life makes the children of splits again from their parents' logs.
 Invariants: the engine knows no time but the simulated one, and is told who leads a group before any message leaves that
-lets another be elected. After a lock nothing but the slice of its transaction changes a vShard.
+lets another be elected. After a lock nothing but the slice of its transaction changes its keys (lock_rules.py).
 """
 
 import os
@@ -21,7 +21,7 @@ from zlib import crc32
 import msgspec
 
 from nodedb_node._native import ffi, lib
-from nodedb_node.clocks.hlc import Hlc
+from nodedb_node.clocks.hlc import HybridLogicalClock
 from nodedb_node.ids import Group, Worker
 from nodedb_node.membership import levels
 from nodedb_node.multiraft import splits
@@ -29,19 +29,20 @@ from nodedb_node.multiraft.wal_records import KIND_TO_WAL
 from nodedb_node.native import engine as native
 from nodedb_node.native import page, shm
 from nodedb_node.native.engine import Engine, EngineConfig
-from nodedb_node.native.page import Page
+from nodedb_node.native.page import RoutingTableReader
 from nodedb_node.native.ringset import NativeRingSet
 from nodedb_node.native.splits import SplitEngine
 from nodedb_node.native.store import Store, StoreConfig
 from nodedb_node.partition import VSHARDS, group_of_vshard
-from nodedb_node.raft.messages import Append, Busy, NotLeader, Role, Transferring
+from nodedb_node.raft.messages import DATA, Append, Busy, NotLeader, Role, Transferring
 from nodedb_node.routing.table import Route
 from tests.sim.checkers import require
+from tests.sim.lock_rules import LockRules
 from tests.sim.process import Process
 from tests.sim.replica import Log
 from tests.sim.store import Snapshot
 from workers.commands.table import build_cmdtab
-from workers.shard.turn import Turns
+from workers.shard.turn import TurnRunner
 
 DEADLINE_MS = 3_000
 TICK_US = 100_000
@@ -74,20 +75,20 @@ class Rows:
     def __init__(self, store: Store, vshards: Callable[[], list[int]]) -> None:
         """vshards: returns those of the group that the run's keys are in."""
         self.applied = self.chain = 0
-        self.locks: dict[int, tuple[int, int]] = {}  # open ones, by vShard: transaction, hash of the rows
+        self.locks = set[int]()  # the vShards with an open lock
         self._store, self._vshards, self._lock = store, vshards, ffi.new("nd_lock *")
 
     def locked(self) -> bool:
         return bool(self.locks)
 
-    def follow(self, index: int) -> dict[int, tuple[int, int]]:
+    def follow(self, index: int) -> set[int]:
         """The entry is applied. Returns the locks that were open before."""
         before, lock, hashes = self.locks, self._lock, []
-        self.applied, self.locks = index, {}
+        self.applied, self.locks = index, set()
         for vshard in self._vshards():
             hashes.append(self._store.hash(vshard))
             if lib.nd_lock_get(self._store.handle, vshard, lock) == 1 and lock.open:
-                self.locks[vshard] = (lock.last.epoch << 32 | lock.last.count, hashes[-1])
+                self.locks.add(vshard)
         self.chain = crc32(b"%d " * len(hashes) % tuple(hashes))
         return before
 
@@ -136,7 +137,7 @@ class Journal:
         process = self.process
         process.drain()
         if not self._given:
-            rows, n = process.commits.give()
+            rows, n = process.commits.take_for_engine()
             for row in rows[0:n]:
                 process.note_committed(row.group, row.first, row.last)
                 self._given.extend((row.group, index) for index in range(row.first, row.last + 1))
@@ -152,7 +153,7 @@ class Journal:
         group, index = self._given.popleft()
         process.applied_one(group, index)
         if not self._given:
-            process.commits.applied()
+            process.commits.mark_applied()
 
     def send(self) -> None:
         self.process.drain()
@@ -181,13 +182,15 @@ class EngineProcess(Process):
         self._answers = select.poll()
         self._bells = [os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC) for _ in range(2)]
         owners = (group_of_vshard(vshard, groups) for vshard in range(VSHARDS))
-        page.write(self._shm, [Route(Group(group), 0, Worker(0), 1, here=1) for group in owners])
+        page.publish_routing_table(self._shm, [Route(Group(group), 0, Worker(0), 1, here=1) for group in owners])
 
     def start(self) -> None:
         self._close_engine()
         self._open_engine()
-        self.journal = Journal(self)
-        self.turns = Turns(self.engine, self.journal, Hlc(), self, self.tell_time, self.wall_ms, self._draw_seed)
+        self.journal, self._lock_rules = Journal(self), LockRules(self.checkers.slice_times)
+        self.turns = TurnRunner(
+            self.engine, self.journal, HybridLogicalClock(), self, self.tell_time, self.wall_ms, self._draw_seed
+        )
         self.own: dict[tuple[int, int], int] = {}  # entries that the engine has proposed, until the log has them → term
         self.outbox: list[tuple[int, list[Any]]] = []
         self.remotes = {}
@@ -203,19 +206,19 @@ class EngineProcess(Process):
         os.mkdir(path)
         self._rows = Store(StoreConfig(path, 64 << 20, 1 << 30, 0, 1 << 32, 1000, 1 << 23, 0))
         for vshard in range(VSHARDS):
-            self._rows.own(vshard, group_of_vshard(vshard, groups))
+            self._rows.assign_vshard(vshard, group_of_vshard(vshard, groups))
         sizes = {"output_bytes_max": 1 << 30, "query_bytes_max": 1 << 26, "forward_bytes_max": 1 << 24}
         config = EngineConfig(
             0, 1, groups, self.life + 1, 64, DEADLINE_MS, **sizes, gather_bytes_max=1 << 25, moved=False
         )
         self.engine = engine = Engine(config, self._rows, table(), self._shm.metrics(1))
-        for kind, text in native.texts(DEADLINE_MS).items():
-            engine.text(kind, text)
+        for kind, text in native.error_reply_texts(DEADLINE_MS).items():
+            engine.set_error_text(kind, text)
         engine.level(levels.OWN)
-        engine.member(self.node)
+        engine.set_member_number(self.node)
         self._rings = NativeRingSet(self._shm, 1, self._bells, 1 << 24)
-        self._page = Page(self._shm)
-        engine.rings(self._rings.handle, self._page.handle)
+        self._page = RoutingTableReader(self._shm)
+        engine.attach_rings(self._rings.handle, self._page.handle)
         listener = socket.socket(socket.AF_UNIX)
         listener.bind("")  # to a name of the kernel's choice
         listener.listen(64)
@@ -319,7 +322,7 @@ class EngineProcess(Process):
 
     def post_all(self) -> None:
         """The engine hears whom it serves, and then messages leave."""
-        self.service.tell(self.tell_time())
+        self.service.update_engine(self.tell_time())
         outbox, self.outbox = self.outbox, []
         for peer, frame in outbox:
             super()._post(peer, frame)
@@ -327,7 +330,9 @@ class EngineProcess(Process):
     # ---- logs and rows ----
 
     def new_store(self, group: int, configuration: bytes, snapshot: Snapshot | None = None) -> Any:
-        rows = Rows(self._rows, lambda: [v for v in self.cluster.vshards if v in self.splitting.rows(group - 1)])
+        rows = Rows(
+            self._rows, lambda: [v for v in self.cluster.vshards if v in self.splitting.stored_vshards(group - 1)]
+        )
         if group in self.cluster.splits:
             rows.follow(self.cluster.splits[group][1])
         return rows
@@ -372,7 +377,9 @@ class EngineProcess(Process):
         """As multiraft/children.py does it for members."""
         while found := self.splitting.next():
             split = found._replace(parent=found.parent + 1, child=found.child + 1)
-            records, restored = splits.inherited(split, self.log.wal_index.group(split.parent), quarantined=False)
+            records, restored = splits.inherited_child_state(
+                split, self.log.wal_index.group(split.parent), quarantined=False
+            )
             self.cluster.split(split.child, split.parent, split.at, split.first, restored.configuration)
             log = self.logs[split.child] = Log(self.node, 0, split.child)
             log.mark_index, log.mark_term, log.durable, log.vote = split.at, split.term, split.at, (split.term, 0, 0)
@@ -397,7 +404,7 @@ class EngineProcess(Process):
     def hear_split(self, now: int, split: Any) -> None:
         """Another member has applied it. Like a member's list of splits, the news includes all earlier ones."""
         for child, (_, _, first) in self.cluster.splits.items():
-            if child <= split.child + 1 and self.splitting.route(child - 1, first):
+            if child <= split.child + 1 and self.splitting.update_routes(child - 1, first):
                 self.turns.on_remote(False)
 
     def _took(self, group: int, record: Any) -> None:
@@ -413,15 +420,15 @@ class EngineProcess(Process):
         self._committed(group, first, last)
 
     def applied_one(self, group: int, index: int) -> None:
-        """After a lock nothing but its slice may have changed the vShard; and now is the time for accidents."""
+        """Checks the entry against the open locks. A leader may crash here if they have changed."""
         rows: Rows = self.stores[group]
         before = rows.follow(index)
-        for vshard, (tx, digest) in before.items():
-            now = rows.locks.get(vshard, (tx, digest))
-            require(now[0] != tx or now[1] == digest, "locks", f"group {group} {index}: vShard {vshard} has changed")
+        (entry,) = self.logs[group].slice(index, index)
+        if entry.kind == DATA and self._lock_rules.take(entry.data):
+            self.world.fault("lock.passed")
         self.checkers.applied(group, index, rows.chain)
         self._begin_children()
-        if before.keys() != rows.locks.keys() and self.machine.groups[group].role is Role.LEADER:
+        if before != rows.locks and self.machine.groups[group].role is Role.LEADER:
             self.cluster.locks_changed(self, "locked" if len(rows.locks) > len(before) else "sliced")
 
     def _serve(self, group: int, leads: bool, lease_us: int, term: int, leader: int) -> None:
@@ -441,11 +448,11 @@ class EngineProcess(Process):
 
     def forward(self) -> None:
         assert self.engine is not None
-        for member, kind, body in self.engine.remotes():
+        for member, kind, body in self.engine.pending_remote_messages():
             if kind in FOLLOWED:
                 self.cluster.streams.send(self, member, kind, body)
 
-    def again(self) -> None:
+    def schedule_turn(self) -> None:
         if not self._calls_again:
             self._calls_again = True
             self.world.after(1, self._again, self.life)
@@ -455,12 +462,12 @@ class EngineProcess(Process):
             self._calls_again = False
             self.arrive(self._on_clients)
 
-    def no_space(self) -> None:
+    def on_no_space(self) -> None:
         assert self.engine is not None
         self._refused_ticks = NO_SPACE_TICKS
         self.engine.refuse_writes(native.TEXT_NOSPACE)
 
-    def committed(self) -> None:
+    def on_committed(self) -> None:
         """Nothing else waits for entries."""
 
     # ---- clients, other nodes, time ----
@@ -472,7 +479,7 @@ class EngineProcess(Process):
     def _on_clients(self, now: int) -> None:
         self.turns.on_clients()
         if self._sockets.poll(0):  # as the worker's loop would find
-            self.again()
+            self.schedule_turn()
 
     def take_remote(self, now: int, node: int, number: int, kind: int, body: bytes) -> None:
         """A message of another node's engine, on that stream."""
@@ -482,7 +489,7 @@ class EngineProcess(Process):
         if self.remotes[node] != number:
             return
         self.world.events += 1
-        found = self.engine.take_remote(node, kind, body, self.tell_time(), self.turns.read_stamp())
+        found = self.engine.take_remote(node, kind, body, self.tell_time(), self.turns.read_timestamp())
         require(found >= 0, "remote", f"node {self.node} cannot read what node {node} sent")
         self.turns.on_remote(found > 0)
 

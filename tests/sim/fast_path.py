@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from nodedb_node._native import ffi, lib
 from nodedb_node.multiraft.core import MultiRaft
-from nodedb_node.multiraft.messages import GroupRecord, LaneMessage, Turn
+from nodedb_node.multiraft.messages import GroupRecord, LaneMessage, RaftOutput
 from nodedb_node.raft.messages import DATA, Append, AppendEntries, AppendResponse, Entry, Position, Refusal
 
 MESSAGES = 64
@@ -65,34 +65,34 @@ class FastPathMultiRaft(MultiRaft):
             return False
         row.group, row.peer, row.term, row.request = message.group, peer, message.term, message.request
         row.sender_replica, row.receiver_replica = message.sender_replica, message.receiver_replica
-        if not self.fast_path.holds(message.group) and not self.hold(message.group):
+        if not self.fast_path.has_group(message.group) and not self.enter_fast_path(message.group):
             return False
         turn = self.open_turn() if entries else 0
         sizes = [entry.size_bytes for entry in entries]
-        if not lib.nd_fast_path_take(self.fast_path.handle, ffi.addressof(row), sizes, turn, now_us):
+        if not lib.nd_fast_path_handle_message(self.fast_path.handle, ffi.addressof(row), sizes, turn, now_us):
             return False
         if entries:
             self._records.append(GroupRecord(message.group, Append(message.prev_index + 1, entries)))
         return True
 
-    def take_turn(self, now_us: int) -> Turn | None:
+    def take_turn(self, now_us: int) -> RaftOutput | None:
         turn = super().take_turn(now_us)
         handle = self.fast_path.handle
-        if not lib.nd_fast_path_busy(handle) and not self._records:
+        if not lib.nd_fast_path_has_work(handle) and not self._records:
             return turn
         free: dict[Any, list[LaneMessage]] = {}
         for peer in self.connected:
             count = MESSAGES
             while count == MESSAGES:
-                count = lib.nd_fast_path_next(handle, peer, now_us, self._messages, MESSAGES, self._answers)
+                count = lib.nd_fast_path_next_messages(handle, peer, now_us, self._messages, MESSAGES, self._answers)
                 free.setdefault(peer, []).extend(self._message(row) for row in self._messages[0:count])
-        lib.nd_fast_path_told(handle, now_us)
+        lib.nd_fast_path_on_messages_sent(handle, now_us)
         records, self._records = self._records, []
         free = {peer: messages for peer, messages in free.items() if messages}
         if not (records or free):
             return turn
         if turn is None:
-            turn = Turn(self.open_turn(), [], {}, {}, [], {}, [], [])
+            turn = RaftOutput(self.open_turn(), [], {}, {}, [], {}, [], [])
         for peer, messages in turn.free.items():
             free[peer] = [*messages, *free.get(peer, [])]
         return replace(turn, records=[*records, *turn.records], free=free)

@@ -13,7 +13,7 @@ import msgspec
 
 from nodedb_node.ids import GroupId
 from nodedb_node.multiraft.core import MultiConfig, MultiRaft
-from nodedb_node.multiraft.messages import Turn
+from nodedb_node.multiraft.messages import RaftOutput
 from nodedb_node.raft.core import Raft
 from nodedb_node.raft.messages import GroupConfig, Restored
 from tests.sim.fast_path import FastPathMultiRaft
@@ -65,7 +65,7 @@ class Machine:
 
     def core(self, group: int) -> Raft:
         """To call what multiraft has no verb for; the next turn looks at the group."""
-        self.multi._touch(group)  # type: ignore[arg-type]
+        self.multi._mark_busy(group)  # type: ignore[arg-type]
         return self.multi._rafts[GroupId(group)]
 
     def step(self, now_us: int, peer: int, generation: int, inbound: list[Any]) -> None:
@@ -94,7 +94,7 @@ class Machine:
         """Some group may have something to hand out."""
         return bool(self.multi._busy)
 
-    def take_turn(self, now_us: int) -> Turn | None:
+    def take_turn(self, now_us: int) -> RaftOutput | None:
         turn = self.multi.take_turn(now_us)
         if turn is not None:
             for raft, _ in self.multi._flying[-1][1]:

@@ -49,7 +49,7 @@ RAFT_MUTATIONS: dict[str, Mutation] = {
     "lost-vote": Mutation(
         "a replica without its hard state votes again as soon as it has what its leader has committed",
         ("forget",),
-        ((QUARANTINE, 'proposals.append_own(state, NOOP, 0, b"")', "0; release(state)"),),
+        ((QUARANTINE, 'proposals.append_leader_entry(state, NOOP, 0, b"")', "0; release_caught_up_followers(state)"),),
     ),
     "stale-ack": Mutation(
         "an acknowledgement of an earlier term moves the commit index",
@@ -176,8 +176,8 @@ RAFT_MUTATIONS: dict[str, Mutation] = {
         (
             (
                 COMMIT,
-                "index = majority_value(_matches(state.voter_peers, state.voter_self, state.durable))",
-                "index = majority_value(_matches(state.voter_peers, state.voter_self, state.log.last_index))",
+                "index = majority_value(_match_indexes(state.voter_peers, state.voter_self, state.durable))",
+                "index = majority_value(_match_indexes(state.voter_peers, state.voter_self, state.log.last_index))",
             ),
         ),
     ),

@@ -19,10 +19,10 @@ import msgspec
 
 from nodedb_node.ids import GroupId
 from nodedb_node.multiraft import wal_records
-from nodedb_node.multiraft.commits import Commits
-from nodedb_node.multiraft.messages import Turn
-from nodedb_node.multiraft.service import Service
-from nodedb_node.multiraft.wal_records import KIND_OF_WAL, Carried
+from nodedb_node.multiraft.commits import CommitQueue
+from nodedb_node.multiraft.messages import RaftOutput
+from nodedb_node.multiraft.service import LeaderTracker
+from nodedb_node.multiraft.wal_records import KIND_OF_WAL, CheckpointState
 from nodedb_node.native import wal
 from nodedb_node.native.wal import GroupIndex, Record
 from nodedb_node.raft import configuration as configurations
@@ -49,7 +49,7 @@ from nodedb_node.raft.messages import (
     SnapshotResponse,
     VoteResponse,
 )
-from nodedb_node.storage.recovery import LogDamaged, Recovered
+from nodedb_node.storage.recovery import LogDamaged, RecoveredLog
 from tests.sim.checkers import Checkers, require
 from tests.sim.disk import SimDisk, SimLog
 from tests.sim.machine import Machine
@@ -139,8 +139,8 @@ class Process:
         self.stops_for_us = 0  # the next round is paused for so long
         self.round_us = self.now()  # by its clock: what the round takes for now
         self.machine: Machine = self.cluster.machine(self.node, self.generation)
-        self.commits = Commits(self.machine.multi)
-        self.service = Service(self.machine.multi, self._serve)
+        self.commits = CommitQueue(self.machine.multi)
+        self.service = LeaderTracker(self.machine.multi, self._serve)
         self.served: dict[int, Served] = {}
         self.timer_us = self.due_us = -1  # when the timer fires, and what the machines asked for
         self.before = self.logs
@@ -172,7 +172,7 @@ class Process:
         self._open(recovered)
         self.forgets = False
 
-    def _open(self, recovered: Recovered | None) -> None:
+    def _open(self, recovered: RecoveredLog | None) -> None:
         if recovered:
             recovered.drop_unused()
         entries = read_entries(recovered) if recovered else {}
@@ -199,7 +199,7 @@ class Process:
             return self._begin_again(group, replica, snapshot)
         rows = [Record(wal.QUARANTINE, group, data=b"\1")] if self.was_damaged else []
         if self.forgets:
-            rows += wal_records.written(group, HardState(indexed.last_term, NOBODY, ReplicaId(0)))
+            rows += wal_records.to_wal_records(group, HardState(indexed.last_term, NOBODY, ReplicaId(0)))
         if self.was_damaged:
             self.checkers.forgotten(group, self.node, replica)
         behind = self._behind_install(group, snapshot) if snapshot else []
@@ -209,18 +209,18 @@ class Process:
         elif snapshot and not self._log_reaches(group, indexed, snapshot):
             require(self.was_damaged, "files are missing", f"group {group}: the checkpoint is at {snapshot.applied}")
             place = (snapshot.applied, snapshot.term, False, snapshot.config_index, snapshot.configuration)
-            rows += wal_records.written(group, Reset(*place))
+            rows += wal_records.to_wal_records(group, Reset(*place))
             self.replaced.add(group)
         return rows
 
     def _begin_again(self, group: int, replica: int, snapshot: Snapshot | None) -> list[Record]:
         """The log says nothing of a replica that lives here: it begins now, or damage took all of it."""
         if snapshot:
-            carried = Carried(replica, 0, 0, 0, snapshot.config_index, snapshot.configuration)
-            rows = wal_records.beginning(group, carried, snapshot.applied, snapshot.term)
+            carried = CheckpointState(replica, 0, 0, 0, snapshot.config_index, snapshot.configuration)
+            rows = wal_records.new_replica_records(group, carried, snapshot.applied, snapshot.term)
         else:
             founders = self.founded[group] if replica == 0 else configurations.encode(Configuration())
-            rows = wal_records.beginning(group, Carried(replica, configuration=founders), 0, 0)
+            rows = wal_records.new_replica_records(group, CheckpointState(replica, configuration=founders), 0, 0)
         if not self.was_damaged:
             return rows
         self.checkers.forgotten(group, self.node, replica)
@@ -229,7 +229,7 @@ class Process:
     def _behind_install(self, group: int, snapshot: Snapshot) -> list[Record]:
         """The process died between an install and its Reset."""
         place = (snapshot.applied, snapshot.term, snapshot.carried)
-        rows = wal_records.behind_install(group, self.log.wal_index, *place)
+        rows = wal_records.missing_install_records(group, self.log.wal_index, *place)
         if rows:
             self.world.fault("snapshot.log-was-behind")
         return rows
@@ -254,7 +254,7 @@ class Process:
         if snapshot:
             self._check_snapshot(group, snapshot)
         self.logs[group], self.stores[group] = log, store
-        restored = wal_records.restored(group, self.log.wal_index, store.applied, promised)
+        restored = wal_records.restore_raft_state(group, self.log.wal_index, store.applied, promised)
         self._add_group(self.now(), group, replica, restored)
 
     def new_store(self, group: int, configuration: bytes, snapshot: Snapshot | None = None) -> Any:
@@ -410,7 +410,7 @@ class Process:
             batch.append(message)
         if batch:
             self.machine.step(now, source.node, generation, batch)
-            self.service.heard(batch)
+            self.service.refresh_leases_on_ack(batch)
             for message in batch:
                 if type(message) is AppendResponse and message.ok:
                     self._check_match(source, message)
@@ -453,8 +453,8 @@ class Process:
             self._removed(group)  # the leader knows of its removal, as it was added again
         if replica <= self.tombstones.get(group, -1) or replica == 0:
             return
-        rows = wal_records.beginning(
-            group, Carried(replica, configuration=configurations.encode(Configuration())), 0, 0
+        rows = wal_records.new_replica_records(
+            group, CheckpointState(replica, configuration=configurations.encode(Configuration())), 0, 0
         )
         self.present[group] = replica
         self.pending.append((self.taken_turn, rows, []))
@@ -468,7 +468,7 @@ class Process:
         self.stirred = True
         age_us = self.world.now_us - self.write_began_us if self.writing is not None else 0
         self.machine.tick(now, age_us)
-        self.service.look()
+        self.service.mark_all_stale()
 
     def request(self, request: Request) -> None:
         """A client's command or read arrives."""
@@ -524,7 +524,7 @@ class Process:
         if self.alive:
             self._schedule()
 
-    def _do(self, turn: Turn) -> None:
+    def _do(self, turn: RaftOutput) -> None:
         self.taken_turn = turn.number
         records: list[Record] = []
         effects: list[Any] = []
@@ -543,8 +543,8 @@ class Process:
                 self.cluster.elected(self, group, event.term)
         for committed in turn.committed:
             self._committed(*committed)
-            self.commits.note(*committed)
-        self.service.take(turn)
+            self.commits.enqueue(*committed)
+        self.service.note_leader_changes(turn)
         self._tell()
         if turn.free:
             self._send(turn.free)
@@ -562,7 +562,7 @@ class Process:
 
     def _tell(self) -> None:
         """Clients' service follows what the groups have handed out, before messages leave."""
-        self.service.tell(self.now())
+        self.service.update_engine(self.now())
 
     def _check_append(self, group: int, log: Log, first: int, entries: Any) -> None:
         core = self.machine.groups[group]
@@ -653,7 +653,7 @@ class Process:
             indexed, log = self.log.wal_index.group(group), self.logs.get(group)
             if indexed.known:
                 mark = (log.mark_index, log.mark_term) if log else (0, 0)
-                rows += wal_records.rewritten(group, self.log.wal_index, mark)
+                rows += wal_records.compaction_records(group, self.log.wal_index, mark)
         return rows
 
     def _synced(self, now: int) -> None:
@@ -702,12 +702,12 @@ class Process:
 
     def _apply(self) -> None:
         """What is committed, and then clients may have leases."""
-        rows, n = self.commits.give()
+        rows, n = self.commits.take_for_engine()
         for row in rows[0:n]:
             self._committed(row.group, row.first, row.last)  # of groups that C runs it is not known yet
             self._apply_entries(row.group, row.first, row.last)
-        self.commits.applied()
-        self.service.tell(self.now())
+        self.commits.mark_applied()
+        self.service.update_engine(self.now())
 
     def _apply_entries(self, group: int, first: int, last: int) -> None:
         log, store = self.logs[group], self.stores[group]
@@ -812,7 +812,7 @@ class Process:
         replica = self.logs[group].replica
         self.tombstones[group] = max(replica, self.tombstones.get(group, -1))
         del self.present[group]
-        self.pending.append((self.taken_turn, [wal_records.tombstone(group, ReplicaId(replica))], []))
+        self.pending.append((self.taken_turn, [wal_records.replica_tombstone_record(group, ReplicaId(replica))], []))
         self.machine.remove_group(self.round_us, group)
         self.service.drop(GroupId(group))
         for table in (self.logs, self.stores, self.checkpointing):
@@ -852,12 +852,12 @@ class Process:
             self._set_timer()
 
 
-def read_entries(recovered: Recovered) -> dict[int, list[tuple[int, Entry]]]:
+def read_entries(recovered: RecoveredLog) -> dict[int, list[tuple[int, Entry]]]:
     """Live entries by group, with their indexes."""
     found: dict[int, list[tuple[int, Entry]]] = {}
     for array, n in recovered.entries({}):
         for i in range(n):
-            row = wal.record_of(array[i])
+            row = wal.record_from_c_struct(array[i])
             entry = Entry(row.term, KIND_OF_WAL[row.kind], len(row.data), row.data)
             found.setdefault(row.group, []).append((row.index, entry))
     return found

@@ -1,6 +1,7 @@
 """What a client does that runs transactions on keys of all groups: single commands, MGET and MSET, MULTI and EXEC with
-and without WATCH, and scripts, some of which find keys that they do not name. Two more programs have keys of their own,
-and check their replies themselves: one renews keys that expire together, and one moves an element out of a queue.
+and without WATCH, scripts, some of which find keys that they do not name, and pipelines that mix these. Four more
+programs have keys of their own, and check their replies themselves: two give keys one lifetime, one moves an element
+out of a queue, and one passes jobs between clients.
 
 A program gives commands to be sent at once, and is sent their replies, or thrown ConnectionResetError; it returns what
 became of it. So the same ones work in the simulator and on real nodes. Invariant: the history holds every transaction
@@ -22,6 +23,7 @@ from tools.support.wire import ErrorReply, Reply, slot
 
 REFUSED = frozenset({*NOT_APPLIED, "NOSPACE", "EXECABORT"})
 LIFETIME_MS_MAX = 30  # about as long as a transaction takes
+LONG_LIFETIME_MS = 600_000
 SCRIPT = """
 local out = {}
 for i, key in ipairs(KEYS) do
@@ -51,6 +53,11 @@ def names(kind: str, count: int, groups: int) -> list[str]:
     return found
 
 
+def beside(key: str, name: str) -> str:
+    """Another key in the vShard of this one."""
+    return f"{key}-{name}" if "{" in key else f"{{{key}}}{name}"
+
+
 class Keys(NamedTuple):
     """The keys of one history."""
 
@@ -61,6 +68,11 @@ class Keys(NamedTuple):
     def all(self) -> list[str]:
         return [*self.lists, *self.registers]
 
+    def crowded(self) -> "Keys":
+        """As many keys in fewer vShards: the last list and all registers are beside one of the other lists."""
+        registers = [beside(key, "register") for key in self.lists[: len(self.registers)]]
+        return Keys([*self.lists[:-1], beside(self.lists[0], "list")], registers)
+
 
 class Shares(NamedTuple):
     """How often the optional programs are drawn, beside others whose shares total 0.8."""
@@ -68,6 +80,8 @@ class Shares(NamedTuple):
     scripts: float
     renewals: float
     moves: float
+    pipelines: float
+    jobs: float = 0.0  # only where no write fails, because a pipeline goes on after a failure
 
 
 class Programs:
@@ -85,15 +99,29 @@ class Programs:
         """mark: gives another one each time. moved: the elements that any client has got from a queue."""
         self.client, self.rng, self.shares, self._now_us, self._mark = client, rng, shares, now_us, mark
         self._moved = moved
+        self._leases: list[list[str]] = []  # sets of keys whose expiry times have yet to be compared
         self.keys, self.history = Keys([], []), list[Operation]()
 
     def draw(self, keys: Keys, history: list[Operation]) -> Program:
         """The next one, on these keys."""
         self.keys, self.history = keys, history
-        kinds = (self._read, self._single, self._mset, self._exec, self._watch, self._script, self._follow)
-        scripts, renewals, moves = self.shares
-        shares = (0.22, 0.1, 0.15, 0.2, 0.13, scripts * 0.6, scripts * 0.4, renewals, moves)
-        return self.rng.choices((*kinds, self._renew, self._move), shares)[0]()
+        scripts, renewals, moves, pipelines, jobs = self.shares
+        shares = {
+            self._read: 0.2,
+            self._single: 0.1,
+            self._mset: 0.15,
+            self._exec: 0.17,
+            self._copy: 0.05,
+            self._watch: 0.13,
+            self._script: scripts * 0.6,
+            self._follow: scripts * 0.4,
+            self._renew: renewals / 2,
+            self._expire: renewals / 2,
+            self._move: moves,
+            self._pipeline: pipelines,
+            self._job: jobs,
+        }
+        return self.rng.choices(list(shares), list(shares.values()))[0]()
 
     def _keys(self, keys: Sequence[str], most: int) -> list[str]:
         return list(self.rng.sample(keys, self.rng.randint(1, min(most, len(keys)))))
@@ -101,14 +129,16 @@ class Programs:
     def _one(self, request: Sequence[Any], commands: list[Words], answers: Any) -> Any:
         """One pipeline: the transaction's commands, whose last reply is all of its answer."""
         called = self._now_us()
-        operation = Operation(self.client, called, None, tuple(request))
-        history = self.history
         how, last = yield from outcome(commands)
-        if how == "unknown":
-            history.append(operation)
-        elif how == "done":
-            history.append(operation._replace(return_us=self._now_us(), answer=tuple(answers(last))))
+        self._record(called, request, how, answers(last) if how == "done" else ())
         return how
+
+    def _record(self, called_us: int, request: Sequence[Any], how: str, answer: Sequence[Any]) -> None:
+        operation = Operation(self.client, called_us, None, tuple(request))
+        if how == "unknown":
+            self.history.append(operation)
+        elif how == "done":
+            self.history.append(operation._replace(return_us=self._now_us(), answer=tuple(answer)))
 
     def _read(self) -> Program:
         keys = self._keys(self.keys.all, 4)
@@ -140,6 +170,59 @@ class Programs:
         steps, commands = self._writes(self._mark())
         return (yield from self._one(steps, [("MULTI",), *commands, ("EXEC",)], texts))
 
+    def _copy(self) -> Program:
+        """A command that needs two vShards at once."""
+        key, target, mark = self.rng.choice(self.keys.lists), self.rng.choice(self.keys.registers), self._mark()
+        commands: list[Words] = [("MULTI",), ("APPEND", key, mark), ("COPY", key, target, "REPLACE"), ("EXEC",)]
+        return (yield from self._one([("append", key, mark), ("copy", key, target)], commands, texts))
+
+    def _appending(self, key: str, mark: str) -> tuple[list[Any], list[Words]]:
+        """The steps and commands of a command, transaction or script that appends to this key, and maybe another."""
+        keys, way = list(dict.fromkeys((key, self.rng.choice(self.keys.lists)))), self.rng.random()
+        if way < 0.3:
+            return [("append", key, mark)], [("APPEND", key, mark)]
+        if way < 0.6:
+            appends: list[Words] = [("APPEND", one, mark) for one in keys]
+            return [("append", one, mark) for one in keys], [("MULTI",), *appends, ("EXEC",)]
+        steps = [step for one in keys for step in (("get", one), ("append", one, mark))]
+        return steps, [("EVAL", SCRIPT, len(keys), *keys, mark)]
+
+    def _pipeline(self) -> Program:
+        """Several operations share a connection without waiting for each other. They must run in order."""
+        key, marks = self.rng.choice(self.keys.lists), [self._mark() for _ in range(self.rng.randint(1, 4))]
+        operations = [*(self._appending(key, mark) for mark in marks), ([("get", key)], [("GET", key)])]
+        called, sent = self._now_us(), [command for _, commands in operations for command in commands]
+        try:
+            replies = yield sent
+        except ConnectionResetError:
+            replies = [ErrorReply("UNKNOWN the connection ended")] * len(sent)
+        at, outcomes = -1, set[str]()
+        for request, commands in operations:
+            at += len(commands)
+            outcomes.add(how := classified(commands, last := replies[at]))
+            self._record(called, request, how, texts(last if isinstance(last, list) else [last]))
+        if outcomes != {"done"}:
+            return "unknown" if "unknown" in outcomes else "refused"
+        (value,) = texts(replies[-1:])
+        found = (value[start : start + transactions.MARK] for start in range(0, len(value), transactions.MARK))
+        if [mark for mark in found if mark in marks] != marks:
+            raise Violation(f"pipeline order: {sent} read {value[-120:]}")
+        return "done"
+
+    def _job(self) -> Program:
+        """A pipeline stores a job's data and then pushes the job. Whoever sees the job must find its data."""
+        queue = beside(self.keys.lists[0], "jobs")
+        if self.rng.random() < 0.3:
+            job = beside(self.rng.choice(self.keys.lists[1:]), f"job-{self._mark()}")
+            how, _ = yield from outcome([("SET", job, "data"), ("LPUSH", queue, job)])
+            return how
+        how, newest = yield from outcome([("LINDEX", queue, 0)])
+        if how == "done" and newest is not None:
+            how, found = yield from outcome([("EXISTS", newest)])
+            if how == "done" and not found:
+                raise Violation(f"pipeline order: {newest} was pushed before its data was stored")
+        return how
+
     def _watch(self) -> Program:
         """What was read under WATCH is still there when the writes are done."""
         keys = self._keys(self.keys.all, 2)
@@ -150,6 +233,8 @@ class Programs:
         if any(isinstance(reply, ErrorReply) for reply in replies):
             return "refused"
         steps, commands = self._writes(self._mark())
+        if self.rng.random() < 0.5:  # with one write, the transaction may stay within a group
+            steps, commands = steps[:1], commands[:1]
         known = [("is", key, value) for key, value in zip(keys, texts(replies[1:]), strict=True)]
         commands = [("MULTI",), *commands, ("EXEC",)]
         return (yield from self._one([*known, *steps], commands, lambda reply: [None] * len(known) + texts(reply)))
@@ -169,7 +254,7 @@ class Programs:
     def _renew(self) -> Program:
         """A transaction has one time: keys that it gives the same lifetime expire together for the next one."""
         mark, lifetime_ms = self._mark(), self.rng.randint(1, LIFETIME_MS_MAX)
-        keys = [f"{{{key}}}session-{mark}" for key in self.rng.sample(self.keys.lists, 3)]
+        keys = [beside(key, f"session-{mark}") for key in self.rng.sample(self.keys.lists, 3)]
         create: list[Words] = [("SET", key, 1, "PX", lifetime_ms) for key in keys]
         for commands in ([*create, *(("PEXPIRETIME", key) for key in keys)], [("PEXPIRE", key, 1) for key in keys]):
             how, replies = yield from outcome([("MULTI",), *commands, ("EXEC",)])
@@ -179,10 +264,25 @@ class Programs:
                 raise Violation(f"one time: {commands}: {replies}")
         return "done"
 
+    def _expire(self) -> Program:
+        """A transaction also has one time if its outcome is unknown, so that another coordinator may complete it."""
+        mark = self._mark()
+        keys = [beside(key, f"lease-{mark}") for key in self.rng.sample(self.keys.lists, 3)]
+        create: list[Words] = [("SET", key, 1, "PX", LONG_LIFETIME_MS) for key in keys]
+        self._leases.append(keys)
+        how, _ = yield from outcome([("MULTI",), *create, ("EXEC",)])
+        while how == "done" and self._leases:
+            how, times = yield from outcome([("MULTI",), *(("PEXPIRETIME", key) for key in self._leases[0]), ("EXEC",)])
+            if how == "done" and len(set(times)) > 1:
+                raise Violation(f"one time: {self._leases[0]} expire at {times}")
+            if how == "done":
+                del self._leases[0]
+        return how
+
     def _move(self) -> Program:
         """Every client pushes before it takes, so a move always gets an element, and one that nobody else got."""
         mark = self._mark()
-        queue, own = f"{{{self.keys.lists[0]}}}queue", f"{{{self.rng.choice(self.keys.lists[1:])}}}taken-{mark}"
+        queue, own = beside(self.keys.lists[0], "queue"), beside(self.rng.choice(self.keys.lists[1:]), f"taken-{mark}")
         how, _ = yield from outcome([("RPUSH", queue, mark)])
         if how == "done":
             how, element = yield from outcome([("LMOVE", queue, own, "LEFT", "RIGHT")])
@@ -203,11 +303,16 @@ def outcome(commands: list[Words]) -> Generator[list[Words], list[Reply], tuple[
         last = (yield commands)[-1]
     except ConnectionResetError:
         return "unknown", None
+    return classified(commands, last), last
+
+
+def classified(commands: list[Words], last: Reply) -> str:
+    """What became of a command or transaction with this last reply."""
     if not isinstance(last, ErrorReply):
-        return ("changed" if last is None and len(commands) > 1 else "done"), last
+        return "changed" if last is None and len(commands) > 1 else "done"
     if last.kind != "UNKNOWN" and last.kind not in REFUSED:
         raise Violation(f"answer: {commands}: {last}")
-    return ("unknown" if last.kind == "UNKNOWN" else "refused"), last
+    return "unknown" if last.kind == "UNKNOWN" else "refused"
 
 
 def texts(reply: Any) -> list[Any]:

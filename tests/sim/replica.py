@@ -53,7 +53,7 @@ class Log:
 
     def take(self, record: Any, out: list[Record], effects: list[Any]) -> None:
         """Do what a record of the core says, and add what the disk is to hold of it."""
-        out.extend(wal_records.written(self.group, record))
+        out.extend(wal_records.to_wal_records(self.group, record))
         kind = type(record)
         if kind is Append:
             assert record.first == self.last + 1, f"append at {record.first} behind {self.last}"

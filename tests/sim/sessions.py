@@ -25,9 +25,7 @@ class Sessions:
         self.cluster, self.world, self.shape = cluster, cluster.world, shape
         groups = cluster.spec.cluster.groups
         lists, registers = names("list", shape.lists, groups), names("register", shape.registers, groups)
-        self.keys = Keys(
-            lists, [f"{{{key}}}register" for key in lists[: shape.registers]] if shape.neighbours else registers
-        )
+        self.keys = Keys(lists, registers).crowded() if shape.neighbours else Keys(lists, registers)
         self.moved = set[bytes]()
         self.histories: dict[str, list[Operation]] = {"all": []}
         self.done: Counter[str] = Counter()
@@ -110,7 +108,8 @@ class Client:
         self.process: Any = None
         self.life = self.asked = self.wanted = 0
         self.program: Program | None = None
-        shares = Shares(sessions.shape.scripts, sessions.shape.renewals, sessions.shape.moves)
+        shape = sessions.shape
+        shares = Shares(shape.scripts, shape.renewals, shape.moves, shape.pipelines, shape.jobs)
         self.programs = Programs(
             number, self.world.rng, shares, lambda: int(self.world.now_us), sessions.mark, sessions.moved
         )

@@ -70,7 +70,9 @@ class TransactionShape(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     scripts: float = 0.2  # their share
     renewals: float = 0.0  # likewise, of keys that expire together
     moves: float = 0.0  # likewise, of elements between lists
-    neighbours: bool = False  # each register shares the vShard of a list
+    pipelines: float = 0.0  # likewise, of several operations that are sent at once
+    jobs: float = 0.0  # likewise, of jobs that a pipeline stores and pushes
+    neighbours: bool = False  # keys share vShards
     think_us: int = 60_000
     wait_us_max: int = 0  # once all groups have leaders, every request is answered within this time; 0: no bound
 

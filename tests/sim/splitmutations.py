@@ -41,7 +41,7 @@ SPLIT_MUTATIONS: dict[str, Mutation] = {
     "split-6-snapshot-keeps-the-child": Mutation(
         "a replica that passes the split by a snapshot keeps the child's vShards",
         (),
-        ((CHILDREN, "        for child in beyond:\n            self._narrow(GroupId(child))\n", ""),),
+        ((CHILDREN, "        for child in beyond:\n            self._move_vshards_to_child(GroupId(child))\n", ""),),
         f"{SCENARIO}a_member_passes_a_split_by_a_snapshot",
     ),
     "split-7-leader-goes-on": Mutation(
@@ -74,7 +74,13 @@ SPLIT_MUTATIONS: dict[str, Mutation] = {
     "split-11-waiting-commands-kept": Mutation(
         "commands that wait for a lock are not given back",
         (),
-        ((SPLIT, "        locks_let_go(e, g); /* they are older than the commands that wait from now on */\n", ""),),
+        (
+            (
+                SPLIT,
+                "        locks_forward_waiting(e, g); /* they are older than the commands that wait from now on */\n",
+                "",
+            ),
+        ),
         f"{SCENARIO}a_command_that_waits_for_a_lock_holds_up_no_other_after_a_split",
     ),
     "child-without-locks": Mutation(
@@ -83,8 +89,8 @@ SPLIT_MUTATIONS: dict[str, Mutation] = {
         (
             (
                 LOCKS,
-                "        learn(e, g);\n        *term = g->term;",
-                "        if (number < e->cfg.groups)\n            learn(e, g);\n        *term = g->term;",
+                "        load_group_locks(e, g);\n        *term = g->term;",
+                "        if (number < e->cfg.groups)\n            load_group_locks(e, g);\n        *term = g->term;",
             ),
         ),
     ),

@@ -13,8 +13,8 @@ import random
 import sys
 from collections import Counter
 
-from nodedb_node.membership.swim.detector import Detector
-from nodedb_node.membership.swim.messages import State, Update
+from nodedb_node.membership.swim.detector import FailureDetector
+from nodedb_node.membership.swim.messages import MemberState, MemberUpdate
 
 PERIOD_US = 1_000_000
 DELAY_US = 20_000  # at most
@@ -33,7 +33,7 @@ class Network:
         self._random = random.Random(seed)
         self._events, self._order = [], itertools.count()
         self._timers, self._stalled_until_us, self._lives = {}, {}, Counter()
-        alive = {number: Update(number, 1, 0, State.ALIVE) for number in self.numbers}
+        alive = {number: MemberUpdate(number, 1, 0, MemberState.ALIVE) for number in self.numbers}
         for number in self.numbers:
             member = self.start(number)
             if acquainted:  # a million first probes would take longer than the rest of a run
@@ -44,7 +44,9 @@ class Network:
     def start(self, number):
         self._lives[number] += 1
         begins_us = self.now_us + self._random.randrange(PERIOD_US)
-        member = self.members[number] = Detector(number, self._lives[number], PERIOD_US, self._random.random, begins_us)
+        member = self.members[number] = FailureDetector(
+            number, self._lives[number], PERIOD_US, self._random.random, begins_us
+        )
         member.set_members([other for other in self.numbers if other != number])
         self._timers.pop(number, None)
         self._arm(number, member)
@@ -72,7 +74,7 @@ class Network:
     @property
     def called_dead(self):
         """The members that were called dead while they ran."""
-        return {number for number, state in self.verdicts if state is State.DEAD}
+        return {number for number, state in self.verdicts if state is MemberState.DEAD}
 
     def until(self, condition, periods_max):
         """Returns the periods that it took."""
@@ -135,7 +137,7 @@ def main():
     print(f"datagrams per member and period: {network.sent / options.members / max(1, options.periods):.2f}")
     print(f"suspicions that were refuted: {sum(member.own.refutations for member in network.members.values())}")
     network.kill(1)
-    periods = network.until(lambda: network.agree(1, State.DEAD), 10 * KNOWN_PERIODS_MAX)
+    periods = network.until(lambda: network.agree(1, MemberState.DEAD), 10 * KNOWN_PERIODS_MAX)
     print(f"periods until all knew of a death: {periods}")
     print(f"living members called dead: {len(network.called_dead)}")
     return int(bool(network.called_dead) or periods > KNOWN_PERIODS_MAX)

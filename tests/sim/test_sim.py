@@ -23,7 +23,7 @@ STEPS = 12_000
 @pytest.mark.slow
 @pytest.mark.parametrize("name", specs.names())
 def test_a_run_of_every_spec(name: str) -> None:
-    seed = 7 if name in ("transactions", "splits", "contention") else SEED  # `--swarm` tries others for these
+    seed = 7 if specs.load(name).transactions else SEED  # `--swarm` tries others for these
     print(f"python -m tests.sim --spec {name} --seed {seed} --steps {STEPS}")
     result = run(specs.load(name), seed, STEPS)
     assert not result.failure

@@ -18,6 +18,7 @@ WRITES = ("append", "set", "follow")
 #   ("get", key)                   the value, "" = there is none
 #   ("append", key, mark)          the length afterwards
 #   ("set", key, mark)             "OK"
+#   ("copy", key, target)          1; the key has a value
 #   ("is", key, value)             None; if it is not, nothing of the transaction is done
 #   ("follow", key, keys, mark)    the value, and the length of that one of the keys to which it says to append
 
@@ -42,6 +43,9 @@ def do(values: dict[str, str], request: Sequence[tuple[Any, ...]]) -> list[Any] 
             answers.append(None)
         elif verb == "get":
             answers.append(value)
+        elif verb == "copy":
+            values[rest[0]] = value
+            answers.append(1)
         elif verb == "set":
             values[key] = rest[0]
             answers.append("OK")

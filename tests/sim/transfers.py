@@ -25,12 +25,19 @@ from nodedb_node.multiraft.snapshot.messages import (
     Done,
     Manifest,
     Offer,
-    Reason,
     Refusal,
+    RefusalReason,
 )
-from nodedb_node.multiraft.snapshot.receiver import Begin, Discard, Write
-from nodedb_node.multiraft.snapshot.sender import Read
-from nodedb_node.multiraft.snapshot.work import Cut, Install, Release, SnapshotDamaged, Uncut, Work
+from nodedb_node.multiraft.snapshot.receiver import CreateFile, DiscardFile, WriteChunk
+from nodedb_node.multiraft.snapshot.sender import ReadChunk
+from nodedb_node.multiraft.snapshot.work import (
+    BuildSnapshot,
+    CancelSnapshotBuild,
+    InstallReceivedSnapshot,
+    ReleaseSnapshot,
+    SnapshotDamaged,
+    Work,
+)
 from nodedb_node.raft.messages import Configuration
 from tests.sim.checkers import require
 from tests.sim.store import Snapshot, ordered, thawed
@@ -93,7 +100,7 @@ class TwinDisk:
         self._made: dict[int, Manifest] = {}
         self._waiting = False
 
-    def cut(self, group: int, index: int, chunk_bytes: int) -> Iterator[None]:
+    def build_snapshot(self, group: int, index: int, chunk_bytes: int) -> Iterator[None]:
         self._waiting = True
         while (snapshot := self._checkpoint(group)) is None or snapshot.applied < index:
             yield
@@ -109,13 +116,16 @@ class TwinDisk:
         found: Snapshot | None = self._disk.checkpoints.get((group, self._replica_of(group)))
         return found
 
+    def stage(self) -> bool:
+        return False
+
     def wants_checkpoint(self) -> bool:
         return self._waiting
 
-    def waits(self) -> bool:
+    def is_blocked(self) -> bool:
         return self._waiting
 
-    def made(self, group: int) -> Manifest:
+    def take_built_manifest(self, group: int) -> Manifest:
         return self._made.pop(group)
 
     def read(self, manifest: Manifest, number: int) -> bytes:
@@ -146,7 +156,7 @@ class TwinDisk:
             raise SnapshotDamaged("the whole differs from its digest")
         yield
         snapshot = thawed(_decode(data[: -len(BALLAST)]), state)
-        carried = wal_records.carried_of(state, Configuration())
+        carried = wal_records.decode_checkpoint_state(state, Configuration())
         place = (snapshot.applied, snapshot.term, snapshot.config_index, snapshot.configuration)
         told = (manifest.index, manifest.entry_term, carried.config_index, carried.configuration)
         require(place == told, "snapshot is what was offered", f"group {manifest.group}: {place} and {told}")
@@ -161,7 +171,7 @@ class TwinDisk:
         if partial is not None and partial.manifest == manifest:
             del self._disk.partials[manifest.group]
 
-    def found(self) -> list[tuple[Manifest, int]]:
+    def find_partial_snapshots(self) -> list[tuple[Manifest, int]]:
         return [(partial.manifest, partial.prefix()) for _, partial in sorted(self._disk.partials.items())]
 
     def close(self) -> None:
@@ -185,24 +195,28 @@ class Worker:
 
     def restore(self) -> None:
         """What the last life left."""
-        for manifest, chunks in self.disk.found():
+        for manifest, chunks in self.disk.find_partial_snapshots():
             self.world.fault("snapshot.found")
             self.process.machine.multi.transfers.restore(self.process.now(), manifest, chunks)
 
     def take(self, work: Any) -> None:
         for row in work:
-            if type(row) is Uncut:
-                self.queue = deque(old for old in self.queue if type(old) is not Cut or old.group != row.group)
+            if type(row) is CancelSnapshotBuild:
+                self.queue = deque(
+                    old for old in self.queue if type(old) is not BuildSnapshot or old.group != row.group
+                )
                 continue
-            if type(row) is Discard:
-                self.queue = deque(old for old in self.queue if type(old) is not Install or old[0] != row.manifest)
+            if type(row) is DiscardFile:
+                self.queue = deque(
+                    old for old in self.queue if type(old) is not InstallReceivedSnapshot or old[0] != row.manifest
+                )
             self.queue.append(row)
         self._go_on()
 
     def _go_on(self) -> None:
         if self.queue and not self.running:
             self.running = True
-            slow = type(self.queue[0]) in (Cut, Install)
+            slow = type(self.queue[0]) in (BuildSnapshot, InstallReceivedSnapshot)
             self.world.after(
                 self.world.between(50, 30_000 if slow else 900), self.process.complete, self.life, self._next
             )
@@ -216,45 +230,45 @@ class Worker:
 
     def _do(self, now: int, row: Work) -> None:
         multi = self.process.machine.multi
-        if type(row) is Cut:
-            multi.transfers.cut(now, row.group, self._cut(row))
-        elif type(row) is Read:
+        if type(row) is BuildSnapshot:
+            multi.transfers.on_snapshot_built(now, row.group, self._cut(row))
+        elif type(row) is ReadChunk:
             multi.transfers.read(now, row.transfer, row.number, self._read(row))
-        elif type(row) is Begin or type(row) is Write:
+        elif type(row) is CreateFile or type(row) is WriteChunk:
             self._write(now, row)
-        elif type(row) is Install:
+        elif type(row) is InstallReceivedSnapshot:
             self._install(now, row)
-        elif type(row) is Discard:
+        elif type(row) is DiscardFile:
             self.disk.discard(row.manifest)
         else:
-            assert type(row) is Release
+            assert type(row) is ReleaseSnapshot
             self.disk.release(row.manifest)
 
-    def _cut(self, row: Cut) -> Manifest | None:
+    def _cut(self, row: BuildSnapshot) -> Manifest | None:
         if row.group not in self.process.logs or self._fails("fail"):
             return None
-        for _ in self.disk.cut(row.group, row.begin, LIMITS.chunk_bytes):
+        for _ in self.disk.build_snapshot(row.group, row.begin, LIMITS.chunk_bytes):
             return None  # the log ends where a checkpoint does, but for a replica that came back meanwhile
-        return self.disk.made(row.group)
+        return self.disk.take_built_manifest(row.group)
 
-    def _read(self, row: Read) -> bytes | None:
+    def _read(self, row: ReadChunk) -> bytes | None:
         try:
             return None if self._fails("fail") else self.disk.read(row.manifest, row.number)
         except OSError:
             return None
 
-    def _write(self, now: int, row: Begin | Write) -> None:
+    def _write(self, now: int, row: CreateFile | WriteChunk) -> None:
         process, manifest = self.process, row.manifest
         multi = process.machine.multi
         if process.log.full or self._fails("full"):
             self.world.fault("snapshot.no-space")
-            multi.transfers.write_failed(now, manifest, Reason.NO_SPACE)
+            multi.transfers.write_failed(now, manifest, RefusalReason.NO_SPACE)
         elif self._fails("fail"):
-            multi.transfers.write_failed(now, manifest, Reason.FAILED)
-        elif type(row) is Begin:
+            multi.transfers.write_failed(now, manifest, RefusalReason.FAILED)
+        elif type(row) is CreateFile:
             self.disk.begin(manifest)
         elif not process.crash_here("in-transfer"):
-            assert type(row) is Write
+            assert type(row) is WriteChunk
             try:
                 self.disk.write(manifest, row.number, row.data)
             except OSError:
@@ -267,7 +281,7 @@ class Worker:
             crc, data = self.process.disk.partials[manifest.group].chunks[number]
             self.process.disk.partials[manifest.group].chunks[number] = (crc, _flipped(data))
 
-    def _install(self, now: int, row: Install) -> None:
+    def _install(self, now: int, row: InstallReceivedSnapshot) -> None:
         process, manifest = self.process, row.manifest
         group, multi = manifest.group, process.machine.multi
         out = multi.transfers.installing.get(group)
@@ -280,7 +294,7 @@ class Worker:
                 pass
         except SnapshotDamaged:
             self.world.fault("snapshot.damage-found")
-            multi.transfers.install_failed(now, manifest, Reason.CORRUPT)
+            multi.transfers.install_failed(now, manifest, RefusalReason.CORRUPT)
             return
         if process.crash_here("after-install"):
             return

@@ -13,9 +13,9 @@ from typing import Any
 
 from nodedb_node.ids import ClusterId, NodeId, Process
 from nodedb_node.rpc.frame import Kind
-from nodedb_node.rpc.hello import Local, Why
-from nodedb_node.transport.hub import Hub
-from nodedb_node.transport.interface import Address, Arrival, Handlers, PeerDown, PeerUp
+from nodedb_node.rpc.hello import CloseReason, LocalIdentity
+from nodedb_node.transport.hub import PeerTransport
+from nodedb_node.transport.interface import Address, PeerDown, PeerUp, ReceivedMessage, TransportHandlers
 
 CLUSTER = ClusterId("c" * 32)
 KEEPALIVE_US = 1_500_000
@@ -116,7 +116,7 @@ class Wire:
         self._arrives[end] = max(self._arrives[end], self.sim.now_us + delay)
         self.sim.at(self._arrives[end], arrive)
 
-    def close(self, end: int, why: Why | None, text: str) -> None:
+    def close(self, end: int, why: CloseReason | None, text: str) -> None:
         """This end closes; the other one hears of it."""
         if not self.open:
             return
@@ -141,14 +141,14 @@ class Wire:
 
 
 class SimLinks:
-    """links.Links of one process."""
+    """links.ConnectionSet of one process."""
 
     def __init__(self, sim: Simulation, node_id: NodeId, address: Address) -> None:
         self.sim = sim
         self.node_id = node_id
         self.own_address = address
         self.alive = True
-        self.hub: Hub | None = None
+        self.hub: PeerTransport | None = None
         self._wires: dict[int, tuple[Wire, int]] = {}
         self._waking: int | None = None
         sim.listen(address, self)
@@ -181,12 +181,12 @@ class SimLinks:
         found = self._wires.get(link)
         return 0 if found is None else found[0].backlog.get((found[1], kind), 0)
 
-    def end(self, link: int, why: Why, text: str) -> None:
+    def end(self, link: int, why: CloseReason, text: str) -> None:
         found = self._wires.pop(link, None)
         if found is not None:
             found[0].close(found[1], why, text)
 
-    def quiet(self, link: int, quiet: bool) -> None:
+    def set_slow_keepalive(self, link: int, quiet: bool) -> None:
         """Simulated wires have no keep-alives."""
 
     def address(self, link: int) -> Address:
@@ -198,7 +198,7 @@ class SimLinks:
 
     # ---- towards the hub ----
 
-    def call(self, do: Callable[[Hub], Any]) -> None:
+    def call(self, do: Callable[[PeerTransport], Any]) -> None:
         if self.alive and self.hub is not None:
             do(self.hub)
             self.turn()
@@ -209,7 +209,7 @@ class SimLinks:
     def acked(self, link: int) -> None:
         self.call(lambda hub: hub.sessions.on_acked(link))
 
-    def closed(self, link: int, why: Why | None, text: str) -> None:
+    def closed(self, link: int, why: CloseReason | None, text: str) -> None:
         self._wires.pop(link, None)
         self.call(lambda hub: hub.sessions.on_closed(link, why, text))
 
@@ -256,12 +256,12 @@ class Recorder:
     """Handlers that keep what they get, and answer echoes."""
 
     def __init__(self) -> None:
-        self.transport: Hub | None = None
-        self.arrivals: list[Arrival] = []
+        self.transport: PeerTransport | None = None
+        self.arrivals: list[ReceivedMessage] = []
         self.events: list[PeerUp | PeerDown] = []
-        self.on_request: Callable[[Arrival], None] | None = None
+        self.on_request: Callable[[ReceivedMessage], None] | None = None
 
-    def on_frame(self, arrival: Arrival) -> None:
+    def on_frame(self, arrival: ReceivedMessage) -> None:
         self.arrivals.append(arrival)
         if arrival.id and self.on_request is not None:
             self.on_request(arrival)
@@ -273,12 +273,12 @@ class Recorder:
 def start(
     sim: Simulation,
     node_id: NodeId,
-    handlers: Handlers,
+    handlers: TransportHandlers,
     generation: int = 1,
     lane: int = 0,
     address: Address | None = None,
     **other: Any,
-) -> tuple[Hub, SimLinks]:
+) -> tuple[PeerTransport, SimLinks]:
     """A process of the simulated network; by default its address is made of its node id and lane."""
     address = address or address_of(node_id, lane)
     links = SimLinks(sim, node_id, address)
@@ -289,8 +289,8 @@ def start(
         "nonce": sim.random.randbytes(16),
         "lane": Process(lane),
     }
-    local = Local(**{**fields, **other})
-    hub = Hub(local, links, handlers, lambda: sim.now_us, sim.random.random, links.wake)
+    local = LocalIdentity(**{**fields, **other})
+    hub = PeerTransport(local, links, handlers, lambda: sim.now_us, sim.random.random, links.wake)
     links.hub = hub
     return hub, links
 

@@ -5,7 +5,10 @@ from tests.sim.mutation import Mutation
 SPECS = ("transactions",)
 ORDER, LOCKS, PAGES = "csrc/sequencer/sequencer.c", "csrc/groups/txn/locks.c", "csrc/commands/cmd_txn_records.c"
 BATCHES, CONDITIONS = "csrc/groups/txn/batches.c", "csrc/groups/txn/batch_conditions.c"
-CONTENTION = ("contention",)
+KEYS, PARTS = "csrc/groups/txn/key_sets.c", "csrc/groups/txn/participants.c"
+SCRIPTS = "csrc/groups/scripts/distributed.c"
+PIPELINE = "csrc/turn/pipeline.c"
+CONTENTION, NEIGHBOURS = ("contention",), ("neighbours",)
 SPREAD, TXN = "csrc/groups/txn/coordinator.c", "csrc/groups/txn/txn.c"
 
 TXN_MUTATIONS: dict[str, Mutation] = {
@@ -17,7 +20,7 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     "refused-after-the-order": Mutation(
         "a client is refused whose transaction the log still orders",
         SPECS,
-        ((ORDER, "    if (t->logged)\n        ask_whole(r, t, ND_DUE_SETTLE);", "    t->logged = false;"),),
+        ((ORDER, "    if (t->logged)\n        emit_txn_step_if_due(r, t, ND_DUE_SETTLE);", "    t->logged = false;"),),
     ),
     "settled-before-all-slices": Mutation(
         "the order is deleted when its slices have left, not when they are applied",
@@ -25,9 +28,9 @@ TXN_MUTATIONS: dict[str, Mutation] = {
         (
             (
                 ORDER,
-                "if (t->stage == SLICES && ask_parts(r, t, ND_DUE_SLICE))\n        finish(r, t);",
-                "if (t->stage == SLICES && ask_parts(r, t, ND_DUE_SLICE))\n        finish(r, t);\n"
-                "    if (t->stage == SLICES)\n        tell(r, t, ND_DUE_SETTLE, 0);",
+                "if (t->stage == SLICES && send_to_participants(r, t, ND_DUE_SLICE))\n        report_result(r, t);",
+                "if (t->stage == SLICES && send_to_participants(r, t, ND_DUE_SLICE))\n        report_result(r, t);\n"
+                "    if (t->stage == SLICES)\n        emit_step(r, t, ND_DUE_SETTLE, 0);",
             ),
         ),
     ),
@@ -82,7 +85,7 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     "slice-applied-again": Mutation(
         "a slice that comes twice is applied twice",
         SPECS,
-        ((PAGES, "if (found <= 0 || !held.open || nd_tx_cmp(", "if (found <= 0 || nd_tx_cmp("),),
+        ((PAGES, "if (found <= 0 || !p.lock.open || nd_tx_cmp(", "if (found <= 0 || nd_tx_cmp("),),
     ),
     "watched-keys-not-judged": Mutation(
         "watched keys may change before all is locked",
@@ -115,7 +118,7 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     "locks-unknown-to-the-next-leader": Mutation(
         "a group's new leader does not look for open locks",
         SPECS,
-        ((LOCKS, "        learn(e, g);\n        *term = g->term;", "        *term = g->term;"),),
+        ((LOCKS, "        load_group_locks(e, g);\n        *term = g->term;", "        *term = g->term;"),),
     ),
     "watches-ignore-earlier-members": Mutation(
         "a member of a batch commits though an earlier member writes its watched key",
@@ -125,17 +128,61 @@ TXN_MUTATIONS: dict[str, Mutation] = {
     "moves-take-the-same-element": Mutation(
         "all moves of a batch get the first element of their list",
         CONTENTION,
-        ((CONDITIONS, "taken += x->writes && share_an_end(&x->member->move, &m->move);", ""),),
+        ((CONDITIONS, "taken += x->writes && pop_from_same_end(&x->member->move, &m->move);", ""),),
     ),
     "slices-have-their-own-times": Mutation(
         "each slice of a transaction judges expiry by the time of its own lock",
         CONTENTION,
         ((BATCHES, "s->lacks_time = !b->judged;", ""),),
     ),
+    "lock-times-are-lost": Mutation(
+        "a new coordinator gives a batch an earlier time, because its latest lock was replaced",
+        ("successors",),
+        ((PAGES, "p.n += one->now_ms != 0;", ""),),
+    ),
     "locks-cover-no-keys": Mutation(
         "a read passes the lock of a transaction that writes its key",
         CONTENTION,
-        ((LOCKS, "    key_filter_add_encoded(&v->written, &argv[2]);\n", ""),),
+        ((LOCKS, "    lock_keys_add_terms(&v->keys, &argv[2]);\n", ""),),
+    ),
+    "writes-pass-readers": Mutation(
+        "a write passes the lock of a transaction that only reads its key",
+        CONTENTION,
+        ((KEYS, "row->flags & ND_CMD_WRITE ? &k->used : &k->written", "&k->written"),),
+    ),
+    "watched-keys-not-locked": Mutation(
+        "a write passes the lock of a transaction that watches its key",
+        CONTENTION,
+        ((PARTS, "lock_keys_add(&p->keys, &key, false);", ""),),
+    ),
+    "scripts-lock-no-keys": Mutation(
+        "a write passes the lock of a script that uses its key",
+        CONTENTION,
+        ((SCRIPTS, "lock_keys_add(&p->keys, &c->name, true);", ""),),
+    ),
+    "locks-grow": Mutation(
+        "a script adds a key to a lock that writes to this key have passed",
+        NEIGHBOURS,
+        (
+            (SCRIPTS, "#define DRY_RUNS 64", "#define DRY_RUNS 0"),
+            (SCRIPTS, "j->used_unknown_keys |= uses_unknown_keys && !cs->dry_run;", ""),
+            (SCRIPTS, "s->by_key = may_lock_by_key(e, s->batch);", "s->by_key = true;"),
+        ),
+    ),
+    "reloaded-locks-cover-no-keys": Mutation(
+        "commands pass a lock that a new leader has loaded",
+        SPECS,
+        ((LOCKS, "lock_keys_add_all(&v->keys, true);", ""),),
+    ),
+    "commands-pass-their-own-client": Mutation(
+        "a read passes a lock for which its client's write waits",
+        CONTENTION,
+        ((LOCKS, "return !to || !v->first ||", "return true ||"),),
+    ),
+    "local-scripts-pass-locks": Mutation(
+        "a local script uses a locked key",
+        CONTENTION,
+        (("csrc/groups/scripts/speculate.c", "if (is_vshard_locked(e, of_key) &&", "if (false &&"),),
     ),
     "next-lock-goes-first": Mutation(
         "a local transaction finds the next lock in its way whenever it has waited for one",
@@ -145,9 +192,24 @@ TXN_MUTATIONS: dict[str, Mutation] = {
             (TXN, "#define LOCK_WAITS_MAX 3", "#define LOCK_WAITS_MAX 9999"),
         ),
     ),
+    "commands-pass-transactions": Mutation(
+        "a plain command starts before its connection's earlier transaction has ended",
+        CONTENTION,
+        ((PIPELINE, "if (p && seq_before(c->head, p->exclusive_end))", "if (false)"),),
+    ),
+    "transactions-start-together": Mutation(
+        "a connection's transactions start in parallel",
+        CONTENTION,
+        ((PIPELINE, "if (step->n && (step->is_closed || !is_plain))", "if (false)"),),
+    ),
+    "pushes-overtake-writes": Mutation(
+        "a push does not wait for its connection's earlier writes",
+        CONTENTION,
+        ((PIPELINE, "is_blocked = c->writing || pipeline_should_queue(c);", "is_blocked = false;"),),
+    ),
     "copies-not-compared": Mutation(
         "a script runs on copies of values that have changed since",
         SPECS,
-        (("csrc/groups/scripts/distributed.c", "if (c->version != p->version)", "if (!c->version)"),),
+        ((SCRIPTS, "&& c->version != p->version)", "&& !c->version)"),),
     ),
 }

@@ -1,4 +1,4 @@
-"""Rows of the commands on places; the functions are in csrc/commands/cmd_geo.c. Data only."""
+"""Rows of the geospatial commands; the functions are in csrc/commands/cmd_geo.c. Data only."""
 
 from functools import partial
 
@@ -8,8 +8,8 @@ row = partial(make_row, family="geo", level=2)
 READ = "RO access"
 
 
-def stores(first: int) -> tuple[KeySpec, ...]:
-    """The sorted set, and where the members found may go."""
+def store_key_specs(first: int) -> tuple[KeySpec, ...]:
+    """Returns the key specs of a geo search: the source set, and an optional STORE destination."""
     return (KeySpec(1, 1, 1, READ), KeySpec(first, first, 1, "OW update", word=True))
 
 
@@ -28,12 +28,12 @@ ROWS = (
         function="geosearchstore", specs=(KeySpec(1, 1, 1, "OW update"), KeySpec(2, 2, 1, READ))),
     row("georadius", 236, -6, "write denyoom movablekeys", "3.2.0",
         "Finds or stores the members near a point (old form of GEOSEARCH).", function="georadius",
-        specs=stores(6)),
+        specs=store_key_specs(6)),
     row("georadius_ro", 237, -6, "readonly", "3.2.10", "Finds the members near a point (old form of GEOSEARCH).",
         function="georadius_ro", keys=READ),
     row("georadiusbymember", 238, -5, "write denyoom movablekeys", "3.2.0",
         "Finds or stores the members near a member (old form of GEOSEARCH).",
-        function="georadiusbymember", specs=stores(5)),
+        function="georadiusbymember", specs=store_key_specs(5)),
     row("georadiusbymember_ro", 239, -5, "readonly", "3.2.10",
         "Finds the members near a member (old form of GEOSEARCH).", function="georadiusbymember_ro", keys=READ),
 )

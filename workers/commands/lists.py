@@ -29,7 +29,7 @@ ROWS = (
         keys="RO access"),
     row("lset", 217, 4, "write denyoom", "1.0.0", "Replaces the element at a position.", function="lset",
         keys="RW update"),
-    row("ltrim", 218, 4, "write", "1.0.0", "Trims arrays to a range.", function="ltrim",
+    row("ltrim", 218, 4, "write", "1.0.0", "Trims a list to a range.", function="ltrim",
         keys="RW delete"),
     row("lrem", 219, 4, "write", "1.0.0", "Removes all, the first or the last occurrences of an element.",
         function="lrem", keys="RW delete"),

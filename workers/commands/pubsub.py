@@ -1,4 +1,4 @@
-"""Rows of the commands of channels; csrc/channels/pubsub.c does them. Data only."""
+"""Rows of the pub/sub commands, which csrc/channels/pubsub.c implements. Data only."""
 
 from functools import partial
 

@@ -3,7 +3,7 @@
 Data only; a test compares it with Redis's own answer.
 """
 
-# Categories: the commands that are in exactly these.
+# Each line has a set of ACL categories, and the commands that belong to exactly those.
 _BY_CATEGORIES = """
 admin fast dangerous: lastsave role
 admin slow dangerous: acl|deluser acl|dryrun acl|getuser acl|list acl|load acl|log acl|save acl|setuser acl|users
@@ -88,7 +88,7 @@ write string slow: mset msetnx psetex set setex setrange
 """
 
 
-def _read(text: str) -> dict[str, tuple[str, ...]]:
+def _parse_categories(text: str) -> dict[str, tuple[str, ...]]:
     found = dict[str, tuple[str, ...]]()
     for line in text.replace("\n    ", " ").strip().splitlines():
         categories, _, names = line.partition(": ")
@@ -96,4 +96,4 @@ def _read(text: str) -> dict[str, tuple[str, ...]]:
     return found
 
 
-CATEGORIES_OF: dict[str, tuple[str, ...]] = _read(_BY_CATEGORIES)
+CATEGORIES_OF: dict[str, tuple[str, ...]] = _parse_categories(_BY_CATEGORIES)

@@ -1,9 +1,17 @@
-"""The row of the command SQL; workers/frontend/handlers/sql.py takes it to the SQL process. Data only."""
+"""The rows of the command SQL (workers/frontend/handlers/sql.py), and of its process's own commands. Data only."""
 
-from workers.commands.row import make_row
+from functools import partial
+
+from workers.commands.row import Flag, make_row
+
+own = partial(make_row, family="sql", keys="RW update", more_flags=Flag.INTERNAL | Flag.SIDECAR, level=10)
 
 # fmt: off
 ROWS = (
     make_row("sql", 750, 2, "readonly", "1.0.0", "Runs an SQL statement over declared tables.", family="sql", level=6),
+    own("nd.sql.set", 756, -3, "write", "1.0.0", "Internal: SET that also works above maxmemory.", function="set"),
+    own("nd.sql.sadd", 757, -3, "write", "1.0.0", "Internal: SADD that also works above maxmemory.", function="sadd"),
+    own("nd.sql.restore", 758, -4, "write", "1.0.0", "Internal: RESTORE that also works above maxmemory.",
+        function="restore"),
 )
 # fmt: on

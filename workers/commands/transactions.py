@@ -1,4 +1,4 @@
-"""Rows of the commands of transactions; csrc/turn/multi.c does them. Data only."""
+"""Rows of the transaction commands, which csrc/turn/multi.c implements. Data only."""
 
 from functools import partial
 

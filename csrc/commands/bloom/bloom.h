@@ -14,7 +14,7 @@
 #include "commands/bloom/sizing.h"
 #include "commands/typed.h"
 
-#define BLOOM_LEVEL 10 /* the apply level (cmd.h) from which on versions know them */
+#define BLOOM_LEVEL 10 /* the lowest apply level (cmd.h) with Bloom filters */
 #define BLOOM_LAYERS_MAX 1024
 #define BLOOM_EXPANSION_MAX 32768
 #define BLOOM_ERROR_MIN 1e-15
@@ -22,7 +22,7 @@
 typedef struct bloom_header { /* stored up to the end of its last layer */
     double error;             /* the rate of false positives that all layers together stay below */
     uint64_t items;
-    uint32_t expansion; /* each layer has so many times the capacity of the one before; 0 = there is only one */
+    uint32_t expansion; /* capacity ratio of each layer to the previous one; 0 = the filter does not grow */
     uint32_t layers_n;
     bloom_layer layers[BLOOM_LAYERS_MAX];
 } bloom_header;
@@ -32,9 +32,10 @@ typedef struct bloom {
     bloom_header header;
 } bloom;
 
-/* Opens the filter of argv[i]. False: there is none, or the command was answered with an error. */
+/* Opens the filter at key argv[i]. Returns false if it is missing, or after an error reply. */
 bool bloom_open(nd_cmd *c, uint32_t i, bloom *b);
-/* Gives a filter that does not exist its first layer; bloom_save stores it. False: no layer has that capacity at that error rate. */
+/* Creates a new filter's first layer, which bloom_save stores. Returns false if the capacity is impossible at that
+ * error rate. */
 bool bloom_init(bloom *b, double error, uint64_t capacity, uint32_t expansion);
 /* Stores the header, after the filter was created or got items. */
 void bloom_save(bloom *b);
@@ -46,9 +47,9 @@ bloom_added bloom_add(bloom *b, const nd_arg *item);
 
 /* ---- serialization, for BF.SCANDUMP and DUMP ---- */
 
-/* The header's bytes; they point into the filter. */
+/* Returns the serialized header, which points into the filter. */
 nd_arg bloom_header_bytes(const bloom_header *header);
-/* False: the bytes are no valid header. */
+/* Parses a serialized header. Returns false if it is invalid. */
 bool bloom_header_parse(const nd_arg *bytes, bloom_header *header);
 /* Appends the blocks from this position on, 0 being the first, until `to` has bytes_max. Returns the position after the last block
  * written, or 0 if none was left. */

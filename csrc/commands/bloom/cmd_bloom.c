@@ -8,11 +8,11 @@
     "ERR received bad data: a chunk must come from BF.SCANDUMP of this server, in order, and of one filter"
 #define CHUNK_BYTES (1u << 20)
 #define CHECKSUM_BYTES 8
-#define LOOKUPS_MAX (1u << 23) /* of blocks by one command, which holds its worker meanwhile */
+#define LOOKUPS_MAX (1u << 23) /* block lookups per command, since it blocks its worker */
 
 /* ---- creating ---- */
 
-typedef struct settings { /* of a new filter */
+typedef struct settings { /* parameters of a new filter */
     double error;
     uint64_t capacity;
     int64_t expansion; /* -1 = not given */
@@ -22,41 +22,45 @@ typedef struct settings { /* of a new filter */
 static const settings defaults = {.error = 0.01, .capacity = 100, .expansion = -1};
 #define EXPANSION_DEFAULT 2
 
-static double parse_error(nd_cmd *c, uint32_t i)
+static double parse_error_rate(nd_cmd *c, uint32_t i)
 {
     const double error = cmd_arg_double(c, i, "ERR bad error rate");
     if (error <= 0 || error >= 1)
         cmd_error(c, "ERR (0 < error rate range < 1)");
     if (error < BLOOM_ERROR_MIN)
-        cmd_error(c, "ERR the error rate must be at least 1e-15");
+        cmd_refuse(c, "ERR the error rate must be at least 1e-15");
     return error;
 }
 
 static uint64_t parse_capacity(nd_cmd *c, uint32_t i)
 {
-    if (cmd_arg_within(c, i, INT64_MIN, INT64_MAX, "ERR bad capacity") < 1)
+    const int64_t capacity = cmd_arg_in_range(c, i, INT64_MIN, INT64_MAX, "ERR bad capacity");
+    if (capacity < 1)
         cmd_error(c, "ERR (capacity should be larger than 0)");
-    return (uint64_t)cmd_arg_within(c, i, 1, BLOOM_CAPACITY_MAX, "ERR the capacity must be at most 68719476736");
+    else if ((uint64_t)capacity > BLOOM_CAPACITY_MAX)
+        cmd_refuse(c, "ERR the capacity must be at most 68719476736");
+    return cmd_stopped(c) ? 1 : (uint64_t)capacity;
 }
 
-/* Takes EXPANSION n or NONSCALING at argv[*i]; anything else is a syntax error. */
+/* Parses EXPANSION n or NONSCALING at argv[*i]; anything else is a syntax error. */
 static void parse_scaling(nd_cmd *c, uint32_t *i, settings *s)
 {
-    if (cmd_word(cmd_arg(c, *i), "nonscaling"))
+    if (cmd_is_word(cmd_arg(c, *i), "nonscaling"))
         s->nonscaling = true;
-    else if (*i + 1 < c->argc && cmd_word(cmd_arg(c, *i), "expansion"))
-        s->expansion = cmd_arg_within(c, ++*i, 0, BLOOM_EXPANSION_MAX, "ERR bad expansion: it must be from 0 to 32768");
+    else if (*i + 1 < c->argc && cmd_is_word(cmd_arg(c, *i), "expansion"))
+        s->expansion =
+            cmd_arg_in_range(c, ++*i, 0, BLOOM_EXPANSION_MAX, "ERR bad expansion: it must be from 0 to 32768");
     else
         cmd_error(c, ERR_SYNTAX);
     if (s->nonscaling && s->expansion > 0)
         cmd_error(c, "ERR nonscaling filters cannot expand");
 }
 
-static void init(nd_cmd *c, bloom *b, const settings *s)
+static void init_filter(nd_cmd *c, bloom *b, const settings *s)
 {
     const int64_t expansion = s->nonscaling ? 0 : s->expansion < 0 ? EXPANSION_DEFAULT : s->expansion;
     if (!cmd_stopped(c) && !bloom_init(b, s->error, s->capacity, (uint32_t)expansion))
-        cmd_error(c, "ERR the capacity is too large for this error rate");
+        cmd_refuse(c, "ERR the capacity is too large for this error rate");
 }
 
 /* BF.RESERVE key error capacity [EXPANSION n] [NONSCALING] */
@@ -64,13 +68,13 @@ static void cmd_bf_reserve(nd_cmd *c)
 {
     bloom b;
     settings s = defaults;
-    s.error = parse_error(c, 2);
+    s.error = parse_error_rate(c, 2);
     s.capacity = parse_capacity(c, 3);
     for (uint32_t i = 4; i < c->argc && !cmd_stopped(c); i++)
         parse_scaling(c, &i, &s);
     if (bloom_open(c, 1, &b))
         cmd_error(c, ERR_EXISTS);
-    init(c, &b, &s);
+    init_filter(c, &b, &s);
     if (!cmd_stopped(c))
         bloom_save(&b);
     cmd_reply_ok(c);
@@ -79,13 +83,13 @@ static void cmd_bf_reserve(nd_cmd *c)
 /* ---- items ---- */
 
 /* Each item is looked up in each layer. With an expansion of 1, the items themselves may add many layers. */
-static void check_work(nd_cmd *c, const bloom_header *header, uint64_t items, bool adds)
+static void check_lookup_limit(nd_cmd *c, const bloom_header *header, uint64_t items, bool adds)
 {
     uint64_t layers = header->layers_n;
     if (adds && header->expansion == 1)
         layers += items / header->layers[header->layers_n - 1].capacity;
     if (items * (layers < BLOOM_LAYERS_MAX ? layers : BLOOM_LAYERS_MAX) > LOOKUPS_MAX)
-        cmd_error(c, "ERR too many items for a filter with so many sub-filters: send fewer at a time");
+        cmd_refuse(c, "ERR too many items for a filter with so many sub-filters: send fewer at a time");
 }
 
 /* Adds the arguments from `first` on, with a reply for each. Without settings, the filter must exist. */
@@ -95,13 +99,13 @@ static void add_items(nd_cmd *c, uint32_t first, const settings *s, bool as_arra
     bool changed = false, full = false;
     if (!bloom_open(c, 1, &b)) {
         if (s)
-            init(c, &b, s);
+            init_filter(c, &b, s);
         else
             cmd_error(c, ERR_NOT_FOUND);
     }
     if (cmd_stopped(c))
         return;
-    check_work(c, &b.header, c->argc - first, true);
+    check_lookup_limit(c, &b.header, c->argc - first, true);
     if (as_array)
         cmd_reply_array(c, c->argc - first);
     for (uint32_t i = first; i < c->argc && !cmd_stopped(c); i++) {
@@ -130,13 +134,13 @@ static void cmd_bf_insert(nd_cmd *c)
     settings s = defaults;
     bool creates = true;
     uint32_t i = 2;
-    for (; i < c->argc && !cmd_stopped(c) && !cmd_word(cmd_arg(c, i), "items"); i++) {
+    for (; i < c->argc && !cmd_stopped(c) && !cmd_is_word(cmd_arg(c, i), "items"); i++) {
         const bool more = i + 1 < c->argc;
-        if (more && cmd_word(cmd_arg(c, i), "capacity"))
+        if (more && cmd_is_word(cmd_arg(c, i), "capacity"))
             s.capacity = parse_capacity(c, ++i);
-        else if (more && cmd_word(cmd_arg(c, i), "error"))
-            s.error = parse_error(c, ++i);
-        else if (cmd_word(cmd_arg(c, i), "nocreate"))
+        else if (more && cmd_is_word(cmd_arg(c, i), "error"))
+            s.error = parse_error_rate(c, ++i);
+        else if (cmd_is_word(cmd_arg(c, i), "nocreate"))
             creates = false;
         else
             parse_scaling(c, &i, &s);
@@ -151,7 +155,7 @@ static void look_up_items(nd_cmd *c, bool as_array)
     bloom b;
     const bool exists = bloom_open(c, 1, &b);
     if (exists)
-        check_work(c, &b.header, c->argc - 2, false);
+        check_lookup_limit(c, &b.header, c->argc - 2, false);
     if (as_array)
         cmd_reply_array(c, c->argc - 2);
     for (uint32_t i = 2; i < c->argc && !cmd_stopped(c); i++)
@@ -162,7 +166,7 @@ static void cmd_bf_exists(nd_cmd *c) { look_up_items(c, false); }
 
 static void cmd_bf_mexists(nd_cmd *c) { look_up_items(c, true); }
 
-/* ---- figures ---- */
+/* ---- statistics ---- */
 
 static void cmd_bf_card(nd_cmd *c)
 {
@@ -170,7 +174,7 @@ static void cmd_bf_card(nd_cmd *c)
     cmd_reply_int(c, bloom_open(c, 1, &b) ? (int64_t)b.header.items : 0);
 }
 
-static bool open_existing(nd_cmd *c, bloom *b)
+static bool open_existing_filter(nd_cmd *c, bloom *b)
 {
     if (!bloom_open(c, 1, b))
         cmd_error(c, ERR_NOT_FOUND);
@@ -191,9 +195,9 @@ static void cmd_bf_info(nd_cmd *c)
     bloom b;
     if (c->argc > 3)
         cmd_wrong_arity(c, "bf.info");
-    if (!open_existing(c, &b))
+    if (!open_existing_filter(c, &b))
         return;
-    while (one && first < FIELDS && !cmd_word(cmd_arg(c, 2), words[first]))
+    while (one && first < FIELDS && !cmd_is_word(cmd_arg(c, 2), words[first]))
         first++;
     if (first == FIELDS) {
         cmd_error(c, "ERR Invalid information value");
@@ -215,12 +219,12 @@ static void cmd_bf_info(nd_cmd *c)
     }
 }
 
-/* One line for the filter, and one for each layer. */
+/* BF.DEBUG key: replies with one line for the filter, and one for each layer. */
 static void cmd_bf_debug(nd_cmd *c)
 {
     char line[192];
     bloom b;
-    if (!open_existing(c, &b))
+    if (!open_existing_filter(c, &b))
         return;
     unsigned long long left = b.header.items;
     cmd_reply_array(c, 1 + b.header.layers_n);
@@ -243,7 +247,7 @@ static void cmd_bf_debug(nd_cmd *c)
  * block. Each chunk ends with a checksum. That of blocks also covers the header's layers, so they fit no filter of another shape.
  */
 
-static uint64_t checksum(const bloom_header *of_blocks, const nd_arg *content)
+static uint64_t chunk_checksum(const bloom_header *of_blocks, const nd_arg *content)
 {
     const uint64_t shape =
         of_blocks ? nd_crc64(0, (const uint8_t *)of_blocks->layers, of_blocks->layers_n * sizeof(bloom_layer)) : 0;
@@ -255,8 +259,8 @@ static void cmd_bf_scandump(nd_cmd *c)
 {
     bloom b;
     nd_reply chunk = {0};
-    const int64_t from = cmd_arg_within(c, 2, 0, INT64_MAX, "ERR the iterator must be 0, or come from BF.SCANDUMP");
-    if (!open_existing(c, &b))
+    const int64_t from = cmd_arg_in_range(c, 2, 0, INT64_MAX, "ERR the iterator must be 0, or come from BF.SCANDUMP");
+    if (!open_existing_filter(c, &b))
         return;
     uint64_t next = 0;
     if (from == 0) {
@@ -266,7 +270,7 @@ static void cmd_bf_scandump(nd_cmd *c)
         next = bloom_blocks_write(&b, (uint64_t)from - 1, CHUNK_BYTES, &chunk);
     }
     if (chunk.len) {
-        const uint64_t sum = checksum(from ? &b.header : NULL, &(nd_arg){chunk.buf, (uint32_t)chunk.len});
+        const uint64_t sum = chunk_checksum(from ? &b.header : NULL, &(nd_arg){chunk.buf, (uint32_t)chunk.len});
         nd_reply_raw(&chunk, &sum, CHECKSUM_BYTES);
     }
     cmd_reply_array(c, 2);
@@ -279,7 +283,7 @@ static void cmd_bf_scandump(nd_cmd *c)
 static void cmd_bf_loadchunk(nd_cmd *c)
 {
     bloom b;
-    const bool is_header = cmd_arg_within(c, 2, 1, INT64_MAX, "ERR the iterator must come from BF.SCANDUMP") == 1;
+    const bool is_header = cmd_arg_in_range(c, 2, 1, INT64_MAX, "ERR the iterator must come from BF.SCANDUMP") == 1;
     const bool exists = bloom_open(c, 1, &b);
     const nd_arg *chunk = cmd_arg(c, 3);
     if (exists == is_header)
@@ -289,7 +293,7 @@ static void cmd_bf_loadchunk(nd_cmd *c)
     if (cmd_stopped(c))
         return;
     const nd_arg content = {chunk->ptr, chunk->len - CHECKSUM_BYTES};
-    const uint64_t sum = checksum(is_header ? NULL : &b.header, &content);
+    const uint64_t sum = chunk_checksum(is_header ? NULL : &b.header, &content);
     if (memcmp(&sum, content.ptr + content.len, CHECKSUM_BYTES) != 0 ||
         !(is_header ? bloom_header_parse(&content, &b.header) : bloom_blocks_valid(&b.header, &content)))
         cmd_error(c, ERR_BAD_CHUNK);

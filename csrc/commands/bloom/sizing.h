@@ -7,9 +7,9 @@
 #include "base/nd.h"
 
 #define BLOOM_BLOCK_BYTES_MIN 64
-#define BLOOM_BLOCK_BYTES_MAX 960 /* with its key it fits a page */
+#define BLOOM_BLOCK_BYTES_MAX 960 /* a block and its key fit in one page */
 #define BLOOM_HASHES_MAX 64
-#define BLOOM_CAPACITY_MAX (1ull << 36) /* of one layer */
+#define BLOOM_CAPACITY_MAX (1ull << 36) /* most items in one layer */
 
 typedef struct bloom_layer {
     uint64_t capacity;
@@ -18,8 +18,9 @@ typedef struct bloom_layer {
     uint16_t hashes; /* bits per item */
 } bloom_layer;
 
-/* The part of a filter's error rate that its layer of this number may use. All parts together stay below the whole. */
+/* Returns this layer's share of the filter's error rate. The shares of all layers sum to less than that rate. */
 double bloom_layer_error(double error, uint32_t number);
-/* Finds the smallest layer whose rate of false positives is at most `error` when it is full. False: there is none. */
+/* Finds the smallest layer whose rate of false positives is at most `error` when it is full. Returns false if there is
+ * none. */
 bool bloom_layer_size(uint64_t capacity, double error, bloom_layer *out);
 #endif

@@ -11,92 +11,92 @@ static void print_name(const nd_arg *name, json_bytes *out, const json_style *st
     json_bytes value = {0};
     json_add_string(&value, name);
     json_print(value.p, out, style, 0);
-    json_add(out, ":", 1);
-    json_add(out, style->space.ptr, style->space.len);
+    json_add_raw_bytes(out, ":", 1);
+    json_add_raw_bytes(out, style->space.ptr, style->space.len);
     json_free(&value);
 }
 
-static void new_line(json_bytes *out, const json_style *style, uint32_t depth)
+static void print_newline(json_bytes *out, const json_style *style, uint32_t depth)
 {
-    json_add(out, style->newline.ptr, style->newline.len);
+    json_add_raw_bytes(out, style->newline.ptr, style->newline.len);
     for (uint32_t i = 0; i < depth; i++)
-        json_add(out, style->indent.ptr, style->indent.len);
+        json_add_raw_bytes(out, style->indent.ptr, style->indent.len);
 }
 
-/* Prints what the path has found: an array, or the first value of an older path; false: there is none. */
-static bool print_found(const document *d, bool as_array, json_bytes *out, const json_style *style, uint32_t depth)
+/* Prints the path's matches as an array, or only the first for a legacy path. Returns false if there is none. */
+static bool print_matches(const document *d, bool as_array, json_bytes *out, const json_style *style, uint32_t depth)
 {
     if (!as_array) {
         if (d->found.n)
             json_print(d->p + d->found.at[0], out, style, depth);
         return d->found.n != 0;
     }
-    json_add(out, "[", 1);
+    json_add_raw_bytes(out, "[", 1);
     for (uint32_t i = 0; i < d->found.n && !out->full; i++) {
         if (i)
-            json_add(out, ",", 1);
-        new_line(out, style, depth + 1);
+            json_add_raw_bytes(out, ",", 1);
+        print_newline(out, style, depth + 1);
         json_print(d->p + d->found.at[i], out, style, depth + 1);
     }
     if (d->found.n)
-        new_line(out, style, depth);
-    json_add(out, "]", 1);
+        print_newline(out, style, depth);
+    json_add_raw_bytes(out, "]", 1);
     return true;
 }
 
 static void reply_text(nd_cmd *c, const json_bytes *text)
 {
-    if (text->full || text->len > c->reply_max)
-        cmd_error(c, ERR_LONG_ANSWER);
+    if (text->full || text->len > c->max_reply_size)
+        cmd_refuse(c, ERR_LONG_ANSWER);
     cmd_reply_bulk(c, &(nd_arg){text->p, (uint32_t)text->len});
 }
 
-/* JSON.GET's options; returns the first argument behind them. */
+/* Parses JSON.GET's options, and returns the index after them. */
 static uint32_t parse_style(nd_cmd *c, json_style *style)
 {
     uint32_t i = 2;
     for (; i < c->argc; i++) {
-        nd_arg *where = cmd_word(&c->argv[i], "indent")    ? &style->indent
-                        : cmd_word(&c->argv[i], "newline") ? &style->newline
-                        : cmd_word(&c->argv[i], "space")   ? &style->space
-                                                           : NULL;
+        nd_arg *where = cmd_is_word(&c->argv[i], "indent")    ? &style->indent
+                        : cmd_is_word(&c->argv[i], "newline") ? &style->newline
+                        : cmd_is_word(&c->argv[i], "space")   ? &style->space
+                                                              : NULL;
         if (where && i + 1 < c->argc)
             *where = c->argv[++i];
-        else if (!cmd_word(&c->argv[i], "noescape"))
+        else if (!cmd_is_word(&c->argv[i], "noescape"))
             break;
     }
     if (style->indent.len > 1024 || style->newline.len > 1024 || style->space.len > 1024)
-        cmd_error(c, "ERR INDENT, NEWLINE and SPACE have at most 1024 bytes here");
+        cmd_refuse(c, "ERR INDENT, NEWLINE and SPACE have at most 1024 bytes here");
     return i;
 }
 
-/* Several paths: an object with a member for each. One path that begins with $ makes all of them arrays. */
+/* Prints an object with one member per path. If any path begins with $, all results are arrays. */
 static void print_paths(document *d, uint32_t first, json_bytes *out, const json_style *style)
 {
     nd_cmd *c = d->c;
     bool arrays = false, begun = false;
     for (uint32_t i = first; i < c->argc; i++) {
-        document_seek(d, &c->argv[i]);
-        arrays |= !cmd_stopped(c) && !document_is_old(d);
+        document_eval_path(d, &c->argv[i]);
+        arrays |= !cmd_stopped(c) && !document_has_legacy_path(d);
     }
-    json_add(out, "{", 1);
+    json_add_raw_bytes(out, "{", 1);
     for (uint32_t i = first; i < c->argc && !cmd_stopped(c) && !out->full; i++) {
         bool again = false;
         for (uint32_t k = first; k < i && !again; k++)
-            again = nd_same(&c->argv[k], &c->argv[i]);
+            again = nd_bytes_equal(&c->argv[k], &c->argv[i]);
         if (again)
             continue;
         if (begun)
-            json_add(out, ",", 1);
+            json_add_raw_bytes(out, ",", 1);
         begun = true;
-        document_seek(d, &c->argv[i]);
-        new_line(out, style, 1);
+        document_eval_path(d, &c->argv[i]);
+        print_newline(out, style, 1);
         print_name(&c->argv[i], out, style);
-        if (!cmd_stopped(c) && !print_found(d, arrays, out, style, 1))
-            document_missing(d, "");
+        if (!cmd_stopped(c) && !print_matches(d, arrays, out, style, 1))
+            document_reply_no_path(d, "");
     }
-    new_line(out, style, 0);
-    json_add(out, "}", 1);
+    print_newline(out, style, 0);
+    json_add_raw_bytes(out, "}", 1);
 }
 
 /* JSON.GET key [INDENT text] [NEWLINE text] [SPACE text] [path ...] */
@@ -104,35 +104,35 @@ static void cmd_json_get(nd_cmd *c)
 {
     json_style style = {0};
     uint32_t first = parse_style(c, &style);
-    document d = document_at(c, 1, first);
-    json_bytes out = {.max = c->reply_max};
+    document d = document_open(c, 1, first);
+    json_bytes out = {.max = c->max_reply_size};
     if (c->argc - first > 256)
-        cmd_error(c, "ERR JSON.GET takes at most 256 paths here");
+        cmd_refuse(c, "ERR JSON.GET takes at most 256 paths here");
     if (!cmd_stopped(c) && !d.p)
         cmd_reply_nil(c);
     else if (!cmd_stopped(c) && first + 1 < c->argc)
         print_paths(&d, first, &out, &style);
-    else if (!cmd_stopped(c) && !print_found(&d, !document_is_old(&d), &out, &style, 0))
-        document_missing(&d, "");
+    else if (!cmd_stopped(c) && !print_matches(&d, !document_has_legacy_path(&d), &out, &style, 0))
+        document_reply_no_path(&d, "");
     if (d.p)
         reply_text(c, &out);
     json_free(&out);
     document_free(&d);
 }
 
-/* One of JSON.MGET's keys: what is no document, or has nothing there, is nil. */
-static void reply_one(nd_cmd *c, uint32_t i)
+/* Replies for one key of JSON.MGET, with nil if it is not a document or has no match. */
+static void reply_mget_key(nd_cmd *c, uint32_t i)
 {
     const json_style style = {0};
     nd_row row;
-    int found = cmd_peek(c, &c->argv[i], &row);
+    int found = cmd_lookup_no_touch(c, &c->argv[i], &row);
     if (found < 1 || row.type != ND_TYPE_JSON) {
         cmd_reply_nil(c);
         return;
     }
-    document d = document_at(c, i, c->argc - 1);
-    json_bytes out = {.max = c->reply_max};
-    if (!cmd_stopped(c) && print_found(&d, !document_is_old(&d), &out, &style, 0))
+    document d = document_open(c, i, c->argc - 1);
+    json_bytes out = {.max = c->max_reply_size};
+    if (!cmd_stopped(c) && print_matches(&d, !document_has_legacy_path(&d), &out, &style, 0))
         reply_text(c, &out);
     else
         cmd_reply_nil(c);
@@ -145,16 +145,16 @@ static void cmd_json_mget(nd_cmd *c)
 {
     size_t at = c->reply->len, one = at;
     char error[JSON_ERROR_CHARS];
-    json_path *path = json_path_new(cmd_arg(c, c->argc - 1), error); /* wrong for all keys, there or not */
+    json_path *path = json_path_new(cmd_arg(c, c->argc - 1), error); /* a bad path fails even if no key exists */
     if (!path)
-        cmd_error(c, error);
+        (cmd_arg(c, c->argc - 1)->len > JSON_PATH_BYTES_MAX ? cmd_refuse : cmd_error)(c, error);
     json_path_free(path);
     cmd_reply_array(c, c->argc - 2);
     for (uint32_t i = 1; i + 1 < c->argc && !cmd_stopped(c) && cmd_reply_fits(c, at); i++) {
         one = c->reply->len;
-        reply_one(c, i);
+        reply_mget_key(c, i);
     }
-    if (c->stopped && c->reply->len > one) { /* an error takes the place of the answers before it */
+    if (c->stopped && c->reply->len > one) { /* an error replaces the replies for the earlier keys */
         memmove(c->reply->buf + at, c->reply->buf + one, c->reply->len - one);
         c->reply->len -= one - at;
     }
@@ -163,8 +163,8 @@ static void cmd_json_mget(nd_cmd *c)
 /* JSON.TYPE key [path] */
 static void cmd_json_type(nd_cmd *c)
 {
-    document d = document_at(c, 1, 2);
-    bool old = !cmd_stopped(c) && document_is_old(&d);
+    document d = document_open(c, 1, 2);
+    bool old = !cmd_stopped(c) && document_has_legacy_path(&d);
     if (c->reply->resp == 3)
         cmd_reply_array(c, 1);
     if (!cmd_stopped(c) && (!d.p || (old && d.found.n == 0))) {
@@ -180,18 +180,18 @@ static void cmd_json_type(nd_cmd *c)
     document_free(&d);
 }
 
-/* Arrays and objects are arrays that begin with their bracket. */
+/* Replies for JSON.RESP. An array or object becomes an array whose first element is its opening bracket. */
 static void reply_value(nd_cmd *c, const uint8_t *v)
 {
     if (json_is_container(v)) {
         const uint8_t *end = v + json_size(v);
-        uint32_t n = json_count(v);
+        uint32_t n = json_count_children(v);
         cmd_reply_array(c, 1 + (uint64_t)n * (*v == JSON_OBJECT ? 2 : 1));
         nd_reply_simple(c->reply, *v == JSON_OBJECT ? "{" : "[");
         for (const uint8_t *p = v + JSON_HEAD; p < end; p += json_size(p))
             reply_value(c, p);
     } else if (json_is_string(v)) {
-        nd_arg text = json_string(v);
+        nd_arg text = json_get_string(v);
         cmd_reply_bulk(c, &text);
     } else if (json_is_number(v)) {
         json_number n = json_get_number(v);
@@ -209,32 +209,33 @@ static void reply_value(nd_cmd *c, const uint8_t *v)
 /* JSON.RESP key [path] */
 static void cmd_json_resp(nd_cmd *c)
 {
-    document d = document_at(c, 1, 2);
+    document d = document_open(c, 1, 2);
     size_t at = c->reply->len;
     if (!cmd_stopped(c) && !d.p)
         cmd_reply_nil(c);
-    else if (!cmd_stopped(c) && document_is_old(&d) && d.found.n == 0)
-        document_missing(&d, "");
-    else if (!cmd_stopped(c) && document_is_old(&d))
+    else if (!cmd_stopped(c) && document_has_legacy_path(&d) && d.found.n == 0)
+        document_reply_no_path(&d, "");
+    else if (!cmd_stopped(c) && document_has_legacy_path(&d))
         reply_value(c, d.p + d.found.at[0]);
     else
         cmd_reply_array(c, d.found.n);
-    for (uint32_t i = 0; d.p && !cmd_stopped(c) && !document_is_old(&d) && i < d.found.n && cmd_reply_fits(c, at); i++)
+    for (uint32_t i = 0;
+         d.p && !cmd_stopped(c) && !document_has_legacy_path(&d) && i < d.found.n && cmd_reply_fits(c, at); i++)
         reply_value(c, d.p + d.found.at[i]);
     if (!cmd_stopped(c))
         cmd_reply_fits(c, at);
     document_free(&d);
 }
 
-/* JSON.DEBUG MEMORY key [path]: bytes that values take. */
+/* JSON.DEBUG MEMORY key [path]: replies with the size of each match in bytes. */
 static void cmd_json_debug_memory(nd_cmd *c)
 {
-    document d = document_at(c, 2, 3);
+    document d = document_open(c, 2, 3);
     int64_t *sizes = malloc((d.found.n + 1) * sizeof *sizes);
     ND_ASSERT(sizes);
     for (uint32_t i = 0; i < d.found.n && !cmd_stopped(c); i++)
         sizes[i] = json_size(d.p + d.found.at[i]);
-    if (!cmd_stopped(c) && !d.p && document_is_old(&d))
+    if (!cmd_stopped(c) && !d.p && document_has_legacy_path(&d))
         cmd_reply_int(c, 0);
     else
         document_reply(&d, sizes, false, "");
@@ -251,7 +252,7 @@ static void cmd_json_debug_help(nd_cmd *c)
 
 /* ---- changing ---- */
 
-/* A member that is not there yet, in an object that is. False: the path leads nowhere. */
+/* Adds a new member to an existing object. Returns false if the path matches no such object. */
 static bool add_member(document *d, uint32_t value)
 {
     nd_arg name;
@@ -266,18 +267,18 @@ static bool add_member(document *d, uint32_t value)
     json_bytes *b = &d->edits.bytes;
     uint32_t from = (uint32_t)b->len, size = json_size(b->p + value);
     json_add_string(b, &name);
-    json_room(b, size);
-    json_add(b, b->p + value, size);
+    json_reserve(b, size);
+    json_add_raw_bytes(b, b->p + value, size);
     end = in + json_size(d->p + in);
     json_edit_add(&d->edits, (json_edit){.at = end, .in = in, .from = from, .add = (uint32_t)b->len - from});
     return true;
 }
 
-/* Whether it is to be done, and can. With `dry` nothing is changed. */
-static bool set(document *d, const nd_arg *text, condition when, bool dry)
+/* Sets the value, and returns whether the condition and the path allowed it. With `dry`, only checks. */
+static bool set_at_path(document *d, const nd_arg *text, condition when, bool dry)
 {
     nd_cmd *c = d->c;
-    uint32_t value = document_value(d, text);
+    uint32_t value = document_parse_value(d, text);
     if (cmd_stopped(c))
         return false;
     bool there = d->p && d->found.n;
@@ -295,7 +296,7 @@ static bool set(document *d, const nd_arg *text, condition when, bool dry)
     if (!there && !add_member(d, value))
         return false;
     if (!dry)
-        document_change(d);
+        document_apply_edits(d);
     return !cmd_stopped(c);
 }
 
@@ -304,40 +305,42 @@ static void cmd_json_set(nd_cmd *c)
 {
     condition when = ALWAYS;
     for (uint32_t i = 4; i < c->argc; i++) {
-        condition word = cmd_word(cmd_arg(c, i), "nx") ? IF_NEW : cmd_word(cmd_arg(c, i), "xx") ? IF_THERE : ALWAYS;
+        condition word = cmd_is_word(cmd_arg(c, i), "nx")   ? IF_NEW
+                         : cmd_is_word(cmd_arg(c, i), "xx") ? IF_THERE
+                                                            : ALWAYS;
         if (word == ALWAYS || when != ALWAYS)
             cmd_error(c, ERR_SYNTAX);
         when = word;
     }
-    document d = document_at(c, 1, 2);
-    if (set(&d, cmd_arg(c, 3), when, false))
+    document d = document_open(c, 1, 2);
+    if (set_at_path(&d, cmd_arg(c, 3), when, false))
         cmd_reply_ok(c);
     else
         cmd_reply_nil(c);
     document_free(&d);
 }
 
-/* JSON.MSET key path value [key path value ...]: all or, if one of them cannot be, none. */
+/* JSON.MSET key path value [key path value ...]: sets all values or none. */
 static void cmd_json_mset(nd_cmd *c)
 {
     if (c->argc % 3 != 1)
         cmd_wrong_arity(c, "json.mset");
     for (uint32_t dry = 0; dry < 2 && !cmd_stopped(c); dry++)
         for (uint32_t i = 1; i + 2 < c->argc && !cmd_stopped(c); i += 3) {
-            document d = document_at(c, i, i + 1);
-            set(&d, cmd_arg(c, i + 2), ALWAYS, dry == 0);
+            document d = document_open(c, i, i + 1);
+            set_at_path(&d, cmd_arg(c, i + 2), ALWAYS, dry == 0);
             document_free(&d);
         }
     cmd_reply_ok(c);
 }
 
-/* The patch, merged with a value of the document or with nothing; returns where it is in the edits' bytes. */
-static uint32_t merged(document *d, const uint8_t *target, uint32_t patch)
+/* Merges the patch with the target value, if there is one. Returns the result's offset in the edits' bytes. */
+static uint32_t merge_patch(document *d, const uint8_t *target, uint32_t patch)
 {
     json_bytes made = {0}, *b = &d->edits.bytes;
     uint32_t from = (uint32_t)b->len;
     json_merge(target, b->p + patch, &made);
-    json_add(b, made.p, made.len);
+    json_add_raw_bytes(b, made.p, made.len);
     uint32_t depth = json_depth(made.p);
     d->edits.depth = depth > d->edits.depth ? depth : d->edits.depth;
     json_free(&made);
@@ -347,24 +350,24 @@ static uint32_t merged(document *d, const uint8_t *target, uint32_t patch)
 /* JSON.MERGE key path value */
 static void cmd_json_merge(nd_cmd *c)
 {
-    document d = document_at(c, 1, 2);
-    uint32_t patch = document_value(&d, cmd_arg(c, 3));
+    document d = document_open(c, 1, 2);
+    uint32_t patch = document_parse_value(&d, cmd_arg(c, 3));
     bool done = true;
     if (!cmd_stopped(c) && !d.p && !json_path_is_root(d.path))
         cmd_error(c, ERR_NOT_ROOT);
     else if (!cmd_stopped(c) && !d.p)
-        document_replace(&d, merged(&d, NULL, patch));
+        document_replace(&d, merge_patch(&d, NULL, patch));
     else if (!cmd_stopped(c) && d.found.n == 0)
-        done = add_member(&d, merged(&d, NULL, patch));
-    for (uint32_t i = 0; i < d.found.n && document_has_room(&d); i++) {
+        done = add_member(&d, merge_patch(&d, NULL, patch));
+    for (uint32_t i = 0; i < d.found.n && document_check_size_limit(&d); i++) {
         uint32_t at = d.found.at[i];
         if (at && d.edits.bytes.p[patch] == JSON_NULL)
             json_edit_remove(&d.edits, d.p, at);
         else
-            json_edit_replace(&d.edits, d.p, at, merged(&d, d.p + at, patch));
+            json_edit_replace(&d.edits, d.p, at, merge_patch(&d, d.p + at, patch));
     }
     if (d.p && done)
-        document_change(&d);
+        document_apply_edits(&d);
     document_free(&d);
     if (done)
         cmd_reply_ok(c);
@@ -375,14 +378,14 @@ static void cmd_json_merge(nd_cmd *c)
 /* JSON.DEL key [path] */
 static void cmd_json_del(nd_cmd *c)
 {
-    document d = document_at(c, 1, 2);
+    document d = document_open(c, 1, 2);
     int64_t gone = 0;
     if (!cmd_stopped(c) && d.p && json_path_is_root(d.path)) {
         gone = cmd_del(c, d.key) == 1;
     } else if (!cmd_stopped(c) && d.p) {
         for (uint32_t i = 0; i < d.found.n; i++)
             json_edit_remove(&d.edits, d.p, d.found.at[i]);
-        document_change(&d);
+        document_apply_edits(&d);
         gone = d.edits.n;
     }
     document_free(&d);
@@ -393,22 +396,22 @@ static void cmd_json_del(nd_cmd *c)
 static void cmd_json_clear(nd_cmd *c)
 {
     static const uint8_t zero[] = {JSON_INT8, 0};
-    document d = document_at(c, 1, 2);
+    document d = document_open(c, 1, 2);
     if (!cmd_stopped(c) && !d.p)
         cmd_error(c, ERR_NO_DOCUMENT);
     for (uint32_t i = 0; i < d.found.n && !cmd_stopped(c); i++) {
         const uint8_t *v = d.p + d.found.at[i];
         uint32_t from = (uint32_t)d.edits.bytes.len;
         if (json_is_container(v) && json_size(v) > JSON_HEAD)
-            json_end(&d.edits.bytes, json_begin(&d.edits.bytes, *v));
+            json_end_container(&d.edits.bytes, json_begin_container(&d.edits.bytes, *v));
         else if (json_is_number(v) && json_get_number(v).d != 0)
-            json_add(&d.edits.bytes, zero, sizeof zero);
+            json_add_raw_bytes(&d.edits.bytes, zero, sizeof zero);
         else
             continue;
         json_edit_replace(&d.edits, d.p, d.found.at[i], from);
     }
     if (!cmd_stopped(c) && d.p)
-        document_change(&d);
+        document_apply_edits(&d);
     cmd_reply_int(c, d.edits.n);
     document_free(&d);
 }

@@ -1,13 +1,13 @@
 /* document.c: see document.h. */
 #include "commands/json/document.h"
 
-static void open_row(document *d)
+static void load_document_row(document *d)
 {
     nd_cmd *c = d->c;
     nd_row row;
     int found = nd_store_find(c->store, c->vshard, ND_TYPE_JSON, d->key, &d->spot, &row);
     if (found < 0)
-        cmd_failed(c, found);
+        cmd_record_store_error(c, found);
     if (found < 1 || (row.expire_ms && row.expire_ms <= c->now_ms))
         return;
     if (row.type != ND_TYPE_JSON) {
@@ -18,7 +18,7 @@ static void open_row(document *d)
     d->expire_ms = row.expire_ms;
 }
 
-void document_seek(document *d, const nd_arg *path)
+void document_eval_path(document *d, const nd_arg *path)
 {
     char error[JSON_ERROR_CHARS];
     if (cmd_stopped(d->c))
@@ -27,18 +27,18 @@ void document_seek(document *d, const nd_arg *path)
     d->text = *path;
     d->path = json_path_new(path, error);
     if (!d->path)
-        cmd_error(d->c, error);
+        (path->len > JSON_PATH_BYTES_MAX ? cmd_refuse : cmd_error)(d->c, error);
     else if (d->p && !json_find(d->path, d->p, &d->found))
-        cmd_error(d->c, "ERR this path looks at too many values: name more of the way to them");
+        cmd_refuse(d->c, "ERR this path looks at too many values: name more of the way to them");
 }
 
-document document_at(nd_cmd *c, uint32_t key, uint32_t path)
+document document_open(nd_cmd *c, uint32_t key, uint32_t path)
 {
     static const nd_arg root = {(const uint8_t *)".", 1};
     document d = {.c = c, .key = &c->argv[key]};
     if (!cmd_stopped(c))
-        open_row(&d);
-    document_seek(&d, path < c->argc ? &c->argv[path] : &root);
+        load_document_row(&d);
+    document_eval_path(&d, path < c->argc ? &c->argv[path] : &root);
     return d;
 }
 
@@ -49,12 +49,12 @@ void document_free(document *d)
     json_edits_free(&d->edits);
 }
 
-void document_missing(document *d, const char *or_else)
+void document_reply_no_path(document *d, const char *or_else)
 {
     char text[256];
     const uint8_t *p = d->text.ptr;
     uint32_t len = d->text.len;
-    bool old = document_is_old(d);
+    bool old = document_has_legacy_path(d);
     if (old && len == 1 && *p == '.')
         len = 0;
     snprintf(text, sizeof text, "ERR Path '%s%s%.*s' does not exist%s", old ? "$" : "",
@@ -64,7 +64,7 @@ void document_missing(document *d, const char *or_else)
 
 /* ---- changes ---- */
 
-uint32_t document_value(document *d, const nd_arg *text)
+uint32_t document_parse_value(document *d, const nd_arg *text)
 {
     char error[JSON_ERROR_CHARS];
     json_bytes *b = &d->edits.bytes;
@@ -72,7 +72,7 @@ uint32_t document_value(document *d, const nd_arg *text)
     if (cmd_stopped(d->c))
         return 0;
     if (!json_parse(text, b, error)) {
-        cmd_error(d->c, error);
+        (b->len > JSON_BYTES_MAX ? cmd_refuse : cmd_error)(d->c, error);
         return 0;
     }
     uint32_t depth = json_depth(b->p + from);
@@ -80,41 +80,41 @@ uint32_t document_value(document *d, const nd_arg *text)
     return (uint32_t)from;
 }
 
-bool document_has_room(document *d)
+bool document_check_size_limit(document *d)
 {
     if (d->edits.bytes.len > 4ull * JSON_BYTES_MAX)
-        cmd_error(d->c, ERR_LARGE_DOCUMENT);
+        cmd_refuse(d->c, ERR_LARGE_DOCUMENT);
     return !cmd_stopped(d->c);
 }
 
-static void put(document *d, const uint8_t *value)
+static void store_document(document *d, const uint8_t *value)
 {
     nd_cmd *c = d->c;
     uint32_t size = json_size(value);
     if (size > JSON_BYTES_MAX) {
-        cmd_error(c, ERR_LARGE_DOCUMENT);
+        cmd_refuse(c, ERR_LARGE_DOCUMENT);
         return;
     }
     if (d->p && size == json_size(d->p) && memcmp(d->p, value, size) == 0)
         return;
     int rc = nd_store_put(c->store, c->vshard, d->key, ND_TYPE_JSON, value, size, d->expire_ms);
     if (rc < 0)
-        cmd_failed(c, rc);
+        cmd_record_store_error(c, rc);
 }
 
 void document_replace(document *d, uint32_t from)
 {
     if (!cmd_stopped(d->c))
-        put(d, d->edits.bytes.p + from);
+        store_document(d, d->edits.bytes.p + from);
 }
 
-/* In place: bytes move, and the arrays and objects around them get another size. */
-static void make_one(document *d)
+/* Applies a single edit in place, and updates the sizes of the enclosing arrays and objects. */
+static void apply_in_place(document *d)
 {
     nd_cmd *c = d->c;
     const json_edit *e = d->edits.v;
     const uint8_t *with = d->edits.bytes.p + e->from;
-    uint32_t around[JSON_DEPTH_MAX], at, n = json_edit_around(e, d->p, around, &at);
+    uint32_t around[JSON_DEPTH_MAX], at, n = json_containers_around_edit(e, d->p, around, &at);
     uint32_t cut = e->cut + (e->at - at), change = e->add - cut;
     if (cut == e->add && memcmp(d->p + at, with, cut) == 0)
         return;
@@ -123,45 +123,46 @@ static void make_one(document *d)
         return;
     }
     uint8_t *p;
-    uint32_t first = change && n > 1 ? around[1] : at; /* the outermost one's size is in the first bytes */
-    int rc = nd_store_splice_from(c->store, c->vshard, ND_TYPE_JSON, d->key, &d->spot, first, at, cut, e->add, &p);
+    uint32_t first = change && n > 1 ? around[1] : at; /* the root container's size is in the row's first bytes */
+    int rc =
+        nd_store_splice_and_edit_from(c->store, c->vshard, ND_TYPE_JSON, d->key, &d->spot, first, at, cut, e->add, &p);
     if (rc < 0) {
-        cmd_failed(c, rc);
+        cmd_record_store_error(c, rc);
         return;
     }
     if (e->add)
         memcpy(p + at, with, e->add);
     for (uint32_t i = 0; i < n; i++) {
-        uint32_t size = json_u32(p + around[i] + 1) + change;
+        uint32_t size = json_read_u32(p + around[i] + 1) + change;
         memcpy(p + around[i] + 1, &size, 4);
     }
     nd_store_edit_end(c->store);
 }
 
-void document_change(document *d)
+void document_apply_edits(document *d)
 {
     char error[JSON_ERROR_CHARS];
     if (cmd_stopped(d->c))
         return;
-    if (!json_edits_settle(&d->edits, d->p, error)) {
-        cmd_error(d->c, error);
+    if (!json_edits_normalize(&d->edits, d->p, error)) {
+        cmd_refuse(d->c, error);
         return;
     }
     if (d->edits.n == 1 && d->edits.v[0].cut && d->edits.v[0].at == 0) {
-        put(d, d->edits.bytes.p + d->edits.v[0].from);
+        store_document(d, d->edits.bytes.p + d->edits.v[0].from);
     } else if (d->edits.n == 1) {
-        make_one(d);
+        apply_in_place(d);
     } else if (d->edits.n) {
         json_bytes made = {0};
-        if (json_edits_make(&d->edits, d->p, &made))
-            put(d, made.p);
+        if (json_edits_apply(&d->edits, d->p, &made))
+            store_document(d, made.p);
         else
             cmd_error(d->c, "ERR recursion limit exceeded");
         json_free(&made);
     }
 }
 
-/* ---- answers ---- */
+/* ---- replies ---- */
 
 static void reply_number(nd_cmd *c, int64_t v)
 {
@@ -177,7 +178,7 @@ void document_reply(document *d, const int64_t *numbers, bool last, const char *
     uint32_t n = d->found.n;
     if (cmd_stopped(c))
         return;
-    if (!document_is_old(d)) {
+    if (!document_has_legacy_path(d)) {
         cmd_reply_array(c, n);
         for (uint32_t i = 0; i < n; i++)
             reply_number(c, numbers[i]);
@@ -187,7 +188,7 @@ void document_reply(document *d, const int64_t *numbers, bool last, const char *
     while (last && n && at > 0 && numbers[at] == NO_ANSWER)
         at--;
     if (n == 0 || numbers[at] == NO_ANSWER)
-        document_missing(d, or_else);
+        document_reply_no_path(d, or_else);
     else
         cmd_reply_int(c, numbers[at]);
 }

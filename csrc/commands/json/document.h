@@ -18,37 +18,36 @@ typedef struct document {
     nd_cmd *c;
     const nd_arg *key;
     nd_spot spot;
-    const uint8_t *p; /* its value; NULL = there is none */
+    const uint8_t *p; /* the document's bytes, or NULL if the key is missing */
     int64_t expire_ms;
     nd_arg text; /* the path as it was sent */
     json_path *path;
-    json_found found; /* the values that it leads to */
+    json_found found; /* the path's matches */
     json_edits edits;
 } document;
 
-/* The document of argv[key] and what the path argv[path] finds there; without such an argument that is the root, as the older paths
- * have it. */
-document document_at(nd_cmd *c, uint32_t key, uint32_t path);
-/* The same for another path. */
-void document_seek(document *d, const nd_arg *path);
+/* Opens the document argv[key], and evaluates the path argv[path]. The default is the root, as a legacy path. */
+document document_open(nd_cmd *c, uint32_t key, uint32_t path);
+/* Evaluates another path in the same document. */
+void document_eval_path(document *d, const nd_arg *path);
 void document_free(document *d);
-static inline bool document_is_old(const document *d) { return json_path_is_old(d->path); }
-/* "ERR Path '$.a' does not exist" and what else it might be. */
-void document_missing(document *d, const char *or_else);
+static inline bool document_has_legacy_path(const document *d) { return json_path_is_legacy(d->path); }
+/* Replies "ERR Path '$.a' does not exist", followed by the other possible cause in `or_else`. */
+void document_reply_no_path(document *d, const char *or_else);
 
-/* A value from an argument, added to d->edits.bytes; returns where. */
-uint32_t document_value(document *d, const nd_arg *text);
-/* Whether the edits may take more bytes; else the document would be too large, as the reply says. */
-bool document_has_room(document *d);
-/* Make the edits. */
-void document_change(document *d);
-/* All of it becomes the value at `from` in the edits' bytes; there may be none yet. */
+/* Parses an argument into d->edits.bytes, and returns the value's offset. */
+uint32_t document_parse_value(document *d, const nd_arg *text);
+/* Whether the edits may grow further. If not, replies that the document would be too large. */
+bool document_check_size_limit(document *d);
+/* Applies the collected edits. */
+void document_apply_edits(document *d);
+/* Replaces or creates the whole document with the value at `from` in the edits' bytes. */
 void document_replace(document *d, uint32_t from);
 
-/* ---- answers ---- */
+/* ---- replies ---- */
 
-#define NO_ANSWER INT64_MIN /* the value is not of the kind that was wanted */
+#define NO_ANSWER INT64_MIN /* marks a match that has the wrong JSON type */
 
-/* One number for each place found: an array, or with an older path the first or the last one that there is. */
+/* Replies with one number per match: as an array, or only the first or last for a legacy path. */
 void document_reply(document *d, const int64_t *numbers, bool last, const char *or_else);
 #endif

@@ -5,9 +5,9 @@
 
 #include "commands/rdb/reader.h"
 
-#define MODULE nd_rdb_module("nd-bloom1", 1)
+#define MODULE nd_rdb_module_id("nd-bloom1", 1)
 
-static void put_part(nd_reply *to, const nd_arg *part)
+static void write_module_string(nd_reply *to, const nd_arg *part)
 {
     nd_rdb_put_length(to, RDB_PART_STRING);
     nd_rdb_put_string(to, part->ptr, part->len);
@@ -22,8 +22,8 @@ void rdb_bloom_write(nd_cmd *c, uint32_t key, nd_reply *to, uint64_t bytes_max)
     const nd_arg header = bloom_header_bytes(&b.header);
     bloom_blocks_write(&b, 0, bytes_max, &blocks);
     nd_rdb_put_length(to, MODULE);
-    put_part(to, &header);
-    put_part(to, &(nd_arg){blocks.len ? blocks.buf : (const uint8_t *)"", (uint32_t)blocks.len});
+    write_module_string(to, &header);
+    write_module_string(to, &(nd_arg){blocks.len ? blocks.buf : (const uint8_t *)"", (uint32_t)blocks.len});
     nd_rdb_put_length(to, RDB_PART_END);
     nd_reply_free(&blocks);
 }
@@ -31,24 +31,24 @@ void rdb_bloom_write(nd_cmd *c, uint32_t key, nd_reply *to, uint64_t bytes_max)
 bool rdb_is_bloom(const uint8_t *p, uint64_t n)
 {
     reader r = {.p = p, .end = p + n};
-    return take_length(&r) == MODULE;
+    return reader_next_length(&r) == MODULE;
 }
 
-static nd_arg take_part(reader *r)
+static nd_arg read_module_string(reader *r)
 {
-    r->bad |= take_length(r) != RDB_PART_STRING;
-    return take_string(r);
+    r->bad |= reader_next_length(r) != RDB_PART_STRING;
+    return reader_next_string(r);
 }
 
-/* Reads the header, and returns the blocks, which are to be given back. */
+/* Reads the header, and returns the blocks, which the caller frees. */
 static nd_arg read_filter(reader *r, bloom_header *header)
 {
-    r->bad |= take_length(r) != MODULE;
-    nd_arg first = take_part(r);
-    const nd_arg blocks = take_part(r);
-    r->bad |= take_length(r) != RDB_PART_END || blocks.len > ND_ENTRY_BYTES_MAX;
+    r->bad |= reader_next_length(r) != MODULE;
+    nd_arg first = read_module_string(r);
+    const nd_arg blocks = read_module_string(r);
+    r->bad |= reader_next_length(r) != RDB_PART_END || blocks.len > ND_ENTRY_BYTES_MAX;
     r->bad = r->bad || !bloom_header_parse(&first, header) || !bloom_blocks_valid(header, &blocks);
-    give_back(&first);
+    reader_free_string(&first);
     return blocks;
 }
 
@@ -57,7 +57,7 @@ int64_t rdb_bloom_measure(const uint8_t *p, uint64_t n)
     reader r = {.p = p, .end = p + n};
     bloom_header header;
     nd_arg blocks = read_filter(&r, &header);
-    give_back(&blocks);
+    reader_free_string(&blocks);
     return r.bad ? -EBADMSG : r.p - p;
 }
 
@@ -68,5 +68,5 @@ void rdb_bloom_store(nd_cmd *c, uint32_t key, const uint8_t *p, uint64_t n)
     nd_arg blocks = read_filter(&r, &b.header);
     bloom_save(&b);
     bloom_blocks_load(&b, &blocks);
-    give_back(&blocks);
+    reader_free_string(&blocks);
 }

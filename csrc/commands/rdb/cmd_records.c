@@ -1,23 +1,23 @@
-/* cmd_records.c: nd.records: keys as they stand in dump.rdb, in bounded parts, of which Python makes a whole file. */
+/* cmd_records.c: nd.records returns keys as dump.rdb records, in bounded parts that Python joins into a file. */
 #include "base/database.h"
 #include "commands/rdb/dump.h"
 #include "commands/rdb/rdb.h"
 #include "commands/typed.h"
 
-#define PART_BYTES (1u << 20)      /* enough for one answer */
-#define STEP_ROWS 16u              /* looked at between two looks at that */
-#define STEP_BYTES_MAX (16u << 20) /* of their values together: else they go one by one */
-#define PART_ROWS 4096u            /* the same, where rows have no value to give */
+#define PART_BYTES (1u << 20)      /* target size of one reply */
+#define STEP_ROWS 16u              /* rows between checks of that size */
+#define STEP_BYTES_MAX (16u << 20) /* if a step's values exceed this, its rows are taken one by one */
+#define PART_ROWS 4096u            /* row limit of one reply, for rows that produce no output */
 #define VALUE_BYTES_MAX (1u << 30) /* lengths of replies have 32 bits */
 #define OP_EXPIRE_MS 0xFC
 #define OP_SELECT 0xFE
 
-typedef struct keys { /* of one step, copies: u32 length, key, … */
+typedef struct keys { /* copies of one step's keys: u32 length, key, … */
     uint8_t *bytes;
     size_t len, cap;
 } keys;
 
-static void take_key(void *ctx, const nd_arg *key, const nd_row *row)
+static void collect_key(void *ctx, const nd_arg *key, const nd_row *row)
 {
     keys *k = ctx;
     (void)row;
@@ -32,19 +32,19 @@ static void take_key(void *ctx, const nd_arg *key, const nd_row *row)
 }
 
 typedef struct part {
-    nd_reply records, value; /* value: scratch */
-    int64_t keys, left_out;  /* keys of types that Redis has in another form */
-    uint32_t db;             /* that the last record is in; ND_DATABASES = none */
+    nd_reply records, value; /* `value` is a scratch buffer */
+    int64_t keys, left_out;  /* left_out: keys of types that Redis stores differently */
+    uint32_t db;             /* the last record's database; ND_DATABASES = none */
 } part;
 
-/* The record of argv[1] of `one`. */
+/* Writes the dump.rdb record of the key one->argv[1]. */
 static void put_record(nd_cmd *one, part *p)
 {
     nd_row row;
     const nd_arg *key = &one->argv[1];
-    const uint32_t db = nd_db_of(key);
-    const nd_arg name = nd_db_name(key);
-    if (nd_key_is_hidden(key) || cmd_peek(one, key, &row) != 1)
+    const uint32_t db = nd_db_of_key(key);
+    const nd_arg name = nd_db_strip_prefix(key);
+    if (nd_key_is_hidden(key) || cmd_lookup_no_touch(one, key, &row) != 1)
         return;
     if (cmd_is_series(row.type) || row.type == ND_TYPE_VECTORS || row.type == ND_TYPE_GRAPH ||
         row.type == ND_TYPE_BLOOM) {
@@ -74,16 +74,16 @@ static void put_record(nd_cmd *one, part *p)
     p->keys++;
 }
 
-/* Some rows of a vShard from *hash on; false: they are too large together, and nothing was put. */
-static bool put_step(nd_cmd *c, part *p, uint32_t vshard, uint64_t *hash, uint32_t rows_max)
+/* Writes some rows of a vShard from *hash on. Returns false, and writes nothing, if they are too large together. */
+static bool write_record_batch(nd_cmd *c, part *p, uint32_t vshard, uint64_t *hash, uint32_t rows_max)
 {
     keys k = {0};
     const part before = *p;
     const uint64_t from = *hash;
     bool fits = true;
-    const int rows = nd_store_scan(c->store, vshard, hash, rows_max, c->now_ms, take_key, &k);
+    const int rows = nd_store_scan(c->store, vshard, hash, rows_max, c->now_ms, collect_key, &k);
     if (rows < 0)
-        cmd_failed(c, rows);
+        cmd_record_store_error(c, rows);
     for (size_t at = 0; at < k.len && fits && !cmd_stopped(c);) {
         nd_arg argv[2] = {c->argv[0], {k.bytes + at + 4, 0}};
         memcpy(&argv[1].len, k.bytes + at, 4);
@@ -108,8 +108,9 @@ static bool put_step(nd_cmd *c, part *p, uint32_t vshard, uint64_t *hash, uint32
     return false;
 }
 
-/* nd.records vshard hash: [next vShard, next hash, keys, series left out, records] of one group; next vShard behind its last one: that
- * was all. A hash other than 0 carries the store's tag: another store refuses it, as it would skip some keys and repeat others. */
+/* nd.records vshard hash: [next vShard, next hash, keys, series left out, records] of one group. A next vShard beyond
+ * the group marks the end. A hash other than 0 carries the store's tag: another store refuses it, as it would skip some
+ * keys and repeat others. */
 static void cmd_nd_records(nd_cmd *c)
 {
     part p = {.db = ND_DATABASES};
@@ -119,15 +120,15 @@ static void cmd_nd_records(nd_cmd *c)
     if (!nd_parse_u64(cmd_arg(c, 1)->ptr, cmd_arg(c, 1)->len, &vshard) ||
         !nd_parse_u64(cmd_arg(c, 2)->ptr, cmd_arg(c, 2)->len, &hash) || vshard < c->vshard_first)
         cmd_error(c, ERR_SYNTAX);
-    const uint64_t tag = nd_store_scan_tag(c->store);
+    const uint64_t tag = nd_store_scan_cursor_tag(c->store);
     if (hash && (hash & ND_SCAN_FREE_BITS) != tag)
         cmd_error(c, ND_SCAN_RESTART_TEXT);
     nd_reply_init(&p.records);
     nd_reply_init(&p.value);
     while (!cmd_stopped(c) && vshard <= c->vshard_last && p.records.len < PART_BYTES &&
            steps++ < PART_ROWS / STEP_ROWS) {
-        if (!put_step(c, &p, (uint32_t)vshard, &hash, STEP_ROWS))
-            put_step(c, &p, (uint32_t)vshard, &hash, 1);
+        if (!write_record_batch(c, &p, (uint32_t)vshard, &hash, STEP_ROWS))
+            write_record_batch(c, &p, (uint32_t)vshard, &hash, 1);
         vshard += hash == 0;
     }
     const int text_len = snprintf(text, sizeof text, "%llu", (unsigned long long)(hash ? hash | tag : 0));

@@ -8,7 +8,7 @@
 #define VERSION_BITS 10
 #define VERSION 3
 
-uint64_t nd_rdb_module(const char name[9], uint32_t version)
+uint64_t nd_rdb_module_id(const char name[9], uint32_t version)
 {
     static const char letters[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     uint64_t number = 0;
@@ -20,18 +20,18 @@ uint64_t nd_rdb_module(const char name[9], uint32_t version)
 void nd_rdb_put_json(nd_reply *to, const uint8_t *text, uint32_t n)
 {
     nd_reply_raw(to, &(uint8_t){RDB_MODULE}, 1);
-    nd_rdb_put_length(to, nd_rdb_module(NAME, VERSION));
+    nd_rdb_put_length(to, nd_rdb_module_id(NAME, VERSION));
     nd_rdb_put_length(to, RDB_PART_STRING);
     nd_rdb_put_string(to, text, n);
     nd_rdb_put_length(to, RDB_PART_END);
 }
 
-/* Older versions have other strings behind the text. */
+/* Older versions of the module write further strings after the text. */
 int64_t nd_rdb_read_json(const uint8_t *p, uint64_t n, nd_rdb_fn fn, void *ctx)
 {
     uint64_t number, part = RDB_PART_STRING, len;
     int64_t at = nd_rdb_length(p, n, &number), size = 0;
-    if (at < 0 || (number ^ nd_rdb_module(NAME, 0)) >> VERSION_BITS)
+    if (at < 0 || (number ^ nd_rdb_module_id(NAME, 0)) >> VERSION_BITS)
         return -EBADMSG;
     for (uint32_t parts = 0; (size = nd_rdb_length(p + at, n - (uint64_t)at, &part)) > 0 && part != RDB_PART_END;
          parts++) {

@@ -1,4 +1,4 @@
-/* reader.h: the lengths and strings of a dump's value, one behind the other: the first one that is missing makes all that follow bad. */
+/* reader.h: reads the lengths and strings of a dumped value in sequence. After one failed read, all later ones fail. */
 #ifndef ND_COMMANDS_RDB_READER_H
 #define ND_COMMANDS_RDB_READER_H
 #include "commands/rdb/rdb.h"
@@ -8,7 +8,7 @@ typedef struct reader {
     bool bad;
 } reader;
 
-static inline uint64_t take_length(reader *r)
+static inline uint64_t reader_next_length(reader *r)
 {
     uint64_t v = 0;
     int64_t n = r->bad ? -1 : nd_rdb_length(r->p, (uint64_t)(r->end - r->p), &v);
@@ -17,8 +17,8 @@ static inline uint64_t take_length(reader *r)
     return r->bad ? 0 : v;
 }
 
-/* To be given back; empty when it is bad. */
-static inline nd_arg take_string(reader *r)
+/* Reads a string, which the caller frees. It is empty after a failure. */
+static inline nd_arg reader_next_string(reader *r)
 {
     uint8_t *own = NULL;
     uint64_t len = 0;
@@ -28,5 +28,5 @@ static inline nd_arg take_string(reader *r)
     return (nd_arg){own, (uint32_t)len};
 }
 
-static inline void give_back(nd_arg *a) { nd_rdb_free((uint8_t *)a->ptr); }
+static inline void reader_free_string(nd_arg *a) { nd_rdb_free((uint8_t *)a->ptr); }
 #endif

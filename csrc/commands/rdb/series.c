@@ -1,12 +1,12 @@
-/* series.c: see series.h. Behind the module's number: the meta data with the labels, as a string; then of each block the time of
- * its first sample, and its bytes. */
+/* series.c: see series.h. After the module's number: the meta data with the labels, as a string; then of each block the
+ * time of its first sample, and its bytes. */
 #include "commands/rdb/series.h"
 
 #include <errno.h>
 
 #include "commands/rdb/reader.h"
 
-#define MODULE nd_rdb_module("nd-series", 1)
+#define MODULE nd_rdb_module_id("nd-series", 1)
 
 void rdb_series_write(nd_reply *to, series *s, bool with_rules, uint64_t bytes_max)
 {
@@ -14,7 +14,7 @@ void rdb_series_write(nd_reply *to, series *s, bool with_rules, uint64_t bytes_m
     series_blocks b;
     int64_t begin;
     nd_arg block;
-    series_extra x = series_extra_of(s);
+    series_extra x = series_load_extra(s);
     const series_extra labels = {.labels = x.labels, .n_labels = x.n_labels};
     series_meta meta = s->meta;
     nd_reply_init(&first);
@@ -37,23 +37,23 @@ void rdb_series_write(nd_reply *to, series *s, bool with_rules, uint64_t bytes_m
 
 /* ---- reading ---- */
 
-/* A part's string, to be given back. */
-static nd_arg take_part(reader *r)
+/* Reads a string part, which the caller frees. */
+static nd_arg read_module_string(reader *r)
 {
-    r->bad |= take_length(r) != RDB_PART_STRING;
-    return take_string(r);
+    r->bad |= reader_next_length(r) != RDB_PART_STRING;
+    return reader_next_string(r);
 }
 
 bool rdb_is_series(const uint8_t *p, uint64_t n)
 {
     reader r = {.p = p, .end = p + n};
-    return take_length(&r) == MODULE;
+    return reader_next_length(&r) == MODULE;
 }
 
-/* Reads the beginning of a series; `to` NULL: only look. */
-static void read_first(reader *r, bool with_rules, nd_cmd *c, series *to)
+/* Reads the series' metadata. Only validates it if `to` is NULL. */
+static void read_metadata(reader *r, bool with_rules, nd_cmd *c, series *to)
 {
-    nd_arg first = take_part(r);
+    nd_arg first = read_module_string(r);
     series_meta meta = {0};
     series_extra x = {0};
     r->bad |= first.len < sizeof meta || first.len > SERIES_EXTRA_BYTES_MAX;
@@ -65,19 +65,19 @@ static void read_first(reader *r, bool with_rules, nd_cmd *c, series *to)
     }
     if (!r->bad && to) {
         to->meta = meta;
-        series_keep(c, to, &x);
+        series_save_meta(c, to, &x);
     }
     series_extra_free(&x);
-    give_back(&first);
+    reader_free_string(&first);
 }
 
-/* A block, whose samples are later than `last`. */
+/* Reads a block, whose samples must be later than `last`. */
 static int64_t read_block(reader *r, int64_t last, series *to)
 {
     int64_t ts[SAMPLES_MAX];
     double v[SAMPLES_MAX];
-    const uint64_t begin = take_length(r);
-    nd_arg block = take_part(r);
+    const uint64_t begin = reader_next_length(r);
+    nd_arg block = read_module_string(r);
     uint32_t n = r->bad || begin > INT64_MAX || block.len > SAMPLES_OPEN_MAX
                      ? 0
                      : samples_read((int64_t)begin, block.ptr, block.len, ts, v);
@@ -88,29 +88,29 @@ static int64_t read_block(reader *r, int64_t last, series *to)
     }
     if (!r->bad && to)
         series_add_block(to, ts, v, n);
-    give_back(&block);
+    reader_free_string(&block);
     return last;
 }
 
-static int64_t read_all(const uint8_t *p, uint64_t n, bool with_rules, nd_cmd *c, series *to)
+static int64_t read_series(const uint8_t *p, uint64_t n, bool with_rules, nd_cmd *c, series *to)
 {
     reader r = {.p = p, .end = p + n};
     int64_t last = -1;
     uint64_t part;
-    r.bad = take_length(&r) != MODULE;
-    read_first(&r, with_rules, c, to);
-    while ((part = take_length(&r)) == RDB_PART_UNSIGNED && !r.bad)
+    r.bad = reader_next_length(&r) != MODULE;
+    read_metadata(&r, with_rules, c, to);
+    while ((part = reader_next_length(&r)) == RDB_PART_UNSIGNED && !r.bad)
         last = read_block(&r, last, to);
     return r.bad || part != RDB_PART_END ? -EBADMSG : r.p - p;
 }
 
 int64_t rdb_series_measure(const uint8_t *p, uint64_t n, bool with_rules)
 {
-    return read_all(p, n, with_rules, NULL, NULL);
+    return read_series(p, n, with_rules, NULL, NULL);
 }
 
 void rdb_series_store(nd_cmd *c, uint32_t key, const uint8_t *p, uint64_t n)
 {
     series s = {.h = cmd_coll_new(c, key, ND_TYPE_SERIES)};
-    read_all(p, n, true, c, &s);
+    read_series(p, n, true, c, &s);
 }

@@ -6,11 +6,11 @@
 #include "commands/rdb/rdb.h"
 #include "commands/series/series.h"
 
-/* Ends early behind bytes_max. */
+/* Writes the series. Stops early beyond bytes_max. */
 void rdb_series_write(nd_reply *to, series *s, bool with_rules, uint64_t bytes_max);
 bool rdb_is_series(const uint8_t *p, uint64_t n);
-/* How many bytes the value at p takes, or -EBADMSG. */
+/* Returns the size of the value at p, or -EBADMSG. */
 int64_t rdb_series_measure(const uint8_t *p, uint64_t n, bool with_rules);
-/* A value that was found whole becomes the series of argv[key], in the place of what that holds. */
+/* Stores a validated value as the series argv[key], replacing the key's value. */
 void rdb_series_store(nd_cmd *c, uint32_t key, const uint8_t *p, uint64_t n);
 #endif

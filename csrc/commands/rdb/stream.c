@@ -10,7 +10,7 @@ enum { ENTRY_DELETED = 1, ENTRY_SAME_FIELDS = 2 };
 #define ID_BYTES 16
 #define NODE_HEADER_BYTES 6
 
-static uint64_t take_raw(reader *r)
+static uint64_t read_u64(reader *r)
 {
     uint64_t v = 0;
     r->bad |= r->end - r->p < 8;
@@ -21,15 +21,15 @@ static uint64_t take_raw(reader *r)
     return v;
 }
 
-static stream_id take_id(reader *r)
+static stream_id read_raw_id(reader *r)
 {
-    uint64_t ms = __builtin_bswap64(take_raw(r)), seq = __builtin_bswap64(take_raw(r));
+    uint64_t ms = __builtin_bswap64(read_u64(r)), seq = __builtin_bswap64(read_u64(r));
     return (stream_id){ms, seq};
 }
 
-static stream_id take_id_lengths(reader *r)
+static stream_id read_length_encoded_id(reader *r)
 {
-    uint64_t ms = take_length(r), seq = take_length(r);
+    uint64_t ms = reader_next_length(r), seq = reader_next_length(r);
     return (stream_id){ms, seq};
 }
 
@@ -43,14 +43,14 @@ typedef struct cell { /* an element of a node; numbers have their digits here */
 typedef struct node {
     nd_rdb_pack pack;
     stream_id master;
-    cell *names, *cells; /* of the node; of the entry: names and values in turn */
+    cell *names, *cells; /* the node's field names; the entry's alternating names and values */
     nd_arg *pairs;
     uint64_t names_n, cells_cap;
 } node;
 
-static bool next(node *n, cell *c)
+static bool next_listpack_element(node *n, cell *c)
 {
-    if (!nd_rdb_pack_next(&n->pack, &c->arg, c->digits))
+    if (!nd_rdb_listpack_next(&n->pack, &c->arg, c->digits))
         n->pack.bad = true;
     return !n->pack.bad;
 }
@@ -59,20 +59,20 @@ static uint64_t next_number(node *n)
 {
     cell c;
     int64_t v = 0;
-    if (next(n, &c) && !nd_parse_i64(c.arg.ptr, c.arg.len, &v))
+    if (next_listpack_element(n, &c) && !nd_parse_i64(c.arg.ptr, c.arg.len, &v))
         n->pack.bad = true;
     return n->pack.bad ? 0 : (uint64_t)v;
 }
 
-/* No more than there are bytes: each takes two at least. */
-static uint64_t next_count(node *n)
+/* Reads a count, which must fit the remaining input at two bytes per element. */
+static uint64_t read_listpack_count(node *n)
 {
     uint64_t v = next_number(n);
     n->pack.bad |= v > (uint64_t)(n->pack.end - n->pack.p) / 2;
     return n->pack.bad ? 0 : v;
 }
 
-static void cells_room(node *n, uint64_t fields)
+static void reserve_cells(node *n, uint64_t fields)
 {
     if (2 * fields <= n->cells_cap)
         return;
@@ -87,36 +87,36 @@ static stream_id read_entry(node *n, bool *deleted, uint64_t *fields)
     const uint64_t flags = next_number(n), ms = next_number(n), seq = next_number(n);
     const bool same = flags & ENTRY_SAME_FIELDS;
     *deleted = flags & ENTRY_DELETED;
-    *fields = same ? n->names_n : next_count(n);
-    cells_room(n, *fields);
+    *fields = same ? n->names_n : read_listpack_count(n);
+    reserve_cells(n, *fields);
     for (uint64_t i = 0; i < *fields && !n->pack.bad; i++) {
         const cell *name = same ? &n->names[i] : &n->cells[2 * i];
         if (!same)
-            next(n, &n->cells[2 * i]);
-        next(n, &n->cells[2 * i + 1]);
+            next_listpack_element(n, &n->cells[2 * i]);
+        next_listpack_element(n, &n->cells[2 * i + 1]);
         n->pairs[2 * i] = name->arg;
         n->pairs[2 * i + 1] = n->cells[2 * i + 1].arg;
     }
-    next_number(n); /* of elements, for who reads backwards */
+    next_number(n); /* the element count, for reading backwards */
     n->pack.bad |= *fields == 0;
     return (stream_id){n->master.ms + ms, n->master.seq + seq};
 }
 
-/* One node's entries, which are all above *last; returns how many there are. */
-static uint64_t read_node(reader *r, const rdb_stream_taker *taker, stream_id *last)
+/* Reads one node's entries, whose ids must be above *last, and returns their number. */
+static uint64_t read_listpack_node(reader *r, const rdb_stream_visitor *visitor, stream_id *last)
 {
-    nd_arg key = take_string(r), blob = take_string(r);
+    nd_arg key = reader_next_string(r), blob = reader_next_string(r);
     uint64_t there = 0;
     r->bad |= r->bad || key.len != ID_BYTES || blob.len < NODE_HEADER_BYTES;
     if (!r->bad) {
         reader id = {.p = key.ptr, .end = key.ptr + key.len};
-        node n = {.pack = {.p = blob.ptr + NODE_HEADER_BYTES, .end = blob.ptr + blob.len}, .master = take_id(&id)};
-        uint64_t count = next_count(&n), gone = next_count(&n);
-        n.names_n = next_count(&n);
+        node n = {.pack = {.p = blob.ptr + NODE_HEADER_BYTES, .end = blob.ptr + blob.len}, .master = read_raw_id(&id)};
+        uint64_t count = read_listpack_count(&n), gone = read_listpack_count(&n);
+        n.names_n = read_listpack_count(&n);
         n.names = calloc(n.names_n + 1, sizeof *n.names);
         ND_ASSERT(n.names);
         for (uint64_t i = 0; i < n.names_n && !n.pack.bad; i++)
-            next(&n, &n.names[i]);
+            next_listpack_element(&n, &n.names[i]);
         next_number(&n);
         for (uint64_t i = 0; i < count + gone && !n.pack.bad; i++) {
             bool deleted;
@@ -127,28 +127,28 @@ static uint64_t read_node(reader *r, const rdb_stream_taker *taker, stream_id *l
             n.pack.bad |= stream_id_compare(one, *last) <= 0;
             *last = one;
             there++;
-            if (taker && !n.pack.bad)
-                n.pack.bad = !taker->entry(taker->ctx, one, n.pairs, (uint32_t)fields);
+            if (visitor && !n.pack.bad)
+                n.pack.bad = !visitor->entry(visitor->ctx, one, n.pairs, (uint32_t)fields);
         }
         r->bad |= n.pack.bad || there != count || n.pack.end - n.pack.p != 1;
         free(n.names);
         free(n.cells);
         free(n.pairs);
     }
-    give_back(&key);
-    give_back(&blob);
+    reader_free_string(&key);
+    reader_free_string(&blob);
     return there;
 }
 
 /* ---- groups ---- */
 
-typedef struct owed {
+typedef struct pending_entry {
     stream_id id;
     pending_state state;
     bool taken;
-} owed;
+} pending_entry;
 
-static owed *find_owed(owed *v, uint64_t n, stream_id id)
+static pending_entry *find_pending(pending_entry *v, uint64_t n, stream_id id)
 {
     uint64_t lo = 0, hi = n;
     while (lo < hi) {
@@ -161,17 +161,17 @@ static owed *find_owed(owed *v, uint64_t n, stream_id id)
     return lo < n && stream_id_compare(v[lo].id, id) == 0 && !v[lo].taken ? &v[lo] : NULL;
 }
 
-/* Reads the entries that a group owes, by id. */
-static owed *read_pending(reader *r, uint64_t *n)
+/* Reads a group's pending entries, in order of id. */
+static pending_entry *read_pending_entries(reader *r, uint64_t *n)
 {
-    *n = take_length(r);
+    *n = reader_next_length(r);
     r->bad |= *n > (uint64_t)(r->end - r->p) / (ID_BYTES + 9);
-    owed *all = calloc(r->bad ? 1 : *n + 1, sizeof *all);
+    pending_entry *all = calloc(r->bad ? 1 : *n + 1, sizeof *all);
     ND_ASSERT(all);
     for (uint64_t i = 0; i < *n && !r->bad; i++) {
-        all[i].id = take_id(r);
-        all[i].state.given_ms = (int64_t)take_raw(r);
-        uint64_t times = take_length(r);
+        all[i].id = read_raw_id(r);
+        all[i].state.delivered_ms = (int64_t)read_u64(r);
+        uint64_t times = reader_next_length(r);
         all[i].state.times = times < INT64_MAX ? times : INT64_MAX;
         r->bad |= i > 0 && stream_id_compare(all[i - 1].id, all[i].id) >= 0;
     }
@@ -179,106 +179,109 @@ static owed *read_pending(reader *r, uint64_t *n)
 }
 
 /* Reads `count` ids of the group's pending entries, which belong to the last consumer. */
-static void take_owed(reader *r, const rdb_stream_taker *taker, owed *all, uint64_t n, uint64_t count)
+static void read_pending_ids(reader *r, const rdb_stream_visitor *visitor, pending_entry *all, uint64_t n,
+                             uint64_t count)
 {
     for (uint64_t i = 0; i < count && !r->bad; i++) {
-        owed *one = find_owed(all, n, take_id(r));
+        pending_entry *one = find_pending(all, n, read_raw_id(r));
         r->bad |= !one;
         if (r->bad)
             break;
         one->taken = true;
-        if (taker)
-            taker->owed(taker->ctx, one->id, &one->state);
+        if (visitor)
+            visitor->pending(visitor->ctx, one->id, &one->state);
     }
 }
 
-/* One consumer, and which of the group's entries it owes; returns how many. */
-static uint64_t read_consumer(reader *r, uint32_t type, const rdb_stream_taker *taker, owed *all, uint64_t n)
+/* Reads one consumer and its pending entries, and returns their number. */
+static uint64_t read_consumer(reader *r, uint32_t type, const rdb_stream_visitor *visitor, pending_entry *all,
+                              uint64_t n)
 {
-    nd_arg name = take_string(r);
-    consumer_state who = {.seen_ms = (int64_t)take_raw(r)};
-    who.active_ms = type >= RDB_STREAM_3 ? (int64_t)take_raw(r) : who.seen_ms;
-    const uint64_t owes = take_length(r);
+    nd_arg name = reader_next_string(r);
+    consumer_state who = {.seen_ms = (int64_t)read_u64(r)};
+    who.active_ms = type >= RDB_STREAM_3 ? (int64_t)read_u64(r) : who.seen_ms;
+    const uint64_t owes = reader_next_length(r);
     r->bad |= r->bad || name.len > STREAM_NAME_BYTES_MAX || owes > n;
-    if (taker && !r->bad)
-        taker->consumer(taker->ctx, &name, &who);
-    take_owed(r, taker, all, n, owes);
-    give_back(&name);
+    if (visitor && !r->bad)
+        visitor->consumer(visitor->ctx, &name, &who);
+    read_pending_ids(r, visitor, all, n, owes);
+    reader_free_string(&name);
     return owes;
 }
 
 /* Reads the entries that XNACK has released, which have no owner; returns how many. */
-static uint64_t read_unowned(reader *r, const rdb_stream_taker *taker, owed *all, uint64_t n)
+static uint64_t read_unowned_pending_entries(reader *r, const rdb_stream_visitor *visitor, pending_entry *all,
+                                             uint64_t n)
 {
-    const uint64_t count = take_length(r);
+    const uint64_t count = reader_next_length(r);
     r->bad |= count > n;
-    if (taker && count && !r->bad)
-        taker->consumer(taker->ctx, NULL, &(consumer_state){0});
-    take_owed(r, taker, all, n, count);
+    if (visitor && count && !r->bad)
+        visitor->consumer(visitor->ctx, NULL, &(consumer_state){0});
+    read_pending_ids(r, visitor, all, n, count);
     return count;
 }
 
-static void read_group(reader *r, uint32_t type, const rdb_stream_taker *taker)
+static void read_group(reader *r, uint32_t type, const rdb_stream_visitor *visitor)
 {
-    nd_arg name = take_string(r);
-    group_state g = {.last = take_id_lengths(r), .read = STREAM_READ_UNKNOWN};
+    nd_arg name = reader_next_string(r);
+    group_state g = {.last = read_length_encoded_id(r), .read = STREAM_READ_UNKNOWN};
     if (type >= RDB_STREAM_2)
-        g.read = (int64_t)take_length(r);
+        g.read = (int64_t)reader_next_length(r);
     r->bad |= name.len > STREAM_NAME_BYTES_MAX || g.read < STREAM_READ_UNKNOWN;
     uint64_t n, taken = 0;
-    owed *all = read_pending(r, &n);
-    if (taker && !r->bad)
-        taker->group(taker->ctx, &name, &g);
-    for (uint64_t consumers = take_length(r); consumers > 0 && !r->bad; consumers--)
-        taken += read_consumer(r, type, taker, all, n);
+    pending_entry *all = read_pending_entries(r, &n);
+    if (visitor && !r->bad)
+        visitor->group(visitor->ctx, &name, &g);
+    for (uint64_t consumers = reader_next_length(r); consumers > 0 && !r->bad; consumers--)
+        taken += read_consumer(r, type, visitor, all, n);
     if (type == RDB_STREAM_5)
-        taken += read_unowned(r, taker, all, n);
+        taken += read_unowned_pending_entries(r, visitor, all, n);
     r->bad |= taken != n;
     free(all);
-    give_back(&name);
+    reader_free_string(&name);
 }
 
-static void pass_string(reader *r)
+static void skip_string(reader *r)
 {
-    nd_arg text = take_string(r);
-    give_back(&text);
+    nd_arg text = reader_next_string(r);
+    reader_free_string(&text);
 }
 
-/* Passes over what Redis keeps since 8.6 of producers whose entries are added once. */
-static void pass_producers(reader *r)
+/* Skips the idempotent producers that Redis stores since 8.6. */
+static void skip_producers(reader *r)
 {
-    take_length(r), take_length(r);
-    for (uint64_t producers = take_length(r); producers > 0 && !r->bad; producers--) {
-        pass_string(r);
-        for (uint64_t entries = take_length(r); entries > 0 && !r->bad; entries--) {
-            pass_string(r);
-            take_length(r), take_length(r);
+    reader_next_length(r), reader_next_length(r);
+    for (uint64_t producers = reader_next_length(r); producers > 0 && !r->bad; producers--) {
+        skip_string(r);
+        for (uint64_t entries = reader_next_length(r); entries > 0 && !r->bad; entries--) {
+            skip_string(r);
+            reader_next_length(r), reader_next_length(r);
         }
     }
-    take_length(r), take_length(r);
+    reader_next_length(r), reader_next_length(r);
 }
 
-int64_t rdb_stream_read(uint32_t type, const uint8_t *p, uint64_t n, const rdb_stream_taker *taker)
+int64_t rdb_stream_read(uint32_t type, const uint8_t *p, uint64_t n, const rdb_stream_visitor *visitor)
 {
     reader r = {.p = p, .end = p + n};
     stream_id last = {0, 0};
     uint64_t there = 0;
-    for (uint64_t nodes = take_length(&r); nodes > 0 && !r.bad; nodes--)
-        there += read_node(&r, taker, &last);
-    stream_meta m = {.length = take_length(&r)};
-    m.last = take_id_lengths(&r);
+    for (uint64_t nodes = reader_next_length(&r); nodes > 0 && !r.bad; nodes--)
+        there += read_listpack_node(&r, visitor, &last);
+    stream_meta m = {.length = reader_next_length(&r)};
+    m.last = read_length_encoded_id(&r);
     m.added = m.length;
     if (type >= RDB_STREAM_2) {
-        take_id_lengths(&r); /* the first entry's */
-        m.deleted = take_id_lengths(&r);
-        m.added = take_length(&r);
+        read_length_encoded_id(&r); /* the first entry's id */
+        m.deleted = read_length_encoded_id(&r);
+        m.added = reader_next_length(&r);
     }
     r.bad |= m.length != there || m.added < m.length || stream_id_compare(m.last, last) < 0;
-    if (taker && !r.bad)
-        taker->figures(taker->ctx, &m);
-    for (uint64_t groups = take_length(&r); groups > 0 && !r.bad; groups--)
-        read_group(&r, type, taker);
+    if (visitor && !r.bad)
+        visitor->figures(visitor->ctx, &m);
+    for (uint64_t groups = reader_next_length(&r); groups > 0 && !r.bad; groups--)
+        read_group(&r, type, visitor);
     if (type >= RDB_STREAM_4)
-        pass_producers(&r);
+        skip_producers(&r);
     return r.bad ? -EBADMSG : r.p - p;
 }

@@ -3,7 +3,7 @@
 
 #include "base/num.h"
 
-#define NODE_ENTRIES 100 /* as Redis has them */
+#define NODE_ENTRIES 100 /* entries per node, as in Redis */
 #define NODE_BYTES 4096
 #define SAME_FIELDS 2
 #define PACK_END 0xff
@@ -11,8 +11,8 @@
 
 /* ---- packed lists ---- */
 
-/* Behind an element: its size, so that it can be read from there too. */
-static void pack_way_back(nd_reply *to, size_t size)
+/* Writes the back-length after an element, which allows reading backwards. */
+static void pack_back_length(nd_reply *to, size_t size)
 {
     uint8_t b[5];
     uint32_t n = size < 128 ? 1 : size < 16383 ? 2 : size < 2097151 ? 3 : size < 268435455 ? 4 : 5;
@@ -27,12 +27,12 @@ static void pack_number(nd_reply *to, uint64_t v)
     if (v < 128) {
         b[0] = (uint8_t)v;
         nd_reply_raw(to, b, 1);
-        pack_way_back(to, 1);
+        pack_back_length(to, 1);
         return;
     }
     memcpy(b + 1, &v, 8);
     nd_reply_raw(to, b, 9);
-    pack_way_back(to, 9);
+    pack_back_length(to, 9);
 }
 
 static void pack_text(nd_reply *to, const nd_arg *a)
@@ -49,7 +49,7 @@ static void pack_text(nd_reply *to, const nd_arg *a)
     }
     nd_reply_raw(to, b, n);
     nd_reply_raw(to, a->ptr, a->len);
-    pack_way_back(to, (size_t)n + a->len);
+    pack_back_length(to, (size_t)n + a->len);
 }
 
 /* ---- nodes of entries ---- */
@@ -60,7 +60,7 @@ typedef struct node {
     uint64_t fields, n, elements;
 } node;
 
-static void end_node(nd_reply *to, node *k)
+static void flush_listpack_node(nd_reply *to, node *k)
 {
     if (k->n == 0)
         return;
@@ -88,7 +88,7 @@ static void end_node(nd_reply *to, node *k)
     k->n = k->elements = 0;
 }
 
-static bool has_names(const node *k, stream_entry x, nd_reply *scratch)
+static bool has_node_field_names(const node *k, stream_entry x, nd_reply *scratch)
 {
     nd_arg name, value;
     scratch->len = 0;
@@ -108,7 +108,7 @@ static void add_entry(node *k, stream_entry x, nd_reply *scratch)
         for (stream_entry own = x; stream_entry_next(&own, &name, &value);)
             pack_text(&k->names, &name);
     }
-    const bool same = has_names(k, x, scratch);
+    const bool same = has_node_field_names(k, x, scratch);
     pack_number(&k->entries, same ? SAME_FIELDS : 0);
     pack_number(&k->entries, x.id.ms - k->first.ms);
     pack_number(&k->entries, x.id.seq - k->first.seq);
@@ -125,7 +125,7 @@ static void add_entry(node *k, stream_entry x, nd_reply *scratch)
     k->n++;
 }
 
-/* Returns how many nodes there are. */
+/* Writes the entries as listpack nodes, and returns the number of nodes. */
 static uint64_t write_entries(nd_reply *to, stream *s, uint64_t bytes_max)
 {
     node k = {0};
@@ -136,11 +136,11 @@ static uint64_t write_entries(nd_reply *to, stream *s, uint64_t bytes_max)
     nd_walker_begin(&w, &s->h, ND_TREE_MAIN, nd_coll_count(&s->h) - s->meta.length, s->meta.length, false);
     while (to->len < bytes_max && nd_walker_next(&w, &e)) {
         if (k.n == NODE_ENTRIES || k.entries.len >= NODE_BYTES)
-            end_node(to, &k);
+            flush_listpack_node(to, &k);
         nodes += k.n == 0;
-        add_entry(&k, stream_entry_of(s, &e), &scratch);
+        add_entry(&k, stream_entry_decode(s, &e), &scratch);
     }
-    end_node(to, &k);
+    flush_listpack_node(to, &k);
     nd_walker_end(&w);
     nd_reply_free(&k.names);
     nd_reply_free(&k.entries);
@@ -162,11 +162,11 @@ static void put_raw_id(nd_reply *to, stream_id id)
     nd_reply_raw(to, raw, sizeof raw);
 }
 
-/* Writes the entries that a group owes (consumer 0), with time and count, or the ids of those that one consumer
- * does. */
-static void put_owed(nd_reply *to, stream *s, uint32_t group, uint32_t consumer)
+/* Writes a group's pending entries with time and count (consumer 0), or only the ids of one consumer's. */
+static void put_pending(nd_reply *to, stream *s, uint32_t group, uint32_t consumer)
 {
-    const uint64_t from = pending_from(s, group, consumer, STREAM_ID_LEAST), n = pending_end(s, group, consumer) - from;
+    const uint64_t from = pending_rank_from(s, group, consumer, STREAM_ID_LEAST),
+                   n = pending_end_rank(s, group, consumer) - from;
     nd_walker w;
     nd_elem e;
     nd_rdb_put_length(to, n);
@@ -175,8 +175,8 @@ static void put_owed(nd_reply *to, stream *s, uint32_t group, uint32_t consumer)
         put_raw_id(to, pending_id(&e));
         if (consumer)
             continue;
-        const pending_state p = pending_of(&e);
-        nd_reply_raw(to, &(int64_t){pending_time(&p)}, 8);
+        const pending_state p = pending_decode(&e);
+        nd_reply_raw(to, &(int64_t){pending_delivery_time(&p)}, 8);
         nd_rdb_put_length(to, p.times);
     }
     nd_walker_end(&w);
@@ -185,50 +185,50 @@ static void put_owed(nd_reply *to, stream *s, uint32_t group, uint32_t consumer)
 static void put_group(nd_reply *to, stream *s, const nd_elem *group, uint8_t type)
 {
     nd_arg name;
-    const group_state g = group_of(group, &name);
+    const group_state g = group_decode(group, &name);
     nd_walker w;
     nd_elem e;
     nd_rdb_put_string(to, name.ptr, name.len);
     put_id(to, g.last);
     nd_rdb_put_length(to, (uint64_t)g.read);
-    put_owed(to, s, g.number, 0);
+    put_pending(to, s, g.number, 0);
     nd_rdb_put_length(to, consumers_walk(s, g.number, &w));
     while (nd_walker_next(&w, &e)) {
-        const consumer_state who = consumer_of(&e, &name);
+        const consumer_state who = consumer_decode(&e, &name);
         nd_rdb_put_string(to, name.ptr, name.len);
         nd_reply_raw(to, &who.seen_ms, 8);
         if (type >= RDB_STREAM_3)
             nd_reply_raw(to, &who.active_ms, 8);
-        put_owed(to, s, g.number, who.number);
+        put_pending(to, s, g.number, who.number);
     }
     nd_walker_end(&w);
     if (type != RDB_STREAM_5)
         return;
-    nd_rdb_put_length(to, released_walk(s, g.number, &w));
+    nd_rdb_put_length(to, released_entries_walk(s, g.number, &w));
     while (nd_walker_next(&w, &e))
         put_raw_id(to, pending_id(&e));
     nd_walker_end(&w);
 }
 
-/* The oldest form that can hold the group. */
-static uint8_t type_for_group(stream *s, uint32_t group, bool exact)
+/* Returns the oldest RDB type that can represent the group. */
+static uint8_t rdb_type_for_group(stream *s, uint32_t group, bool exact)
 {
     nd_walker w;
     nd_elem e;
     nd_arg name;
     uint8_t type = RDB_STREAM_2;
-    if (s->meta.idle_indexed && released_walk(s, group, &w) > 0)
+    if (s->meta.idle_indexed && released_entries_walk(s, group, &w) > 0)
         return RDB_STREAM_5;
     consumers_walk(s, group, &w);
     while (exact && type == RDB_STREAM_2 && nd_walker_next(&w, &e)) {
-        const consumer_state who = consumer_of(&e, &name);
+        const consumer_state who = consumer_decode(&e, &name);
         type = who.active_ms == who.seen_ms ? RDB_STREAM_2 : RDB_STREAM_3;
     }
     nd_walker_end(&w);
     return type;
 }
 
-static uint8_t type_for(stream *s, bool exact)
+static uint8_t rdb_type_for_stream(stream *s, bool exact)
 {
     nd_walker w;
     nd_elem e;
@@ -236,15 +236,16 @@ static uint8_t type_for(stream *s, bool exact)
     uint8_t type = RDB_STREAM_2;
     groups_walk(s, &w);
     while (nd_walker_next(&w, &e)) {
-        const uint8_t needed = type_for_group(s, group_of(&e, &name).number, exact);
+        const uint8_t needed = rdb_type_for_group(s, group_decode(&e, &name).number, exact);
         type = needed > type ? needed : type;
     }
     nd_walker_end(&w);
     return type;
 }
 
-/* Redis's default duration and size for idempotent producers, no producer, and two counters of 0. */
-static void put_no_producers(nd_reply *to)
+/* Writes an empty section of idempotent producers: Redis's default duration and size, no producer, and two zero
+ * counters. */
+static void put_empty_producer_section(nd_reply *to)
 {
     static const uint8_t lengths[] = {100, 100, 0, 0, 0};
     for (size_t i = 0; i < sizeof lengths; i++)
@@ -253,7 +254,7 @@ static void put_no_producers(nd_reply *to)
 
 void rdb_stream_write(nd_reply *to, stream *s, bool exact, uint64_t bytes_max)
 {
-    const uint8_t type = type_for(s, exact);
+    const uint8_t type = rdb_type_for_stream(s, exact);
     nd_reply entries = {0};
     stream_id first = {0, 0};
     nd_walker w;
@@ -262,7 +263,7 @@ void rdb_stream_write(nd_reply *to, stream *s, bool exact, uint64_t bytes_max)
     nd_rdb_put_length(to, write_entries(&entries, s, bytes_max));
     nd_reply_raw(to, entries.buf, entries.len);
     nd_reply_free(&entries);
-    stream_first_from(s, STREAM_ID_LEAST, &first);
+    stream_first_id_from(s, STREAM_ID_LEAST, &first);
     nd_rdb_put_length(to, s->meta.length);
     put_id(to, s->meta.last);
     put_id(to, first);
@@ -273,7 +274,7 @@ void rdb_stream_write(nd_reply *to, stream *s, bool exact, uint64_t bytes_max)
         put_group(to, s, &e, type);
     nd_walker_end(&w);
     if (type == RDB_STREAM_5)
-        put_no_producers(to);
+        put_empty_producer_section(to);
 }
 
 /* ---- as commands ---- */
@@ -287,123 +288,128 @@ typedef struct commands {
     bool released; /* the pending entries that follow have no consumer */
 } commands;
 
-static void text(commands *k, const char *word) { nd_reply_bulk(k->out, word, strlen(word)); }
+static void emit_text(commands *k, const char *word) { nd_reply_bulk(k->out, word, strlen(word)); }
 
-static void arg(commands *k, const nd_arg *a) { nd_reply_bulk(k->out, a->ptr, a->len); }
+static void emit_arg(commands *k, const nd_arg *a) { nd_reply_bulk(k->out, a->ptr, a->len); }
 
-static void number(commands *k, int64_t v)
+static void emit_number(commands *k, int64_t v)
 {
     char digits[24];
     nd_reply_bulk(k->out, digits, nd_print_i64(digits, v));
 }
 
-static void id(commands *k, stream_id i)
+static void emit_id(commands *k, stream_id i)
 {
     char digits[STREAM_ID_CHARS];
     nd_reply_bulk(k->out, digits, stream_id_print(digits, i));
 }
 
-static void begin(commands *k, uint64_t arguments, const char *name, const char *sub)
+static void emit_command_header(commands *k, uint64_t arguments, const char *name, const char *sub)
 {
     nd_reply_array(k->out, arguments);
-    text(k, name);
+    emit_text(k, name);
     if (sub)
-        text(k, sub);
-    arg(k, k->key);
+        emit_text(k, sub);
+    emit_arg(k, k->key);
     k->n++;
 }
 
-static bool command_entry(void *ctx, stream_id i, const nd_arg *pairs, uint32_t fields)
+static bool emit_entry_command(void *ctx, stream_id i, const nd_arg *pairs, uint32_t fields)
 {
     commands *k = ctx;
-    begin(k, 3 + 2 * (uint64_t)fields, "XADD", NULL);
-    id(k, i);
+    emit_command_header(k, 3 + 2 * (uint64_t)fields, "XADD", NULL);
+    emit_id(k, i);
     for (uint32_t f = 0; f < 2 * fields; f++)
-        arg(k, &pairs[f]);
+        emit_arg(k, &pairs[f]);
     k->entries++;
     return true;
 }
 
-static void command_figures(void *ctx, const stream_meta *m)
+static void emit_metadata_commands(void *ctx, const stream_meta *m)
 {
     commands *k = ctx;
     if (k->entries == 0) {
-        begin(k, 6, "XGROUP", "CREATE");
-        text(k, "g");
-        text(k, "0");
-        text(k, "MKSTREAM");
-        begin(k, 4, "XGROUP", "DESTROY");
-        text(k, "g");
+        emit_command_header(k, 6, "XGROUP", "CREATE");
+        emit_text(k, "g");
+        emit_text(k, "0");
+        emit_text(k, "MKSTREAM");
+        emit_command_header(k, 4, "XGROUP", "DESTROY");
+        emit_text(k, "g");
     }
-    begin(k, 7, "XSETID", NULL);
-    id(k, m->last);
-    text(k, "ENTRIESADDED");
-    number(k, (int64_t)m->added);
-    text(k, "MAXDELETEDID");
-    id(k, m->deleted);
+    emit_command_header(k, 7, "XSETID", NULL);
+    emit_id(k, m->last);
+    emit_text(k, "ENTRIESADDED");
+    emit_number(k, (int64_t)m->added);
+    emit_text(k, "MAXDELETEDID");
+    emit_id(k, m->deleted);
 }
 
-static void command_group(void *ctx, const nd_arg *name, const group_state *g)
+static void emit_group_command(void *ctx, const nd_arg *name, const group_state *g)
 {
     commands *k = ctx;
-    begin(k, 7, "XGROUP", "CREATE");
-    arg(k, name);
-    id(k, g->last);
-    text(k, "ENTRIESREAD");
-    number(k, g->read);
+    emit_command_header(k, 7, "XGROUP", "CREATE");
+    emit_arg(k, name);
+    emit_id(k, g->last);
+    emit_text(k, "ENTRIESREAD");
+    emit_number(k, g->read);
     k->group = *name;
 }
 
-static void command_consumer(void *ctx, const nd_arg *name, const consumer_state *who)
+static void emit_consumer_command(void *ctx, const nd_arg *name, const consumer_state *who)
 {
     commands *k = ctx;
     (void)who;
     k->released = !name;
     if (k->released)
         return;
-    begin(k, 5, "XGROUP", "CREATECONSUMER");
-    arg(k, &k->group);
-    arg(k, name);
+    emit_command_header(k, 5, "XGROUP", "CREATECONSUMER");
+    emit_arg(k, &k->group);
+    emit_arg(k, name);
     k->consumer = *name;
 }
 
-static void command_released(commands *k, stream_id i, const pending_state *p)
+static void emit_xnack(commands *k, stream_id i, const pending_state *p)
 {
-    begin(k, 10, "XNACK", NULL);
-    arg(k, &k->group);
-    text(k, "FAIL");
-    text(k, "IDS");
-    text(k, "1");
-    id(k, i);
-    text(k, "RETRYCOUNT");
-    number(k, (int64_t)p->times);
-    text(k, "FORCE");
+    emit_command_header(k, 10, "XNACK", NULL);
+    emit_arg(k, &k->group);
+    emit_text(k, "FAIL");
+    emit_text(k, "IDS");
+    emit_text(k, "1");
+    emit_id(k, i);
+    emit_text(k, "RETRYCOUNT");
+    emit_number(k, (int64_t)p->times);
+    emit_text(k, "FORCE");
 }
 
-static void command_owed(void *ctx, stream_id i, const pending_state *p)
+static void emit_pending_command(void *ctx, stream_id i, const pending_state *p)
 {
     commands *k = ctx;
     if (k->released) {
-        command_released(k, i, p);
+        emit_xnack(k, i, p);
         return;
     }
-    begin(k, 12, "XCLAIM", NULL);
-    arg(k, &k->group);
-    arg(k, &k->consumer);
-    text(k, "0");
-    id(k, i);
-    text(k, "TIME");
-    number(k, p->given_ms);
-    text(k, "RETRYCOUNT");
-    number(k, (int64_t)p->times);
-    text(k, "FORCE");
-    text(k, "JUSTID");
+    emit_command_header(k, 12, "XCLAIM", NULL);
+    emit_arg(k, &k->group);
+    emit_arg(k, &k->consumer);
+    emit_text(k, "0");
+    emit_id(k, i);
+    emit_text(k, "TIME");
+    emit_number(k, p->delivered_ms);
+    emit_text(k, "RETRYCOUNT");
+    emit_number(k, (int64_t)p->times);
+    emit_text(k, "FORCE");
+    emit_text(k, "JUSTID");
 }
 
 int64_t rdb_stream_commands(uint32_t type, const uint8_t *p, uint64_t n, const nd_arg *key, nd_reply *out)
 {
     commands k = {.out = out, .key = key};
-    const rdb_stream_taker taker = {&k, command_entry, command_figures, command_group, command_consumer, command_owed};
-    int64_t rc = rdb_stream_read(type, p, n, &taker);
+    const rdb_stream_visitor visitor = {&k,
+                                        emit_entry_command,
+                                        emit_metadata_commands,
+                                        emit_group_command,
+                                        emit_consumer_command,
+                                        emit_pending_command};
+    int64_t rc = rdb_stream_read(type, p, n, &visitor);
     return rc < 0 ? rc : k.n;
 }

@@ -1,4 +1,5 @@
-/* vset.c: see vset.h. Behind the module's number: of each member its name and its value (vset/vset.h), as strings. */
+/* vset.c: see vset.h. The module id is followed by two strings for each member: its name and its value
+ * (vset/vset.h). */
 #include "commands/rdb/vset.h"
 
 #include <errno.h>
@@ -7,7 +8,7 @@
 #include "commands/rdb/reader.h"
 #include "commands/vset/vset.h"
 
-#define MODULE nd_rdb_module("nd-vector", 1)
+#define MODULE nd_rdb_module_id("nd-vector", 1)
 
 void rdb_vset_write(nd_reply *to, nd_coll *h, uint64_t bytes_max)
 {
@@ -28,19 +29,19 @@ void rdb_vset_write(nd_reply *to, nd_coll *h, uint64_t bytes_max)
 bool rdb_is_vset(const uint8_t *p, uint64_t n)
 {
     reader r = {.p = p, .end = p + n};
-    return take_length(&r) == MODULE;
+    return reader_next_length(&r) == MODULE;
 }
 
 typedef struct members {
-    nd_elem *v; /* their bytes are to be given back */
+    nd_elem *v; /* each element owns its bytes */
     uint64_t n, cap;
 } members;
 
 static void members_free(members *m)
 {
     for (uint64_t i = 0; i < m->n; i++) {
-        give_back(&m->v[i].key);
-        give_back(&m->v[i].val);
+        reader_free_string(&m->v[i].key);
+        reader_free_string(&m->v[i].val);
     }
     free(m->v);
 }
@@ -49,24 +50,24 @@ static members read_members(reader *r)
 {
     members m = {0};
     vset_form form = {0};
-    uint64_t bytes = 0; /* packed strings may stand for much more than they have */
+    uint64_t bytes = 0; /* compressed strings may expand greatly */
     bag names = {0};
     bool added = true;
-    r->bad |= take_length(r) != MODULE;
-    while (!r->bad && take_length(r) == RDB_PART_STRING) {
+    r->bad |= reader_next_length(r) != MODULE;
+    while (!r->bad && reader_next_length(r) == RDB_PART_STRING) {
         if (m.n == m.cap) {
             m.cap = m.cap * 2 + 16;
             m.v = realloc(m.v, m.cap * sizeof *m.v);
             ND_ASSERT(m.v);
         }
         nd_elem *e = &m.v[m.n++];
-        *e = (nd_elem){.key = take_string(r)};
-        r->bad |= take_length(r) != RDB_PART_STRING;
-        e->val = take_string(r);
+        *e = (nd_elem){.key = reader_next_string(r)};
+        r->bad |= reader_next_length(r) != RDB_PART_STRING;
+        e->val = reader_next_string(r);
         if (m.n == 1 && e->val.len >= sizeof form)
             memcpy(&form, e->val.ptr, sizeof form);
         bytes += (uint64_t)e->key.len + e->val.len;
-        r->bad |= bytes > ND_ENTRY_BYTES_MAX || e->val.len > ND_VALUE_BYTES_MAX || !vset_is_value(&e->val, &form);
+        r->bad |= bytes > ND_ENTRY_BYTES_MAX || e->val.len > ND_VALUE_BYTES_MAX || !vset_is_valid_value(&e->val, &form);
         if (!r->bad)
             bag_add(&names, &e->key, &added);
         r->bad |= !added;

@@ -5,15 +5,15 @@
  */
 #include "commands/series/index.h"
 
-#define OWN_NUMBERS 0x80000000u /* of commands: so pages have other names than those that the command makes else */
-#define CLEANED 2               /* entries that are looked at when one is added */
+#define OWN_NUMBERS 0x80000000u /* a flag in the command's number that gives index pages their own names */
+#define STALE_CHECKS 2          /* entries checked for staleness whenever one is added */
 
 const nd_arg series_index_name = {(const uint8_t *)"series", 6};
 static const nd_arg first_key = {(const uint8_t *)"", 1};
 
 static bool open_index(nd_cmd *c, uint32_t vshard, nd_coll *h)
 {
-    nd_origin origin = cmd_origin(c);
+    nd_origin origin = cmd_new_collection_context(c);
     origin.number |= OWN_NUMBERS;
     origin.paged = NULL;
     return nd_coll_open(h, c->store, vshard, &series_index_name, ND_TYPE_PAGE, 0, origin, &c->fatal) == 1;
@@ -29,8 +29,8 @@ static void put_text(nd_reply *to, const nd_arg *a)
         nd_reply_raw(to, a->ptr, a->len);
 }
 
-/* The beginning of the entries of a label and a value. */
-static nd_arg entry_begin(nd_reply *to, const nd_arg *label, const nd_arg *value)
+/* Builds the key prefix of the entries for a label and a value. */
+static nd_arg entry_prefix(nd_reply *to, const nd_arg *label, const nd_arg *value)
 {
     to->len = 0;
     put_text(to, label);
@@ -39,7 +39,7 @@ static nd_arg entry_begin(nd_reply *to, const nd_arg *label, const nd_arg *value
     return (nd_arg){to->buf, (uint32_t)to->len};
 }
 
-static nd_arg take_text(const uint8_t **p)
+static nd_arg read_text(const uint8_t **p)
 {
     uint16_t big;
     memcpy(&big, *p, 2);
@@ -48,36 +48,36 @@ static nd_arg take_text(const uint8_t **p)
     return a;
 }
 
-static nd_arg take_entry(const nd_arg *entry, series_label *label)
+static nd_arg decode_entry(const nd_arg *entry, series_label *label)
 {
     const uint8_t *p = entry->ptr;
-    label->name = take_text(&p);
-    label->value = take_text(&p);
+    label->name = read_text(&p);
+    label->value = read_text(&p);
     return (nd_arg){p, (uint32_t)(entry->ptr + entry->len - p)};
 }
 
-/* The series that the key holds, with its labels; false: it holds none. */
-static bool look(nd_cmd *c, uint32_t vshard, const nd_arg *key, series *s, series_extra *x)
+/* Opens the key's series and reads its labels. Returns false if it is not a series. */
+static bool open_with_labels(nd_cmd *c, uint32_t vshard, const nd_arg *key, series *s, series_extra *x)
 {
     series_open_key(c, vshard, key, s);
     if (s->h.exists)
-        *x = series_extra_of(s);
+        *x = series_load_extra(s);
     return s->h.exists;
 }
 
 static const series_label no_label = {{(const uint8_t *)"", 0}, {(const uint8_t *)"", 0}};
 
 /* Whether an entry with this label is still true of the series. */
-static bool is_listed_by(const series_extra *x, const series_label *label)
+static bool is_entry_current(const series_extra *x, const series_label *label)
 {
     if (!x->n_labels)
         return !label->name.len && !label->value.len;
-    const nd_arg *value = series_label_of(x, &label->name);
-    return value && nd_same(value, &label->value);
+    const nd_arg *value = series_label_value(x, &label->name);
+    return value && nd_bytes_equal(value, &label->value);
 }
 
-/* The labels under which a write lists the series; returns their number. */
-static uint32_t listing_labels(const nd_cmd *c, const series_extra *x, const series_label **labels)
+/* Finds the labels under which the series is indexed, and returns their number. */
+static uint32_t indexed_labels(const nd_cmd *c, const series_extra *x, const series_label **labels)
 {
     *labels = x->n_labels ? x->labels : &no_label;
     return x->n_labels ? x->n_labels : c->level >= ND_LEVEL_UNLABELLED;
@@ -85,10 +85,10 @@ static uint32_t listing_labels(const nd_cmd *c, const series_extra *x, const ser
 
 /* ---- changes ---- */
 
-/* Some entries from the place on may name series that are gone. */
-static void clean(nd_cmd *c, nd_coll *h, uint64_t rank)
+/* Checks a few entries from `rank` on, and removes stale ones. */
+static void remove_stale_entries(nd_cmd *c, nd_coll *h, uint64_t rank)
 {
-    for (uint32_t i = 0; i < CLEANED; i++) {
+    for (uint32_t i = 0; i < STALE_CHECKS; i++) {
         nd_place p;
         series s;
         series_extra x;
@@ -98,9 +98,9 @@ static void clean(nd_cmd *c, nd_coll *h, uint64_t rank)
         uint8_t *copy = malloc(p.elem.key.len + 1);
         ND_ASSERT(copy);
         memcpy(copy, p.elem.key.ptr, p.elem.key.len);
-        const nd_arg entry = {copy, p.elem.key.len}, key = take_entry(&entry, &label);
-        const bool there = look(c, c->vshard, &key, &s, &x);
-        if (there && (x.n_labels || c->level >= ND_LEVEL_UNLABELLED) && is_listed_by(&x, &label))
+        const nd_arg entry = {copy, p.elem.key.len}, key = decode_entry(&entry, &label);
+        const bool there = open_with_labels(c, c->vshard, &key, &s, &x);
+        if (there && (x.n_labels || c->level >= ND_LEVEL_UNLABELLED) && is_entry_current(&x, &label))
             rank++;
         else if (nd_coll_find(h, ND_TREE_MAIN, &entry, &p))
             nd_coll_remove(h, &p, 1);
@@ -110,18 +110,19 @@ static void clean(nd_cmd *c, nd_coll *h, uint64_t rank)
     }
 }
 
-void series_list(nd_cmd *c, const nd_arg *key)
+void series_index_add(nd_cmd *c, const nd_arg *key)
 {
     series s;
     series_extra x;
     nd_coll h;
     nd_place p;
     nd_reply entry;
-    if (c->fatal || !look(c, c->vshard, key, &s, &x))
+    /* A scratch store has no index: cleaning it would read the copies of series that the command has not locked. */
+    if (c->fatal || c->vshard == ND_VSHARD_PRIVATE || !open_with_labels(c, c->vshard, key, &s, &x))
         return;
     nd_reply_init(&entry);
     const series_label *labels;
-    const uint32_t n = listing_labels(c, &x, &labels);
+    const uint32_t n = indexed_labels(c, &x, &labels);
     if (!n && c->all_indexed) /* an entry that was written before the upgrade finished */
         c->all_indexed[c->vshard] = false;
     if (n && !open_index(c, c->vshard, &h)) {
@@ -129,20 +130,20 @@ void series_list(nd_cmd *c, const nd_arg *key)
         nd_coll_put(&h, &p, &first_key, &(nd_arg){NULL, 0});
     }
     for (uint32_t i = 0; i < n; i++) {
-        entry_begin(&entry, &labels[i].name, &labels[i].value);
+        entry_prefix(&entry, &labels[i].name, &labels[i].value);
         nd_reply_raw(&entry, key->ptr, key->len);
         const nd_arg whole = {entry.buf, (uint32_t)entry.len};
         if (!nd_coll_find(&h, ND_TREE_MAIN, &whole, &p)) {
             const uint64_t rank = p.rank;
             nd_coll_put(&h, &p, &whole, &(nd_arg){NULL, 0});
-            clean(c, &h, rank + 1);
+            remove_stale_entries(c, &h, rank + 1);
         }
     }
     nd_reply_free(&entry);
     series_extra_free(&x);
 }
 
-void series_unlist(nd_cmd *c, const nd_arg *key)
+void series_index_remove(nd_cmd *c, const nd_arg *key)
 {
     series s;
     series_extra x;
@@ -151,19 +152,19 @@ void series_unlist(nd_cmd *c, const nd_arg *key)
     nd_reply entry;
     const int64_t now_ms = c->now_ms;
     nd_guard *guard = c->guard;
-    c->now_ms = INT64_MIN; /* one that has expired is there until it is deleted */
-    c->guard = NULL;       /* a damaged one can be deleted */
-    const bool found = !c->fatal && look(c, c->vshard, key, &s, &x);
+    c->now_ms = INT64_MIN; /* also find an expired series */
+    c->guard = NULL;       /* a damaged series can still be deleted */
+    const bool found = !c->fatal && open_with_labels(c, c->vshard, key, &s, &x);
     c->now_ms = now_ms;
     c->guard = guard;
     if (!found)
         return;
     nd_reply_init(&entry);
     const series_label *labels;
-    const uint32_t n = listing_labels(c, &x, &labels);
+    const uint32_t n = indexed_labels(c, &x, &labels);
     const bool there = n && open_index(c, c->vshard, &h);
     for (uint32_t i = 0; i < n && there; i++) {
-        entry_begin(&entry, &labels[i].name, &labels[i].value);
+        entry_prefix(&entry, &labels[i].name, &labels[i].value);
         nd_reply_raw(&entry, key->ptr, key->len);
         const nd_arg whole = {entry.buf, (uint32_t)entry.len};
         if (nd_coll_find(&h, ND_TREE_MAIN, &whole, &p))
@@ -178,7 +179,7 @@ typedef struct series_keys {
     size_t n, cap;
 } series_keys;
 
-static void note_series(void *ctx, const nd_arg *key, const nd_row *row)
+static void collect_series_key(void *ctx, const nd_arg *key, const nd_row *row)
 {
     series_keys *keys = ctx;
     if (!cmd_is_series(row->type))
@@ -190,7 +191,7 @@ static void note_series(void *ctx, const nd_arg *key, const nd_row *row)
     keys->v[keys->n++] = (nd_arg){memcpy(copy, key->ptr, key->len), key->len};
 }
 
-static int by_bytes(const void *a, const void *b)
+static int compare_bytes(const void *a, const void *b)
 {
     const nd_arg *x = a, *y = b;
     return x->len != y->len ? (x->len > y->len) - (x->len < y->len) : memcmp(x->ptr, y->ptr, x->len);
@@ -202,13 +203,13 @@ void series_index_rebuild(nd_cmd *c)
     uint64_t cursor = 0;
     int rc = nd_store_page_del(c->store, c->vshard, &series_index_name);
     if (rc >= 0)
-        rc = nd_store_scan(c->store, c->vshard, &cursor, UINT32_MAX, INT64_MIN, note_series, &keys);
+        rc = nd_store_scan(c->store, c->vshard, &cursor, UINT32_MAX, INT64_MIN, collect_series_key, &keys);
     if (rc < 0)
-        cmd_failed(c, rc);
+        cmd_record_store_error(c, rc);
     if (keys.n > 0) /* the order of a scan differs between replicas */
-        qsort(keys.v, keys.n, sizeof *keys.v, by_bytes);
+        qsort(keys.v, keys.n, sizeof *keys.v, compare_bytes);
     for (size_t i = 0; i < keys.n; i++) {
-        series_list(c, &keys.v[i]);
+        series_index_add(c, &keys.v[i]);
         free((void *)keys.v[i].ptr);
     }
     free(keys.v);
@@ -216,8 +217,8 @@ void series_index_rebuild(nd_cmd *c)
 
 /* ---- filters ---- */
 
-/* One value, with or without quotes; *p is behind it. */
-static nd_arg take_value(const uint8_t **p, const uint8_t *end, bool listed, bool *bad)
+/* Parses one value, quoted or not, and advances *p. */
+static nd_arg parse_filter_value(const uint8_t **p, const uint8_t *end, bool listed, bool *bad)
 {
     const uint8_t quote = *p < end && (**p == '"' || **p == '\'') ? *(*p)++ : 0, *from = *p;
     while (*p < end && (quote ? **p != quote : !listed || (**p != ',' && **p != ')')))
@@ -245,7 +246,7 @@ static void parse_filter(nd_cmd *c, uint32_t i, series_filter *f)
     const bool listed = ++p < end && *p == '(';
     p += listed;
     while (p < end && !bad && *p != ')') {
-        f->values[f->n++] = take_value(&p, end, listed, &bad);
+        f->values[f->n++] = parse_filter_value(&p, end, listed, &bad);
         bad |= listed && (p == end || (*p != ',' && *p != ')'));
         p += listed && p < end && *p == ',';
         if (!listed)
@@ -257,7 +258,7 @@ static void parse_filter(nd_cmd *c, uint32_t i, series_filter *f)
         cmd_error(c, "ERR TSDB: failed parsing labels");
 }
 
-series_filters series_filters_of(nd_cmd *c, uint32_t from, uint32_t end)
+series_filters series_parse_filters(nd_cmd *c, uint32_t from, uint32_t end)
 {
     series_filters f = {.v = calloc(end - from + 1, sizeof *f.v)};
     bool names = false;
@@ -280,14 +281,14 @@ void series_filters_free(series_filters *f)
     *f = (series_filters){0};
 }
 
-static bool passes(const series_filters *f, const series_extra *x)
+static bool passes_filters(const series_filters *f, const series_extra *x)
 {
     for (uint32_t i = 0; i < f->n; i++) {
         const series_filter *one = &f->v[i];
-        const nd_arg *value = series_label_of(x, &one->label);
+        const nd_arg *value = series_label_value(x, &one->label);
         bool met = one->n == 0 && !value;
         for (uint32_t k = 0; k < one->n && value && !met; k++)
-            met = nd_same(value, &one->values[k]);
+            met = nd_bytes_equal(value, &one->values[k]);
         if (met == one->not)
             return false;
     }
@@ -310,8 +311,8 @@ static bool begins_with(const nd_arg *text, const nd_arg *begin)
     return !begin->len || (text->len >= begin->len && memcmp(text->ptr, begin->ptr, begin->len) == 0);
 }
 
-/* The entries from the place on that begin so; of a series that several of them name only the first counts. */
-static void walk(search *w, nd_coll *h, const nd_arg *begin, bool once)
+/* Visits the entries with the prefix `begin`. With `once`, a series that has several of them is visited only once. */
+static void visit_entries(search *w, nd_coll *h, const nd_arg *begin, bool once)
 {
     nd_place p;
     nd_walker entries;
@@ -324,14 +325,15 @@ static void walk(search *w, nd_coll *h, const nd_arg *begin, bool once)
             break;
         if (e.key.len < 4)
             continue;
-        const nd_arg key = take_entry(&e.key, &label), shown = nd_db_name(&key);
+        const nd_arg key = decode_entry(&e.key, &label), shown = nd_db_strip_prefix(&key);
         series s;
         series_extra x;
         w->entries++;
-        if (nd_db_of(&key) != w->db || !begins_with(&shown, &w->f->prefix) || !look(w->c, w->vshard, &key, &s, &x))
+        if (nd_db_of_key(&key) != w->db || !begins_with(&shown, &w->f->prefix) ||
+            !open_with_labels(w->c, w->vshard, &key, &s, &x))
             continue;
-        const bool wanted = x.n_labels ? !once || nd_same(&x.labels[0].name, &label.name) : w->f->unlabelled;
-        if (wanted && is_listed_by(&x, &label) && passes(w->f, &x))
+        const bool wanted = x.n_labels ? !once || nd_bytes_equal(&x.labels[0].name, &label.name) : w->f->unlabelled;
+        if (wanted && is_entry_current(&x, &label) && passes_filters(w->f, &x))
             w->fn(w->ctx, &s, &x);
         series_extra_free(&x);
     }
@@ -343,7 +345,7 @@ static bool has_entry(nd_coll *index, const nd_arg *key)
     nd_place p;
     nd_reply entry;
     nd_reply_init(&entry);
-    entry_begin(&entry, &no_label.name, &no_label.value);
+    entry_prefix(&entry, &no_label.name, &no_label.value);
     nd_reply_raw(&entry, key->ptr, key->len);
     const bool found = nd_coll_find(index, ND_TREE_MAIN, &(nd_arg){entry.buf, (uint32_t)entry.len}, &p);
     nd_reply_free(&entry);
@@ -357,18 +359,18 @@ static void scan_unindexed(search *w, nd_coll *index)
     series_keys keys = {0};
     bool complete = true;
     uint64_t cursor = 0;
-    const int rows = nd_store_scan(c->store, w->vshard, &cursor, UINT32_MAX, c->now_ms, note_series, &keys);
+    const int rows = nd_store_scan(c->store, w->vshard, &cursor, UINT32_MAX, c->now_ms, collect_series_key, &keys);
     if (rows < 0)
-        cmd_failed(c, rows);
+        cmd_record_store_error(c, rows);
     else
         w->entries += (uint64_t)rows;
     for (size_t i = 0; i < keys.n; i++) {
         series s;
         series_extra x;
-        const nd_arg *key = &keys.v[i], shown = nd_db_name(key);
-        if (!cmd_stopped(c) && look(c, w->vshard, key, &s, &x)) {
+        const nd_arg *key = &keys.v[i], shown = nd_db_strip_prefix(key);
+        if (!cmd_stopped(c) && open_with_labels(c, w->vshard, key, &s, &x)) {
             const bool missing = !x.n_labels && !(index && has_entry(index, key));
-            if (missing && nd_db_of(key) == w->db && begins_with(&shown, &w->f->prefix))
+            if (missing && nd_db_of_key(key) == w->db && begins_with(&shown, &w->f->prefix))
                 w->fn(w->ctx, &s, &x);
             complete &= !missing;
             series_extra_free(&x);
@@ -395,14 +397,14 @@ uint64_t series_find(nd_cmd *c, uint32_t vshard, uint32_t db, const series_filte
         by = !by && f->v[i].n && !f->v[i].not ? &f->v[i] : by;
     nd_reply_init(&begin);
     if (!by)
-        walk(&w, &h, &(nd_arg){(const uint8_t *)"", 0}, true);
+        visit_entries(&w, &h, &(nd_arg){(const uint8_t *)"", 0}, true);
     for (uint32_t i = 0; by && i < by->n; i++) {
         bool again = false;
         for (uint32_t k = 0; k < i; k++)
-            again |= nd_same(&by->values[k], &by->values[i]);
-        const nd_arg entries = entry_begin(&begin, &by->label, &by->values[i]);
+            again |= nd_bytes_equal(&by->values[k], &by->values[i]);
+        const nd_arg entries = entry_prefix(&begin, &by->label, &by->values[i]);
         if (!again)
-            walk(&w, &h, &entries, false);
+            visit_entries(&w, &h, &entries, false);
     }
     nd_reply_free(&begin);
     return w.entries;

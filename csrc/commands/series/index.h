@@ -1,20 +1,20 @@
-/* index.h: which series of a vShard have a label, and what filters on labels ask for.
+/* index.h: a vShard's index of series by label, and label filters.
  *
- * The index is a collection beside clients' rows. Its entries are hints: what a series says of itself decides, so that whoever deletes a
- * series in another way than series_unlist leaves nothing wrong behind. Such entries go when others are added near them.
+ * The index is a collection beside clients' rows. Its entries are hints: the series' own labels decide, so deleting a
+ * series without series_index_remove is harmless. Stale entries are removed when others are added near them.
  *
- * A series without labels has one entry with an empty label and value, from ND_LEVEL_UNLABELLED on. Older ones have none, so a search for
- * them scans the vShard's keys, until one scan has shown that the index lists all.
+ * A series without labels has one entry with an empty label and value, from ND_LEVEL_UNLABELLED on. Older ones have
+ * none, so a search for them scans the vShard's keys, until one scan has shown that the index lists all.
  */
 #ifndef ND_COMMANDS_SERIES_INDEX_H
 #define ND_COMMANDS_SERIES_INDEX_H
 #include "commands/series/series.h"
 
-/* If the key holds a series: name it by its labels; or do so no more, before it goes or gets others. */
-void series_list(nd_cmd *c, const nd_arg *key);
-void series_unlist(nd_cmd *c, const nd_arg *key);
+/* These add the key's series, if any, to the index, and remove it before it is deleted or relabelled. */
+void series_index_add(nd_cmd *c, const nd_arg *key);
+void series_index_remove(nd_cmd *c, const nd_arg *key);
 
-/* `label=value`, `label!=(one,two)`, `label=`: has none, `label!=`: has some. */
+/* One filter: `label=value`, `label!=(one,two)`, `label=` (lacks the label) or `label!=` (has it). */
 typedef struct series_filter {
     nd_arg label, *values;
     uint32_t n;
@@ -24,12 +24,12 @@ typedef struct series_filter {
 typedef struct series_filters {
     series_filter *v;
     uint32_t n;
-    nd_arg prefix;   /* of the keys */
+    nd_arg prefix;   /* required prefix of the keys */
     bool unlabelled; /* a search without filters also finds series without labels */
 } series_filters;
 
-/* The expressions argv[from, end); an error unless one of them names values that a label has. */
-series_filters series_filters_of(nd_cmd *c, uint32_t from, uint32_t end);
+/* Parses the filters in argv[from, end). At least one must be a positive match on a label's value. */
+series_filters series_parse_filters(nd_cmd *c, uint32_t from, uint32_t end);
 void series_filters_free(series_filters *f);
 
 /* Calls fn for each series of the vShard and the database that passes all filters. Without filters all pass. Returns how
@@ -37,7 +37,7 @@ void series_filters_free(series_filters *f);
 typedef void (*series_fn)(void *ctx, series *s, const series_extra *x);
 uint64_t series_find(nd_cmd *c, uint32_t vshard, uint32_t db, const series_filters *f, series_fn fn, void *ctx);
 
-extern const nd_arg series_index_name; /* of the collection, among the pages of its vShard */
+extern const nd_arg series_index_name; /* the index's name among the pages of its vShard */
 /* Replaces a damaged index by one that is made from the vShard's series. The old pages are not freed: a series may share them. */
 void series_index_rebuild(nd_cmd *c);
 #endif

@@ -1,38 +1,39 @@
-/* outbox.h: rules whose target lies in another vShard.
+/* outbox.h: pending updates for compaction rules whose target is in another vShard.
  *
- * A command may change its own vShard only. So it notes which buckets of a series have another value now, in the page "owed" of the
- * vShard. The leader's worker carries what is owed to the target (workers/shard/series_outbox.py), by nd.ts.fill, and deletes the note by
- * nd.ts.paid, unless the buckets have changed again. A note has the value of a single bucket, as it was computed with the last change; those
- * of several are computed when they leave.
+ * A command may change only its own vShard. So it records the changed buckets as a note in the vShard's outbox, the
+ * page "owed". The leader's worker delivers them to the target with nd.ts.fill (workers/shard/series_outbox_collect.py). It
+ * then deletes the note with nd.ts.paid, unless the buckets have changed again. A note for one bucket holds the value
+ * from its last change. Values for a range of buckets are computed when they are sent.
  */
 #ifndef ND_COMMANDS_SERIES_OUTBOX_H
 #define ND_COMMANDS_SERIES_OUTBOX_H
 #include "commands/series/rules.h"
 
-#define SERIES_OUTBOX_MAX 256 /* notes of a vShard that are looked at in one go */
+#define SERIES_OUTBOX_MAX 256 /* notes of a vShard that are read at a time */
 
-/* For rules that are made or ended between MULTI and EXEC, or by scripts. */
+/* The error for a rule that is created or deleted inside MULTI or a script. */
 #define ERR_RULE_APART "CROSSSLOT a rule needs both series in one slot: name them with the same {tag}"
 
 /* Whether the other end of a rule lies in another vShard than this series. */
-bool series_is_far(const series *s, const nd_arg *other);
-/* The buckets that begin in [first, last] have changed. */
+bool series_in_other_vshard(const series *s, const nd_arg *other);
+/* Records that the buckets beginning in [first, last] have changed. */
 void series_outbox_add(nd_cmd *c, series *s, const series_rule *r, int64_t first, int64_t last);
-/* All that the rule has noted is forgotten. */
+/* Deletes all pending updates of the rule. */
 void series_outbox_clear(nd_cmd *c, const nd_arg *source, const nd_arg *target);
-/* Appends what c's vShard owes, for each rule of its first notes: u16 vShard of the source, u16 of the target, four texts, each behind a u32 length: the two
- * keys, the samples for nd.ts.fill and the notes for nd.ts.paid. Returns how many. */
-uint32_t series_outbox(nd_cmd *c);
-/* The arguments are those of a rule that may be made. */
-bool series_rule_parses(const nd_arg *argv, uint32_t argc);
+/* Appends the first pending updates of c's vShard, one item per rule: u16 source vShard, u16 target vShard, and four
+ * strings with u32 lengths: the two keys, the samples for nd.ts.fill and the notes for nd.ts.paid. Returns the number
+ * of items. */
+uint32_t series_outbox_collect(nd_cmd *c);
+/* Whether the arguments of TS.CREATERULE are valid. */
+bool series_rule_args_are_valid(const nd_arg *argv, uint32_t argc);
 
-/* The answer of nd.ts.ends: what a key says of itself and a rule between it and another one. */
+/* Bits in the reply of nd.ts.ends, which describes a key and its rules with another key. */
 #define SERIES_THERE 1
-#define SERIES_FILLED 2 /* a third series fills it */
-#define SERIES_RULES 4  /* it has rules */
-#define SERIES_FULL 8   /* as many as there may be */
-#define SERIES_FILLS 16 /* one of them fills the other key */
-#define SERIES_TAKES 32 /* the other one fills it */
+#define SERIES_FILLED 2 /* the key is the target of a third series */
+#define SERIES_RULES 4  /* the key has rules */
+#define SERIES_FULL 8   /* the key has the maximum number of rules */
+#define SERIES_FILLS 16 /* the key is the other key's source */
+#define SERIES_TAKES 32 /* the key is the other key's target */
 
-extern const nd_arg series_outbox_name; /* of the collection, among the pages of its vShard */
+extern const nd_arg series_outbox_name; /* the outbox's name among the pages of its vShard */
 #endif

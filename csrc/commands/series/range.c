@@ -3,25 +3,25 @@
 
 #include <math.h>
 
-#define ROW_BYTES 12    /* of a reply without values, at least */
-#define NEWEST_MAX 1024 /* buckets that are looked for from the newest one on */
+#define ROW_BYTES 12    /* minimum size of a row in a reply, without its values */
+#define NEWEST_MAX 1024 /* most buckets that are searched backwards from the newest */
 #define ERR_ALIGN "ERR TSDB: ALIGN parameter can only be used with AGGREGATION"
 
 /* ---- options ---- */
 
-/* "-", "+" or a time; all else is answered with the text. */
-static int64_t arg_time(nd_cmd *c, uint32_t i, const char *text)
+/* Parses "-", "+" or a time. Anything else gets the error `text`. */
+static int64_t parse_time_bound(nd_cmd *c, uint32_t i, const char *text)
 {
     const nd_arg *a = cmd_arg(c, i);
     if (a->len == 1 && (a->ptr[0] == '-' || a->ptr[0] == '+'))
         return a->ptr[0] == '-' ? 0 : INT64_MAX;
-    return cmd_arg_within(c, i, 0, INT64_MAX, text);
+    return cmd_arg_in_range(c, i, 0, INT64_MAX, text);
 }
 
-void range_bounds(nd_cmd *c, uint32_t i, range_options *o)
+void range_parse_bounds(nd_cmd *c, uint32_t i, range_options *o)
 {
-    o->from = arg_time(c, i, "ERR TSDB: wrong fromTimestamp");
-    o->to = arg_time(c, i + 1, "ERR TSDB: wrong toTimestamp");
+    o->from = parse_time_bound(c, i, "ERR TSDB: wrong fromTimestamp");
+    o->to = parse_time_bound(c, i + 1, "ERR TSDB: wrong toTimestamp");
     o->least = cmd_arg(c, i)->len == 1 && cmd_arg(c, i)->ptr[0] == '-';
     o->most = cmd_arg(c, i + 1)->len == 1 && cmd_arg(c, i + 1)->ptr[0] == '+';
 }
@@ -49,14 +49,14 @@ static uint32_t parse_times(nd_cmd *c, uint32_t i, range_options *o)
     return i;
 }
 
-void range_parse_kinds(nd_cmd *c, uint32_t i, range_options *o)
+void range_parse_aggregators(nd_cmd *c, uint32_t i, range_options *o)
 {
     const nd_arg *a = cmd_arg(c, i);
     const uint8_t *p = a->ptr, *end = p + a->len;
     for (o->n_kinds = 0; p <= end && !cmd_stopped(c); p++) {
         const uint8_t *comma = p < end ? memchr(p, ',', (size_t)(end - p)) : NULL;
         const nd_arg name = {p, (uint32_t)((comma ? comma : end) - p)};
-        const int kind = aggregator_of(&name);
+        const int kind = aggregator_parse(&name);
         if (kind < 0)
             cmd_error(c, "ERR TSDB: Unknown aggregation type");
         else if (o->n_kinds == AGGREGATORS)
@@ -67,15 +67,15 @@ void range_parse_kinds(nd_cmd *c, uint32_t i, range_options *o)
     }
 }
 
-static void parse_moment(nd_cmd *c, uint32_t i, range_options *o)
+static void parse_bucket_timestamp(nd_cmd *c, uint32_t i, range_options *o)
 {
     const nd_arg *a = cmd_arg(c, i);
     const uint8_t sign = a->len == 1 ? a->ptr[0] : 0;
-    if (sign == '-' || cmd_word(a, "start") || cmd_word(a, "low"))
+    if (sign == '-' || cmd_is_word(a, "start") || cmd_is_word(a, "low"))
         o->at = RANGE_START;
-    else if (sign == '+' || cmd_word(a, "end") || cmd_word(a, "high"))
+    else if (sign == '+' || cmd_is_word(a, "end") || cmd_is_word(a, "high"))
         o->at = RANGE_END;
-    else if (sign == '~' || cmd_word(a, "mid"))
+    else if (sign == '~' || cmd_is_word(a, "mid"))
         o->at = RANGE_MID;
     else
         cmd_error(c, "ERR TSDB: unknown BUCKETTIMESTAMP parameter");
@@ -85,46 +85,46 @@ static void parse_align(nd_cmd *c, uint32_t i, range_options *o)
 {
     const nd_arg *a = cmd_arg(c, i);
     const uint8_t sign = a->len == 1 ? a->ptr[0] : 0;
-    const bool start = sign == '-' || cmd_word(a, "start"), end = sign == '+' || cmd_word(a, "end");
+    const bool start = sign == '-' || cmd_is_word(a, "start"), end = sign == '+' || cmd_is_word(a, "end");
     if ((start && o->least) || (end && o->most))
         cmd_errorf(c, "ERR TSDB: %s alignment can only be used with explicit %s timestamp", start ? "start" : "end",
                    start ? "start" : "end");
     else if (start || end)
         o->align_ms = start ? o->from : o->to;
     else
-        o->align_ms = cmd_arg_within(c, i, 0, INT64_MAX, "ERR TSDB: unknown ALIGN parameter");
+        o->align_ms = cmd_arg_in_range(c, i, 0, INT64_MAX, "ERR TSDB: unknown ALIGN parameter");
 }
 
 uint32_t range_parse(nd_cmd *c, uint32_t i, range_options *o)
 {
     const nd_arg *word = cmd_arg(c, i);
     const uint32_t left = c->argc - i - 1;
-    if (cmd_word(word, "latest")) {
+    if (cmd_is_word(word, "latest")) {
         o->latest = true;
-    } else if (cmd_word(word, "nd.coming") && left > 0) {
+    } else if (cmd_is_word(word, "nd.coming") && left > 0) {
         o->coming = *cmd_arg(c, i + 1);
         return i + 2;
-    } else if (cmd_word(word, "empty")) {
+    } else if (cmd_is_word(word, "empty")) {
         o->empty = true;
-    } else if (cmd_word(word, "filter_by_ts")) {
+    } else if (cmd_is_word(word, "filter_by_ts")) {
         return parse_times(c, i + 1, o);
-    } else if (cmd_word(word, "filter_by_value") && left > 1) {
+    } else if (cmd_is_word(word, "filter_by_value") && left > 1) {
         o->by_value = true;
         o->low = cmd_arg_double(c, i + 1, "ERR TSDB: Couldn't parse MIN");
         o->high = cmd_arg_double(c, i + 2, "ERR TSDB: Couldn't parse MAX");
         return i + 3;
-    } else if (cmd_word(word, "count") && left > 0) {
-        o->count = (uint64_t)cmd_arg_within(c, i + 1, 0, INT64_MAX, "ERR TSDB: Couldn't parse COUNT");
+    } else if (cmd_is_word(word, "count") && left > 0) {
+        o->count = (uint64_t)cmd_arg_in_range(c, i + 1, 0, INT64_MAX, "ERR TSDB: Couldn't parse COUNT");
         return i + 2;
-    } else if (cmd_word(word, "align") && left > 0) {
+    } else if (cmd_is_word(word, "align") && left > 0) {
         parse_align(c, i + 1, o);
         return i + 2;
-    } else if (cmd_word(word, "aggregation") && left > 1) {
-        range_parse_kinds(c, i + 1, o);
-        o->bucket_ms = cmd_arg_within(c, i + 2, 1, INT64_MAX, "ERR TSDB: bucketDuration must be greater than zero");
+    } else if (cmd_is_word(word, "aggregation") && left > 1) {
+        range_parse_aggregators(c, i + 1, o);
+        o->bucket_ms = cmd_arg_in_range(c, i + 2, 1, INT64_MAX, "ERR TSDB: bucketDuration must be greater than zero");
         return i + 3;
-    } else if (cmd_word(word, "buckettimestamp") && left > 0) {
-        parse_moment(c, i + 1, o);
+    } else if (cmd_is_word(word, "buckettimestamp") && left > 0) {
+        parse_bucket_timestamp(c, i + 1, o);
         return i + 2;
     } else {
         return i;
@@ -132,15 +132,19 @@ uint32_t range_parse(nd_cmd *c, uint32_t i, range_options *o)
     return i + 1;
 }
 
-static bool has_twa(const range_options *o) { return memchr(o->kinds, AGGREGATE_TWA, o->n_kinds) != NULL; }
+static bool has_time_weighted_average(const range_options *o)
+{
+    return memchr(o->kinds, AGGREGATE_TWA, o->n_kinds) != NULL;
+}
 
-void range_parsed(nd_cmd *c, range_options *o)
+void range_check_options(nd_cmd *c, range_options *o)
 {
     if (o->align_ms && !o->n_kinds)
         cmd_error(c, ERR_ALIGN);
     if (o->empty && !o->n_kinds)
         cmd_error(c, "ERR TSDB: EMPTY flag should be the last argument of AGGREGATION");
-    if (o->by_time && o->n_times && !has_twa(o)) { /* the others need not be read */
+    if (o->by_time && o->n_times &&
+        !has_time_weighted_average(o)) { /* samples outside the listed times need not be read */
         o->from = o->times[0] > o->from && !o->empty ? o->times[0] : o->from;
         o->to = o->times[o->n_times - 1] < o->to && !o->empty ? o->times[o->n_times - 1] : o->to;
     }
@@ -161,12 +165,12 @@ void range_rows_free(range_rows *rows)
     *rows = (range_rows){0};
 }
 
-/* Room for n more; false: the answer would be too long, as it says. */
-static bool rows_room(nd_cmd *c, range_rows *rows, uint64_t n)
+/* Reserves n more rows. Returns false after replying with an error if the reply would be too long. */
+static bool rows_reserve(nd_cmd *c, range_rows *rows, uint64_t n)
 {
-    const uint64_t most = c->reply_max / (ROW_BYTES + RANGE_VALUE_BYTES * (uint64_t)rows->width);
+    const uint64_t most = c->max_reply_size / (ROW_BYTES + RANGE_VALUE_BYTES * (uint64_t)rows->width);
     if (n > most || rows->n + n > most) {
-        cmd_error(c, "ERR this answer is more than output_bytes_max: ask for fewer samples at a time");
+        cmd_refuse(c, "ERR this answer is more than output_bytes_max: ask for fewer samples at a time");
         return false;
     }
     if (rows->n + n > rows->cap) {
@@ -178,7 +182,7 @@ static bool rows_room(nd_cmd *c, range_rows *rows, uint64_t n)
     return true;
 }
 
-static void rows_turn(range_rows *rows)
+static void rows_reverse(range_rows *rows)
 {
     for (uint32_t i = 0, k = rows->n; i + 1 < k; i++) {
         k--;
@@ -207,8 +211,8 @@ void range_reply(nd_cmd *c, const range_rows *rows)
 
 /* ---- samples ---- */
 
-/* Those that pass the filters move to the front: how many. */
-static uint32_t filter(const range_options *o, int64_t *ts, double *v, uint32_t n)
+/* Moves the samples that pass the filters to the front, and returns their number. */
+static uint32_t filter_samples(const range_options *o, int64_t *ts, double *v, uint32_t n)
 {
     uint32_t kept = 0;
     for (uint32_t i = 0; i < n; i++) {
@@ -226,19 +230,20 @@ static uint32_t next_samples(series_reader *r, const range_options *o)
 {
     while (series_read_next(r)) {
         const uint32_t n = r->n - r->at;
-        const uint32_t kept = o->by_value || o->by_time ? filter(o, r->ts + r->at, r->v + r->at, n) : n;
+        const uint32_t kept = o->by_value || o->by_time ? filter_samples(o, r->ts + r->at, r->v + r->at, n) : n;
         if (kept)
             return kept;
     }
     return 0;
 }
 
-static void run_samples(nd_cmd *c, series *s, const range_options *o, int64_t from, sample newest, range_rows *rows)
+static void collect_raw_samples(nd_cmd *c, series *s, const range_options *o, int64_t from, sample newest,
+                                range_rows *rows)
 {
     series_reader r;
     series_read(&r, s, from, o->to, o->back);
     r.newest = newest;
-    for (uint32_t n; rows->n < o->count && (n = next_samples(&r, o)) > 0 && rows_room(c, rows, n);) {
+    for (uint32_t n; rows->n < o->count && (n = next_samples(&r, o)) > 0 && rows_reserve(c, rows, n);) {
         for (uint32_t i = 0; i < n && rows->n < o->count; i++, rows->n++) {
             const uint32_t k = r.at + (o->back ? n - 1 - i : i);
             rows->ts[rows->n] = r.ts[k];
@@ -250,38 +255,38 @@ static void run_samples(nd_cmd *c, series *s, const range_options *o, int64_t fr
 
 /* ---- buckets ---- */
 
-int64_t range_bucket(int64_t ts, int64_t bucket_ms, int64_t align_ms)
+int64_t range_bucket_start(int64_t ts, int64_t bucket_ms, int64_t align_ms)
 {
     int64_t behind = ts % bucket_ms - align_ms % bucket_ms;
     behind += behind < 0 ? bucket_ms : 0;
     return ts > behind ? ts - behind : 0;
 }
 
-typedef struct buckets { /* being filled, in order of time */
+typedef struct buckets { /* state of an aggregation, which fills buckets in order of time */
     nd_cmd *c;
     const range_options *o;
     range_rows *rows;
     bool begun;
-    int64_t begin, end; /* of the one at work */
+    int64_t begin, end; /* bounds of the current bucket */
     aggregate of[AGGREGATORS];
-    sample before; /* the newest one that is older than the bucket */
+    sample before; /* the newest sample before the bucket */
 } buckets;
 
-/* The weighted average over the part of the current bucket that was asked for. */
-static double weighted(const buckets *b, const aggregate *a, sample behind)
+/* Returns the time-weighted average over the part of the current bucket that lies in the requested range. */
+static double weighted_average(const buckets *b, const aggregate *a, sample behind)
 {
     const range_options *o = b->o;
     const bool cut_begin = o->from > b->begin, cut_end = o->to < b->end - 1;
     sample before = b->before;
     before.known &= !(cut_begin && isnan(before.v));
     behind.known &= !(cut_end && isnan(behind.v));
-    return aggregate_weighted(a, cut_begin ? o->from : b->begin, cut_end ? o->to + 1 : b->end, before, behind);
+    return aggregate_weighted_average(a, cut_begin ? o->from : b->begin, cut_end ? o->to + 1 : b->end, before, behind);
 }
 
-static void finish(buckets *b, sample behind)
+static void finish_bucket(buckets *b, sample behind)
 {
     const range_options *o = b->o;
-    if (!rows_room(b->c, b->rows, 1))
+    if (!rows_reserve(b->c, b->rows, 1))
         return;
     b->rows->ts[b->rows->n] = o->at == RANGE_START ? b->begin
                               : o->at == RANGE_END ? b->end
@@ -290,7 +295,7 @@ static void finish(buckets *b, sample behind)
         const aggregate *a = &b->of[k];
         double v = aggregate_value(a, o->kinds[k]);
         if (o->kinds[k] == AGGREGATE_TWA)
-            v = weighted(b, a, behind);
+            v = weighted_average(b, a, behind);
         else if (a->count == 0 && o->kinds[k] == AGGREGATE_SUM)
             v = 0;
         else if (a->count == 0 && o->kinds[k] == AGGREGATE_LAST && b->before.known)
@@ -300,10 +305,10 @@ static void finish(buckets *b, sample behind)
     b->rows->n++;
 }
 
-static void begin(buckets *b, int64_t ts)
+static void begin_bucket(buckets *b, int64_t ts)
 {
     const range_options *o = b->o;
-    b->begin = range_bucket(ts, o->bucket_ms, o->align_ms);
+    b->begin = range_bucket_start(ts, o->bucket_ms, o->align_ms);
     const int64_t offset = b->begin ? 0 : (o->bucket_ms - o->align_ms % o->bucket_ms) % o->bucket_ms;
     if (__builtin_add_overflow(b->begin, o->bucket_ms - offset, &b->end))
         b->end = INT64_MAX;
@@ -311,38 +316,41 @@ static void begin(buckets *b, int64_t ts)
     b->begun = true;
 }
 
-/* Buckets without samples, as long as they begin at this time or before, and are wanted. */
+/* Emits the requested empty buckets that begin at or before `until`. */
 static void fill_gap(buckets *b, int64_t until, sample behind)
 {
     const uint64_t left = b->o->back ? UINT64_MAX : b->o->count - b->rows->n;
     const uint64_t gap = b->end <= until ? (uint64_t)(until - b->end) / (uint64_t)b->o->bucket_ms : 0;
-    if (!rows_room(b->c, b->rows, gap < left ? gap : left))
+    if (!rows_reserve(b->c, b->rows, gap < left ? gap : left))
         return;
     while (b->end <= until && b->end != INT64_MAX && !cmd_stopped(b->c) && (b->rows->n < b->o->count || b->o->back)) {
-        begin(b, b->end);
-        finish(b, behind);
+        begin_bucket(b, b->end);
+        finish_bucket(b, behind);
     }
 }
 
-static int64_t bucket_of(const buckets *b, int64_t ts) { return range_bucket(ts, b->o->bucket_ms, b->o->align_ms); }
+static int64_t bucket_start(const buckets *b, int64_t ts)
+{
+    return range_bucket_start(ts, b->o->bucket_ms, b->o->align_ms);
+}
 
-/* The samples go to their buckets. */
+/* Adds the samples to their buckets. */
 static void add_samples(buckets *b, const int64_t *ts, const double *v, uint32_t n)
 {
     const range_options *o = b->o;
     for (uint32_t i = 0, k; i < n && !cmd_stopped(b->c); i = k) {
         if (b->begun && ts[i] >= b->end) {
             const sample behind = {ts[i], v[i], true};
-            finish(b, behind);
+            finish_bucket(b, behind);
             b->before = b->of[0].last.known ? b->of[0].last : b->before;
             if (o->empty)
-                fill_gap(b, bucket_of(b, ts[i]) - 1, behind);
+                fill_gap(b, bucket_start(b, ts[i]) - 1, behind);
             b->begun = false;
         }
         if (b->rows->n >= o->count && !o->back)
             return;
         if (!b->begun)
-            begin(b, ts[i]);
+            begin_bucket(b, ts[i]);
         for (k = i + 1; k < n && ts[k] < b->end;)
             k++;
         for (uint32_t a = 0; a < o->n_kinds; a++)
@@ -350,78 +358,81 @@ static void add_samples(buckets *b, const int64_t *ts, const double *v, uint32_t
     }
 }
 
-/* Buckets without samples before the first one that has some: between two samples that were not asked for. */
-static void fill_before(buckets *b, int64_t from, int64_t until, sample behind)
+/* Emits the empty buckets before the first non-empty one, if an earlier sample lies outside the requested range. */
+static void fill_leading_gap(buckets *b, int64_t from, int64_t until, sample behind)
 {
-    if (!b->o->empty || !b->before.known || bucket_of(b, from) > until)
+    if (!b->o->empty || !b->before.known || bucket_start(b, from) > until)
         return;
-    begin(b, from);
-    finish(b, behind);
+    begin_bucket(b, from);
+    finish_bucket(b, behind);
     fill_gap(b, until, behind);
     b->begun = false;
 }
 
-static void run_buckets(nd_cmd *c, series *s, const range_options *o, int64_t from, sample newest, range_rows *rows)
+static void aggregate_buckets(nd_cmd *c, series *s, const range_options *o, int64_t from, sample newest,
+                              range_rows *rows)
 {
     series_reader r;
     buckets b = {.c = c, .o = o, .rows = rows};
-    if (from > 0 && (o->empty || from == bucket_of(&b, from) || (from == o->from && has_twa(o))))
-        b.before = series_at_most(s, from - 1);
+    if (from > 0 && (o->empty || from == bucket_start(&b, from) || (from == o->from && has_time_weighted_average(o))))
+        b.before = series_at_or_before(s, from - 1);
     series_read(&r, s, from, o->to, false);
     r.newest = newest;
     for (uint32_t n; !cmd_stopped(c) && (rows->n < o->count || o->back) && (n = next_samples(&r, o)) > 0;) {
         const int64_t *ts = r.ts + r.at;
         if (!b.begun && rows->n == 0)
-            fill_before(&b, from, bucket_of(&b, *ts) - 1, (sample){*ts, r.v[r.at], true});
+            fill_leading_gap(&b, from, bucket_start(&b, *ts) - 1, (sample){*ts, r.v[r.at], true});
         add_samples(&b, ts, r.v + r.at, n);
     }
     series_read_end(&r);
     if (cmd_stopped(c) || (rows->n >= o->count && !o->back))
         return;
-    const sample behind = o->to < INT64_MAX ? series_at_least(s, o->to + 1) : (sample){0};
+    const sample behind = o->to < INT64_MAX ? series_at_or_after(s, o->to + 1) : (sample){0};
     if (b.begun) {
-        finish(&b, behind);
+        finish_bucket(&b, behind);
         b.before = b.of[0].last.known ? b.of[0].last : b.before;
         if (o->empty && behind.known)
             fill_gap(&b, o->to, behind);
     } else if (behind.known && rows->n == 0) {
-        fill_before(&b, from, o->to, behind);
+        fill_leading_gap(&b, from, o->to, behind);
     }
 }
 
-/* The newest buckets alone: ever more of the time before the newest sample is looked at, until there are enough. */
-static void run_newest(nd_cmd *c, series *s, const range_options *o, int64_t from, sample newest, range_rows *rows)
+/* Computes only the newest buckets, widening a window back from the newest sample until it has enough. */
+static void aggregate_newest_buckets(nd_cmd *c, series *s, const range_options *o, int64_t from, sample newest,
+                                     range_rows *rows)
 {
-    const sample last = newest.known && newest.ts <= o->to ? newest : series_at_most(s, o->to);
+    const sample last = newest.known && newest.ts <= o->to ? newest : series_at_or_before(s, o->to);
     const int64_t most = last.ts / o->bucket_ms;
     for (int64_t buckets = 4 * (int64_t)o->count; last.known && !cmd_stopped(c);
          buckets = buckets < most / 16 ? 16 * buckets : most) {
         const int64_t begin =
-            buckets < most ? range_bucket(last.ts - buckets * o->bucket_ms, o->bucket_ms, o->align_ms) : 0;
+            buckets < most ? range_bucket_start(last.ts - buckets * o->bucket_ms, o->bucket_ms, o->align_ms) : 0;
         rows->n = 0;
-        run_buckets(c, s, o, begin > from ? begin : from, newest, rows);
+        aggregate_buckets(c, s, o, begin > from ? begin : from, newest, rows);
         if (begin <= from || rows->n >= o->count)
             return;
     }
 }
 
-void range_run(nd_cmd *c, series *s, const range_options *o, sample newest, range_rows *rows)
+void range_run_query(nd_cmd *c, series *s, const range_options *o, sample newest, range_rows *rows)
 {
-    const sample last = series_last(s);
-    const int64_t oldest = o->with_expired ? 0 : series_oldest(s, last), from = oldest > o->from ? oldest : o->from;
+    const sample last = series_last_sample(s);
+    const int64_t oldest = o->with_expired ? 0 : series_retention_start(s, last),
+                  from = oldest > o->from ? oldest : o->from;
     rows->width = o->n_kinds ? o->n_kinds : 1;
     if (!(last.known || newest.known) || cmd_stopped(c))
         return;
     if (!o->n_kinds) {
-        run_samples(c, s, o, from, newest, rows);
+        collect_raw_samples(c, s, o, from, newest, rows);
         return;
     }
     if (o->back && o->count < NEWEST_MAX)
-        run_newest(c, s, o, from, newest, rows);
+        aggregate_newest_buckets(c, s, o, from, newest, rows);
     else
-        run_buckets(c, s, o, from, newest, rows);
+        aggregate_buckets(c, s, o, from, newest, rows);
     if (o->back)
-        rows_turn(rows);
+        rows_reverse(rows);
     if (rows->n > o->count)
         rows->n = (uint32_t)o->count;
 }

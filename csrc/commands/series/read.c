@@ -1,7 +1,7 @@
 /* read.c: samples of a series in order of time (series.h). */
 #include "commands/series/cold.h"
 
-#define AHEAD_PARTS 64 /* that are asked for with the first one that is not here */
+#define AHEAD_PARTS 64 /* parts to prefetch after a cache miss */
 
 /* ---- blocks ---- */
 
@@ -16,29 +16,29 @@ void series_blocks_begin(series_blocks *b, series *s, uint64_t rank, uint64_t n,
     nd_walker_begin(&b->w, &s->h, ND_TREE_MAIN, rank, n, back);
 }
 
-/* The one sample that is wanted, if the reference knows it. */
-static sample edge_of(const series_blocks *b, int64_t begin, const cold_ref *r)
+/* Takes the wanted sample from an archived part's reference, which stores the part's first and last sample. */
+static sample sample_from_reference(const series_blocks *b, int64_t begin, const cold_ref *r)
 {
     const sample x = b->w.back ? (sample){r->last, r->last_v, true} : (sample){begin, r->first_v, true};
     return b->edge && x.ts >= b->from && x.ts <= b->to ? x : (sample){0};
 }
 
-/* Opens the part of a reference; false: it is passed over. */
-static bool open_part(series_blocks *b, const nd_elem *e)
+/* Opens the part of a reference. Returns false if it is skipped. */
+static bool open_archived_part(series_blocks *b, const nd_elem *e)
 {
     const int64_t begin = series_block_begin(e);
-    const cold_ref r = cold_ref_of(e->val.ptr, e->val.len);
+    const cold_ref r = cold_ref_decode(e->val.ptr, e->val.len);
     if (r.last < b->from || begin > b->to)
         return false;
-    b->known = edge_of(b, begin, &r);
+    b->known = sample_from_reference(b, begin, &r);
     if (b->known.known)
         return true;
-    b->part = series_part(b->s, begin, &r);
+    b->part = series_cached_part(b->s, begin, &r);
     if (!b->part) {
         b->ahead++;
         return false;
     }
-    const uint32_t n = cold_part_blocks(b->part, r.bytes, b->at);
+    const uint32_t n = cold_part_find_block_offsets(b->part, r.bytes, b->at);
     b->i = b->w.back && n ? n - 1 : 0;
     b->n = n;
     return true;
@@ -50,12 +50,12 @@ bool series_blocks_next(series_blocks *b, int64_t *begin, nd_arg *block)
     while (!b->n) {
         if (b->ahead == AHEAD_PARTS || !nd_walker_next(&b->w, &e))
             return false;
-        if (!series_is_ref(&e)) {
+        if (!series_is_archive_ref(&e)) {
             *begin = series_block_begin(&e);
             *block = e.val;
             return true;
         }
-        if (open_part(b, &e) && b->known.known)
+        if (open_archived_part(b, &e) && b->known.known)
             return false;
     }
     *block = cold_part_block(b->part, b->at[b->i], begin);
@@ -74,8 +74,8 @@ void series_read(series_reader *r, series *s, int64_t from, int64_t to, bool bac
     r->to = to;
     r->at = r->n = 0;
     if (s->h.exists && from <= to && nd_coll_count(&s->h) > 1) {
-        const uint64_t end = series_rank_of(s, to);
-        first = series_rank_of(s, from);
+        const uint64_t end = series_block_rank_at_time(s, to);
+        first = series_block_rank_at_time(s, from);
         first = first ? first : 1;
         n = end >= first ? end - first + 1 : 0;
         first = back && n ? end : first;
@@ -85,8 +85,8 @@ void series_read(series_reader *r, series *s, int64_t from, int64_t to, bool bac
     r->b.to = to;
 }
 
-/* A sample that is not in a block comes by itself. */
-static bool read_one(series_reader *r, sample *one)
+/* Yields a single sample that is in no block. */
+static bool yield_single_sample(series_reader *r, sample *one)
 {
     const sample x = *one;
     one->known = false;
@@ -103,7 +103,7 @@ bool series_read_next(series_reader *r)
 {
     int64_t begin;
     nd_arg block;
-    if (r->b.w.back && read_one(r, &r->newest))
+    if (r->b.w.back && yield_single_sample(r, &r->newest))
         return true;
     while (series_blocks_next(&r->b, &begin, &block)) {
         r->n = samples_read(begin, block.ptr, block.len, r->ts, r->v);
@@ -115,12 +115,12 @@ bool series_read_next(series_reader *r)
         if (r->at < r->n)
             return true;
     }
-    return read_one(r, &r->b.known) || read_one(r, &r->newest);
+    return yield_single_sample(r, &r->b.known) || yield_single_sample(r, &r->newest);
 }
 
 void series_read_end(series_reader *r) { series_blocks_end(&r->b); }
 
-static sample one_of(series *s, int64_t from, int64_t to, bool back)
+static sample first_sample_in_range(series *s, int64_t from, int64_t to, bool back)
 {
     series_reader r;
     sample x = {.known = false};
@@ -132,6 +132,6 @@ static sample one_of(series *s, int64_t from, int64_t to, bool back)
     return x;
 }
 
-sample series_at_most(series *s, int64_t ts) { return one_of(s, 0, ts, true); }
+sample series_at_or_before(series *s, int64_t ts) { return first_sample_in_range(s, 0, ts, true); }
 
-sample series_at_least(series *s, int64_t ts) { return one_of(s, ts, INT64_MAX, false); }
+sample series_at_or_after(series *s, int64_t ts) { return first_sample_in_range(s, ts, INT64_MAX, false); }

@@ -5,15 +5,15 @@
 
 #include "commands/series/series.h"
 
-typedef struct placed { /* a sample, and which one it was: their order decides the last bit of a sum */
+typedef struct indexed_sample { /* a sample and its input position, since order affects a sum's last bit */
     int64_t ts;
     double v;
     uint64_t at;
-} placed;
+} indexed_sample;
 
-static int cmp(const void *a, const void *b)
+static int compare_samples(const void *a, const void *b)
 {
-    const placed *x = a, *y = b;
+    const indexed_sample *x = a, *y = b;
     if (x->ts != y->ts)
         return x->ts < y->ts ? -1 : 1;
     return (x->at > y->at) - (x->at < y->at);
@@ -22,10 +22,10 @@ static int cmp(const void *a, const void *b)
 int64_t nd_series_reduce(const uint8_t *samples, uint64_t n, const char *reducer, bool back, uint64_t count,
                          uint32_t resp, uint8_t **out)
 {
-    const int kind = aggregator_of(&(nd_arg){(const uint8_t *)reducer, (uint32_t)strlen(reducer)});
+    const int kind = aggregator_parse(&(nd_arg){(const uint8_t *)reducer, (uint32_t)strlen(reducer)});
     if (kind < 0 || kind == AGGREGATE_TWA || kind == AGGREGATE_FIRST || kind == AGGREGATE_LAST)
         return -EINVAL;
-    placed *all = malloc((n + 1) * sizeof *all);
+    indexed_sample *all = malloc((n + 1) * sizeof *all);
     nd_reply reply;
     ND_ASSERT(all);
     nd_reply_init(&reply);
@@ -34,7 +34,7 @@ int64_t nd_series_reduce(const uint8_t *samples, uint64_t n, const char *reducer
         memcpy(&all[i], samples + 16 * i, 16);
         all[i].at = i;
     }
-    qsort(all, n, sizeof *all, cmp);
+    qsort(all, n, sizeof *all, compare_samples);
     uint64_t rows = 0, left;
     for (uint64_t i = 0; i < n; i++)
         rows += i == 0 || all[i].ts != all[i - 1].ts;

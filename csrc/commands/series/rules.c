@@ -5,267 +5,269 @@
 #include "commands/series/outbox.h"
 #include "store/rowhash.h"
 
-/* Opens the other end of one of this series' rules. One in another vShard is not found. */
-static void open_related(nd_cmd *c, const series *s, const nd_arg *key, series *other)
+/* Opens the source or target of one of this series' rules. A series in another vShard counts as missing. */
+static void open_related_series(nd_cmd *c, const series *s, const nd_arg *key, series *other)
 {
-    if (!series_is_far(s, key) && cmd_reach(c, key))
+    if (!series_in_other_vshard(s, key) && cmd_may_read_unnamed_key(c, key))
         series_open_key(c, s->h.vshard, key, other);
     else
         *other = (series){.h = {.type = ND_TYPE_SERIES, .key = *key, .fatal = &c->fatal}, .c = c};
 }
 
-/* The series that the rule fills; false: it is gone, or another series fills it. */
-static bool open_target(nd_cmd *c, const series *s, const series_rule *r, series *to)
+/* Opens the rule's target. Returns false if it is gone or has another source. */
+static bool open_rule_target(nd_cmd *c, const series *s, const series_rule *r, series *to)
 {
-    open_related(c, s, &r->to, to);
+    open_related_series(c, s, &r->to, to);
     if (!to->h.exists || !to->meta.derived)
         return false;
-    series_extra x = series_extra_of(to);
-    const bool ours = nd_same(&x.source, &s->h.key);
+    series_extra x = series_load_extra(to);
+    const bool ours = nd_bytes_equal(&x.source, &s->h.key);
     series_extra_free(&x);
     return ours;
 }
 
-int64_t series_bucket_last(const series_rule *r, int64_t begin)
+int64_t series_bucket_last_time(const series_rule *r, int64_t begin)
 {
     int64_t last = begin > INT64_MAX - r->bucket_ms ? INT64_MAX : begin + r->bucket_ms - 1;
-    while (last > begin &&
-           range_bucket(last, r->bucket_ms, r->align_ms) != begin) /* the first one may be cut off by 0 */
-        last = range_bucket(last, r->bucket_ms, r->align_ms) - 1;
+    while (last > begin && range_bucket_start(last, r->bucket_ms, r->align_ms) !=
+                               begin) /* the first bucket may be cut short at time 0 */
+        last = range_bucket_start(last, r->bucket_ms, r->align_ms) - 1;
     return last;
 }
 
-void series_buckets(nd_cmd *c, series *s, const series_rule *r, int64_t first, int64_t last, uint64_t max,
-                    range_rows *rows)
+void series_compute_buckets(nd_cmd *c, series *s, const series_rule *r, int64_t first, int64_t last, uint64_t max,
+                            range_rows *rows)
 {
     const range_options o = {.from = first,
-                             .to = series_bucket_last(r, last),
-                             .with_expired = !series_is_before_level_8(c),
+                             .to = series_bucket_last_time(r, last),
+                             .with_expired = !series_uses_legacy_semantics(c),
                              .count = max,
                              .n_kinds = 1,
                              .kinds = {r->kind},
                              .bucket_ms = r->bucket_ms,
                              .align_ms = r->align_ms};
     nd_reply none = {.discard = true};
-    nd_cmd own = *c; /* an answer may not stop what replicas do */
+    nd_cmd own = *c; /* reply limits must not affect what replicas compute */
     own.reply = &none;
-    own.reply_max = SIZE_MAX;
+    own.max_reply_size = SIZE_MAX;
     own.stopped = false;
-    range_run(&own, s, &o, (sample){.known = false}, rows);
+    range_run_query(&own, s, &o, (sample){.known = false}, rows);
 }
 
 static sample bucket_value(nd_cmd *c, series *s, const series_rule *r, int64_t begin)
 {
     range_rows rows = {0};
-    series_buckets(c, s, r, begin, begin, 1, &rows);
+    series_compute_buckets(c, s, r, begin, begin, 1, &rows);
     const sample x = rows.n ? (sample){begin, rows.v[0], true} : (sample){0};
     range_rows_free(&rows);
     return x;
 }
 
-/* The bucket's sample in the target becomes what its samples say, or goes with them. */
-static void refresh(nd_cmd *c, series *s, const series_rule *r, series *to, int64_t begin)
+/* Recomputes the bucket's sample in the target, or deletes it if the bucket is empty. */
+static void recompute_bucket(nd_cmd *c, series *s, const series_rule *r, series *to, int64_t begin)
 {
-    const sample x = bucket_value(c, s, r, begin), last = series_last(to);
+    const sample x = bucket_value(c, s, r, begin), last = series_last_sample(to);
     if (!x.known)
         series_delete(to, begin, begin);
-    else if (begin >= series_oldest(to, last))
+    else if (begin >= series_retention_start(to, last))
         series_add(to, last, begin, x.v, SERIES_LAST);
 }
 
-/* Whether samples of the bucket that is open may be older than the retention once there is one of this time. A weighted average needs the
- * new one. */
-static bool ends_early(const series *s, const series_rule *r, int64_t open, int64_t ts)
+/* Whether adding a sample at ts may push samples of the open bucket past the retention. A weighted average needs the
+ * new sample first. */
+static bool may_expire_open_bucket(const series *s, const series_rule *r, int64_t open, int64_t ts)
 {
-    return r->kind != AGGREGATE_TWA && open < series_oldest(s, (sample){.ts = ts, .known = true});
+    return r->kind != AGGREGATE_TWA && open < series_retention_start(s, (sample){.ts = ts, .known = true});
 }
 
-/* The buckets that begin in [first, last], here and in the target. */
-static bool is_warm(nd_cmd *c, series *s, const series_rule *r, int64_t first, int64_t last)
+/* Whether the buckets that begin in [first, last] have no archived samples, here or in the target. */
+static bool buckets_are_unarchived(nd_cmd *c, series *s, const series_rule *r, int64_t first, int64_t last)
 {
     series to;
-    if (!series_warm(s, first, series_bucket_last(r, last), false))
+    if (!series_require_unarchived(s, first, series_bucket_last_time(r, last), false))
         return false;
-    return series_is_far(s, &r->to) || !open_target(c, s, r, &to) || series_warm(&to, first, last, false);
+    return series_in_other_vshard(s, &r->to) || !open_rule_target(c, s, r, &to) ||
+           series_require_unarchived(&to, first, last, false);
 }
 
-bool series_rules_warm(nd_cmd *c, series *s, sample last, int64_t ts)
+bool series_rules_can_add_without_archive(nd_cmd *c, series *s, sample last, int64_t ts)
 {
     bool warm = true;
     if (!s->meta.rules || !last.known)
         return true;
-    series_extra x = series_extra_of(s);
+    series_extra x = series_load_extra(s);
     for (uint32_t i = 0; i < x.n_rules && warm; i++) {
         const series_rule *r = &x.rules[i];
-        const int64_t at = range_bucket(ts, r->bucket_ms, r->align_ms);
-        const int64_t open = range_bucket(last.ts, r->bucket_ms, r->align_ms), changed = at < open ? at : open;
-        warm = at == open || is_warm(c, s, r, changed, changed);
+        const int64_t at = range_bucket_start(ts, r->bucket_ms, r->align_ms);
+        const int64_t open = range_bucket_start(last.ts, r->bucket_ms, r->align_ms), changed = at < open ? at : open;
+        warm = at == open || buckets_are_unarchived(c, s, r, changed, changed);
     }
     series_extra_free(&x);
     return warm;
 }
 
-bool series_rules_warm_range(nd_cmd *c, series *s, sample last, int64_t from, int64_t to)
+bool series_rules_can_delete_without_archive(nd_cmd *c, series *s, sample last, int64_t from, int64_t to)
 {
     bool warm = true;
     if (!s->meta.rules || !last.known || from > last.ts)
         return true;
-    series_extra x = series_extra_of(s);
+    series_extra x = series_load_extra(s);
     for (uint32_t i = 0; i < x.n_rules && warm; i++) {
         const series_rule *r = &x.rules[i];
-        const int64_t first = range_bucket(from, r->bucket_ms, r->align_ms);
-        warm = is_warm(c, s, r, first, range_bucket(to < last.ts ? to : last.ts, r->bucket_ms, r->align_ms));
+        const int64_t first = range_bucket_start(from, r->bucket_ms, r->align_ms);
+        warm = buckets_are_unarchived(c, s, r, first,
+                                      range_bucket_start(to < last.ts ? to : last.ts, r->bucket_ms, r->align_ms));
     }
     series_extra_free(&x);
     return warm;
 }
 
-void series_sample_added(nd_cmd *c, series *s, sample last, int64_t ts, bool added)
+void series_rules_on_sample_added(nd_cmd *c, series *s, sample last, int64_t ts, bool added)
 {
     if (!s->meta.rules || !last.known || !(added || s->meta.retention_ms))
         return;
-    series_extra x = series_extra_of(s);
+    series_extra x = series_load_extra(s);
     for (uint32_t i = 0; i < x.n_rules && !c->fatal; i++) {
         const series_rule *r = &x.rules[i];
-        const int64_t at = range_bucket(ts, r->bucket_ms, r->align_ms);
-        const int64_t open = range_bucket(last.ts, r->bucket_ms, r->align_ms);
+        const int64_t at = range_bucket_start(ts, r->bucket_ms, r->align_ms);
+        const int64_t open = range_bucket_start(last.ts, r->bucket_ms, r->align_ms);
         const int64_t changed = at < open ? at : open;
         series to;
-        if (at == open || added == (at > open && ends_early(s, r, open, ts)))
+        if (at == open || added == (at > open && may_expire_open_bucket(s, r, open, ts)))
             continue;
-        if (series_is_far(s, &r->to))
+        if (series_in_other_vshard(s, &r->to))
             series_outbox_add(c, s, r, changed, changed);
-        else if (open_target(c, s, r, &to))
-            refresh(c, s, r, &to, changed);
+        else if (open_rule_target(c, s, r, &to))
+            recompute_bucket(c, s, r, &to, changed);
     }
     series_extra_free(&x);
 }
 
-/* The first bucket that a deletion from this time on changes. An expired bucket that it covers only in part keeps its value, since
- * its other samples are gone. */
-static int64_t first_changed(const nd_cmd *c, const series *s, const series_rule *r, sample last, int64_t from)
+/* Returns the first bucket that a deletion from this time on changes. An expired bucket that it covers only in part
+ * keeps its value, since its other samples are gone. */
+static int64_t first_changed_bucket(const nd_cmd *c, const series *s, const series_rule *r, sample last, int64_t from)
 {
-    const int64_t first = range_bucket(from, r->bucket_ms, r->align_ms), end = series_bucket_last(r, first);
-    return !series_is_before_level_8(c) && first < from && end < series_oldest(s, last) ? end + 1 : first;
+    const int64_t first = range_bucket_start(from, r->bucket_ms, r->align_ms), end = series_bucket_last_time(r, first);
+    return !series_uses_legacy_semantics(c) && first < from && end < series_retention_start(s, last) ? end + 1 : first;
 }
 
-void series_range_deleted(nd_cmd *c, series *s, sample last, int64_t from, int64_t to)
+void series_rules_on_range_deleted(nd_cmd *c, series *s, sample last, int64_t from, int64_t to)
 {
     if (!s->meta.rules || !last.known || from > last.ts)
         return;
-    series_extra x = series_extra_of(s);
+    series_extra x = series_load_extra(s);
     for (uint32_t i = 0; i < x.n_rules && !c->fatal; i++) {
         const series_rule *r = &x.rules[i];
-        const int64_t first = first_changed(c, s, r, last, from);
-        int64_t end = range_bucket(to < last.ts ? to : last.ts, r->bucket_ms, r->align_ms);
-        const int64_t open = range_bucket(last.ts, r->bucket_ms, r->align_ms);
+        const int64_t first = first_changed_bucket(c, s, r, last, from);
+        int64_t end = range_bucket_start(to < last.ts ? to : last.ts, r->bucket_ms, r->align_ms);
+        const int64_t open = range_bucket_start(last.ts, r->bucket_ms, r->align_ms);
         series target;
         if (end == open &&
-            series_at_least(s, open).known) { /* it is not over; without samples it may have been before */
+            series_at_or_after(s, open).known) { /* the bucket is open; an empty one may have been closed earlier */
             if (first == open)
                 continue;
-            end = range_bucket(open - 1, r->bucket_ms, r->align_ms);
+            end = range_bucket_start(open - 1, r->bucket_ms, r->align_ms);
         }
-        if (series_is_far(s, &r->to)) {
+        if (series_in_other_vshard(s, &r->to)) {
             series_outbox_add(c, s, r, first, end);
             continue;
         }
-        if (!open_target(c, s, r, &target))
+        if (!open_rule_target(c, s, r, &target))
             continue;
         if (end > first + 1)
             series_delete(&target, first + 1, end - 1);
-        refresh(c, s, r, &target, first);
+        recompute_bucket(c, s, r, &target, first);
         if (end > first)
-            refresh(c, s, r, &target, end);
+            recompute_bucket(c, s, r, &target, end);
     }
     series_extra_free(&x);
 }
 
-const series_rule *series_rule_for(const series_extra *x, const nd_arg *target)
+const series_rule *series_rule_for_target(const series_extra *x, const nd_arg *target)
 {
     for (uint32_t i = 0; i < x->n_rules; i++)
-        if (nd_same(&x->rules[i].to, target))
+        if (nd_bytes_equal(&x->rules[i].to, target))
             return &x->rules[i];
     return NULL;
 }
 
 void series_drop_rule(nd_cmd *c, series *s, const nd_arg *target)
 {
-    series_extra x = series_extra_of(s);
+    series_extra x = series_load_extra(s);
     uint32_t n = 0;
     for (uint32_t i = 0; i < x.n_rules; i++)
-        if (!nd_same(&x.rules[i].to, target))
+        if (!nd_bytes_equal(&x.rules[i].to, target))
             x.rules[n++] = x.rules[i];
     if (n != x.n_rules) {
         x.n_rules = n;
-        series_keep(c, s, &x);
+        series_save_meta(c, s, &x);
     }
     series_extra_free(&x);
 }
 
 /* ---- the open bucket, for LATEST ---- */
 
-typedef struct open_bucket { /* as nd.ts.coming gives it, and ND.COMING takes a sorted row of them */
-    uint64_t target;         /* a hash of its key */
-    int64_t ts;              /* -1: there is none */
+typedef struct open_bucket { /* returned by nd.ts.coming; ND.COMING takes a sorted array */
+    uint64_t target;         /* hash of the target's key */
+    int64_t ts;              /* -1 if there is no open bucket */
     double v;
 } __attribute__((packed)) open_bucket;
 
-static sample open_bucket_of(nd_cmd *c, series *source, const nd_arg *target)
+static sample unfinished_bucket_sample(nd_cmd *c, series *source, const nd_arg *target)
 {
-    series_extra of = series_extra_of(source);
-    const series_rule *r = series_rule_for(&of, target);
-    const sample newest = series_last(source);
+    series_extra of = series_load_extra(source);
+    const series_rule *r = series_rule_for_target(&of, target);
+    const sample newest = series_last_sample(source);
     sample x = {0};
     if (r && newest.known)
-        x = bucket_value(c, source, r, range_bucket(newest.ts, r->bucket_ms, r->align_ms));
+        x = bucket_value(c, source, r, range_bucket_start(newest.ts, r->bucket_ms, r->align_ms));
     series_extra_free(&of);
     return x;
 }
 
-static int by_target(const void *a, const void *b) { return memcmp(a, b, sizeof(uint64_t)); }
+static int compare_targets(const void *a, const void *b) { return memcmp(a, b, sizeof(uint64_t)); }
 
-static sample given_bucket(nd_cmd *c, const series *s, const nd_arg *given)
+static sample find_supplied_bucket(nd_cmd *c, const series *s, const nd_arg *given)
 {
     const uint64_t target = nd_rowhash_key(s->h.key.ptr, s->h.key.len);
     const size_t n = given->len / sizeof(open_bucket);
-    const open_bucket *found = n ? bsearch(&target, given->ptr, n, sizeof(open_bucket), by_target) : NULL;
+    const open_bucket *found = n ? bsearch(&target, given->ptr, n, sizeof(open_bucket), compare_targets) : NULL;
     if (!found)
         cmd_error(c, ERR_LATEST_FAR);
     return found ? (sample){found->ts, found->v, found->ts >= 0} : (sample){0};
 }
 
-sample series_coming(nd_cmd *c, series *s, const nd_arg *given)
+sample series_latest_bucket(nd_cmd *c, series *s, const nd_arg *given)
 {
     sample x;
     series source;
     if (!s->h.exists || !s->meta.derived)
         return (sample){0};
-    series_extra own = series_extra_of(s);
-    if (c->reach ? cmd_reach(c, &own.source) : !series_is_far(s, &own.source)) {
+    series_extra own = series_load_extra(s);
+    if (c->reach ? cmd_may_read_unnamed_key(c, &own.source) : !series_in_other_vshard(s, &own.source)) {
         series_open_key(c, s->h.vshard, &own.source, &source);
-        x = open_bucket_of(c, &source, &s->h.key);
+        x = unfinished_bucket_sample(c, &source, &s->h.key);
     } else {
-        x = given_bucket(c, s, given);
+        x = find_supplied_bucket(c, s, given);
     }
-    const sample last = series_last(s);
+    const sample last = series_last_sample(s);
     x.known = x.known && (!last.known || x.ts > last.ts);
     series_extra_free(&own);
     return x;
 }
 
-void series_reply_coming(nd_cmd *c)
+void series_reply_latest_bucket(nd_cmd *c)
 {
     series s;
     series_open_key(c, c->vshard, cmd_arg(c, 1), &s);
     if (c->argc > 2) {
-        const sample x = open_bucket_of(c, &s, cmd_arg(c, 2));
+        const sample x = unfinished_bucket_sample(c, &s, cmd_arg(c, 2));
         const open_bucket found = {nd_rowhash_key(c->argv[2].ptr, c->argv[2].len), x.known ? x.ts : -1, x.v};
         cmd_reply_bulk(c, &(nd_arg){(const uint8_t *)&found, sizeof found});
         return;
     }
-    series_extra own = series_extra_of(&s);
-    if (own.source.ptr && series_is_far(&s, &own.source))
+    series_extra own = series_load_extra(&s);
+    if (own.source.ptr && series_in_other_vshard(&s, &own.source))
         cmd_reply_bulk(c, &own.source);
     else
         cmd_reply_nil(c);
@@ -274,80 +276,80 @@ void series_reply_coming(nd_cmd *c)
 
 void series_reply_last(nd_cmd *c, series *s, const range_options *o)
 {
-    sample x = o->latest ? series_coming(c, s, &o->coming) : (sample){.known = false};
+    sample x = o->latest ? series_latest_bucket(c, s, &o->coming) : (sample){.known = false};
     if (cmd_stopped(c))
         return;
     if (!x.known)
-        x = series_last(s);
+        x = series_last_sample(s);
     if (x.known)
         series_reply_sample(c, x);
     else
         cmd_reply_array(c, 0);
 }
 
-series_extra series_extra_living(nd_cmd *c, series *s)
+series_extra series_extra_with_valid_rules(nd_cmd *c, series *s)
 {
-    series_extra x = series_extra_of(s);
+    series_extra x = series_load_extra(s);
     uint32_t n = 0;
     series other;
     for (uint32_t i = 0; i < x.n_rules; i++)
-        if (series_is_far(s, &x.rules[i].to) || open_target(c, s, &x.rules[i], &other))
+        if (series_in_other_vshard(s, &x.rules[i].to) || open_rule_target(c, s, &x.rules[i], &other))
             x.rules[n++] = x.rules[i];
     x.n_rules = n;
-    if (x.source.ptr && !series_is_far(s, &x.source)) {
-        open_related(c, s, &x.source, &other);
-        series_extra of = series_extra_of(&other);
-        if (!series_rule_for(&of, &s->h.key))
+    if (x.source.ptr && !series_in_other_vshard(s, &x.source)) {
+        open_related_series(c, s, &x.source, &other);
+        series_extra of = series_load_extra(&other);
+        if (!series_rule_for_target(&of, &s->h.key))
             x.source = (nd_arg){NULL, 0};
         series_extra_free(&of);
     }
     return x;
 }
 
-void series_renamed(nd_cmd *c, const nd_arg *from, const nd_arg *to)
+void series_on_rename(nd_cmd *c, const nd_arg *from, const nd_arg *to)
 {
     series s, other;
     series_open_key(c, c->vshard, to, &s);
     if (!s.h.exists || !(s.meta.rules | s.meta.derived))
         return;
-    series_extra x = series_extra_of(&s);
+    series_extra x = series_load_extra(&s);
     nd_reply none = {.discard = true};
-    nd_cmd own = *c; /* names that do not fit any more end the rule */
+    nd_cmd own = *c; /* if the new name does not fit, the rule ends */
     own.reply = &none;
     for (uint32_t i = 0; i < x.n_rules; i++) {
         own.stopped = false;
-        open_related(c, &s, &x.rules[i].to, &other);
-        series_extra of = series_extra_of(&other);
-        if (of.source.ptr && nd_same(&of.source, from)) {
+        open_related_series(c, &s, &x.rules[i].to, &other);
+        series_extra of = series_load_extra(&other);
+        if (of.source.ptr && nd_bytes_equal(&of.source, from)) {
             of.source = *to;
-            series_keep(&own, &other, &of);
+            series_save_meta(&own, &other, &of);
         }
         series_extra_free(&of);
     }
     if (x.source.ptr) {
-        open_related(c, &s, &x.source, &other);
-        series_extra of = series_extra_of(&other);
+        open_related_series(c, &s, &x.source, &other);
+        series_extra of = series_load_extra(&other);
         own.stopped = false;
         for (uint32_t i = 0; i < of.n_rules; i++)
-            if (nd_same(&of.rules[i].to, from))
+            if (nd_bytes_equal(&of.rules[i].to, from))
                 of.rules[i].to = *to;
-        if (series_rule_for(&of, to))
-            series_keep(&own, &other, &of);
+        if (series_rule_for_target(&of, to))
+            series_save_meta(&own, &other, &of);
         series_extra_free(&of);
     }
     series_extra_free(&x);
 }
 
-void series_copied(nd_cmd *c, const nd_arg *to)
+void series_on_copy(nd_cmd *c, const nd_arg *to)
 {
     series s;
     series_open_key(c, c->vshard, to, &s);
     if (!s.h.exists)
         return;
-    series_extra x = series_extra_of(&s);
+    series_extra x = series_load_extra(&s);
     const series_extra labels = {.labels = x.labels, .n_labels = x.n_labels};
     if (s.meta.rules | s.meta.derived)
-        series_keep(c, &s, &labels);
+        series_save_meta(c, &s, &labels);
     series_extra_free(&x);
 }
 
@@ -359,15 +361,15 @@ bool series_has_rules(nd_store *store, uint32_t vshard, const nd_arg *key, int64
     return s.meta.rules || s.meta.derived;
 }
 
-void series_targets(nd_store *store, uint32_t vshard, const nd_arg *key, int64_t now_ms,
-                    void (*fn)(void *ctx, const nd_arg *key), void *ctx)
+void series_for_each_rule_target(nd_store *store, uint32_t vshard, const nd_arg *key, int64_t now_ms,
+                                 void (*fn)(void *ctx, const nd_arg *key), void *ctx)
 {
     nd_cmd c = {.store = store, .vshard = vshard, .now_ms = now_ms};
     series s;
     series_open_key(&c, vshard, key, &s);
-    series_extra x = s.meta.rules ? series_extra_of(&s) : (series_extra){0};
+    series_extra x = s.meta.rules ? series_load_extra(&s) : (series_extra){0};
     for (uint32_t i = 0; i < x.n_rules; i++)
-        if (!series_is_far(&s, &x.rules[i].to))
+        if (!series_in_other_vshard(&s, &x.rules[i].to))
             fn(ctx, &x.rules[i].to);
     series_extra_free(&x);
 }

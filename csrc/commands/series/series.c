@@ -11,10 +11,10 @@
 
 static const char *const policies[SERIES_POLICIES] = {NULL, "block", "first", "last", "min", "max", "sum"};
 
-int series_policy_of(const nd_arg *name)
+int series_parse_policy(const nd_arg *name)
 {
     for (int i = SERIES_BLOCK; i < SERIES_POLICIES; i++)
-        if (cmd_word(name, policies[i]))
+        if (cmd_is_word(name, policies[i]))
             return i;
     return -1;
 }
@@ -28,12 +28,12 @@ void series_open(nd_cmd *c, uint32_t i, series *s)
     nd_place p;
     s->meta = (series_meta){0};
     s->c = c;
-    cmd_coll(c, i, ND_TYPE_SERIES, &s->h);
+    cmd_open_coll(c, i, ND_TYPE_SERIES, &s->h);
     if (!cmd_stopped(c) && s->h.exists && series_find_meta(s, &p))
         memcpy(&s->meta, p.elem.val.ptr, sizeof s->meta);
 }
 
-void series_need(nd_cmd *c, uint32_t i, series *s)
+void series_open_existing(nd_cmd *c, uint32_t i, series *s)
 {
     series_open(c, i, s);
     if (!cmd_stopped(c) && !s->h.exists)
@@ -45,9 +45,11 @@ void series_open_key(nd_cmd *c, uint32_t vshard, const nd_arg *key, series *s)
     nd_place p;
     s->meta = (series_meta){0};
     s->c = c;
-    int found = nd_coll_open(&s->h, c->store, vshard, key, ND_TYPE_SERIES, c->now_ms, cmd_origin(c), &c->fatal);
+    int found =
+        nd_coll_open(&s->h, c->store, vshard, key, ND_TYPE_SERIES, c->now_ms, cmd_new_collection_context(c), &c->fatal);
     if (__builtin_expect(found == -EEXIST, 0))
-        found = nd_coll_open(&s->h, c->store, vshard, key, ND_TYPE_COLD, c->now_ms, cmd_origin(c), &c->fatal);
+        found = nd_coll_open(&s->h, c->store, vshard, key, ND_TYPE_COLD, c->now_ms, cmd_new_collection_context(c),
+                             &c->fatal);
     if (found == 1 && series_find_meta(s, &p))
         memcpy(&s->meta, p.elem.val.ptr, sizeof s->meta);
 }
@@ -77,12 +79,13 @@ static bool find_block(series *s, int64_t ts, nd_place *p)
     return nd_coll_find(&s->h, ND_TREE_MAIN, &name, p);
 }
 
-uint32_t series_samples_of(const nd_elem *e)
+uint32_t series_sample_count(const nd_elem *e)
 {
-    return series_is_ref(e) ? cold_ref_of(e->val.ptr, e->val.len).samples : samples_count(e->val.ptr, e->val.len);
+    return series_is_archive_ref(e) ? cold_ref_decode(e->val.ptr, e->val.len).samples
+                                    : samples_count(e->val.ptr, e->val.len);
 }
 
-uint64_t series_rank_of(series *s, int64_t ts)
+uint64_t series_block_rank_at_time(series *s, int64_t ts)
 {
     nd_place p;
     if (!s->h.exists)
@@ -99,7 +102,7 @@ void series_put_block(series *s, int64_t begin, const nd_arg *block)
     nd_coll_put(&s->h, &p, &name, block);
 }
 
-/* The samples take the place of the block that begins at `old`: in one block, or in halves of what one cannot hold. */
+/* Replaces the block that begins at `old` with these samples, splitting them in halves if they do not fit. */
 static void put_samples(series *s, int64_t old, const int64_t *ts, const double *v, uint32_t n, bool last)
 {
     uint8_t block[SAMPLES_OPEN_MAX + 8];
@@ -110,7 +113,7 @@ static void put_samples(series *s, int64_t old, const int64_t *ts, const double 
     for (uint32_t i = 0, done; i < n; i += done) {
         const uint32_t want = part < n - i ? part : n - i;
         done = samples_write(ts + i, v + i, want, last && i + want == n, block, &len);
-        if (done < want && part == n) { /* the first try */
+        if (done < want && part == n) { /* only on the first attempt */
             part = (n + 1) / 2;
             done = 0;
             continue;
@@ -121,12 +124,12 @@ static void put_samples(series *s, int64_t old, const int64_t *ts, const double 
     }
 }
 
-/* The last block, open; false: there is none behind what lies in objects. */
+/* Finds the last block, in open form. Returns false if there is none after the archived parts. */
 static bool last_block(series *s, nd_place *p)
 {
-    if (!s->h.exists || !nd_coll_last(&s->h, ND_TREE_MAIN, p) || !is_block(&p->elem) || series_is_ref(&p->elem))
+    if (!s->h.exists || !nd_coll_last(&s->h, ND_TREE_MAIN, p) || !is_block(&p->elem) || series_is_archive_ref(&p->elem))
         return false;
-    if (samples_are_open(p->elem.val.ptr, p->elem.val.len))
+    if (samples_block_is_open(p->elem.val.ptr, p->elem.val.len))
         return true;
     int64_t ts[SAMPLES_MAX], begin = series_block_begin(&p->elem);
     double v[SAMPLES_MAX];
@@ -137,17 +140,17 @@ static bool last_block(series *s, nd_place *p)
 
 /* ---- samples ---- */
 
-sample series_last(series *s)
+sample series_last_sample(series *s)
 {
     nd_place p;
     sample x = {.known = false};
     if (!s->h.exists || !nd_coll_last(&s->h, ND_TREE_MAIN, &p) || !is_block(&p.elem))
         return x;
-    if (series_is_ref(&p.elem)) {
-        const cold_ref r = cold_ref_of(p.elem.val.ptr, p.elem.val.len);
+    if (series_is_archive_ref(&p.elem)) {
+        const cold_ref r = cold_ref_decode(p.elem.val.ptr, p.elem.val.len);
         return (sample){r.last, r.last_v, true};
     }
-    if (samples_are_open(p.elem.val.ptr, p.elem.val.len)) {
+    if (samples_block_is_open(p.elem.val.ptr, p.elem.val.len)) {
         x.v = samples_last(p.elem.val.ptr, p.elem.val.len, &x.ts);
         x.known = true;
         return x;
@@ -158,18 +161,18 @@ sample series_last(series *s)
     return (sample){ts[n - 1], v[n - 1], true};
 }
 
-int64_t series_oldest(const series *s, sample last)
+int64_t series_retention_start(const series *s, sample last)
 {
     return s->meta.retention_ms && last.known && last.ts > s->meta.retention_ms ? last.ts - s->meta.retention_ms : 0;
 }
 
-/* The start of the earliest bucket, of any rule, that contains this time. */
-static int64_t first_bucket(series *s, int64_t ts)
+/* Returns the start of the earliest bucket, of any rule, that contains this time. */
+static int64_t earliest_bucket_start(series *s, int64_t ts)
 {
-    series_extra x = series_extra_of(s);
+    series_extra x = series_load_extra(s);
     int64_t first = ts;
     for (uint32_t i = 0; i < x.n_rules; i++) {
-        const int64_t begin = range_bucket(ts, x.rules[i].bucket_ms, x.rules[i].align_ms);
+        const int64_t begin = range_bucket_start(ts, x.rules[i].bucket_ms, x.rules[i].align_ms);
         first = begin < first ? begin : first;
     }
     series_extra_free(&x);
@@ -177,17 +180,17 @@ static int64_t first_bucket(series *s, int64_t ts)
 }
 
 /* Removes the blocks that neither the retention nor a rule needs. */
-static void drop_old(series *s, int64_t last)
+static void drop_expired_blocks(series *s, int64_t last)
 {
-    int64_t oldest = series_oldest(s, (sample){.ts = last, .known = true});
-    if (oldest && s->meta.rules && !series_is_before_level_8(s->c))
-        oldest = first_bucket(s, oldest);
-    const uint64_t rank = oldest ? series_rank_of(s, oldest) : 0;
+    int64_t oldest = series_retention_start(s, (sample){.ts = last, .known = true});
+    if (oldest && s->meta.rules && !series_uses_legacy_semantics(s->c))
+        oldest = earliest_bucket_start(s, oldest);
+    const uint64_t rank = oldest ? series_block_rank_at_time(s, oldest) : 0;
     if (rank > 1)
         cmd_remove_range(&s->h, 1, rank - 1);
 }
 
-static void append(series *s, int64_t ts, double v)
+static void append_sample(series *s, int64_t ts, double v)
 {
     uint8_t bytes[SAMPLES_OPEN_MAX + 8], end[3];
     uint32_t cut, len;
@@ -195,18 +198,18 @@ static void append(series *s, int64_t ts, double v)
     if (last_block(s, &p)) {
         len = samples_append(p.elem.val.ptr, p.elem.val.len, ts, v, bytes, &cut);
         if (len) {
-            nd_coll_extend(&s->h, &p, cut, bytes, len);
+            nd_coll_replace_value_suffix(&s->h, &p, cut, bytes, len);
             return;
         }
-        cut = samples_close(p.elem.val.ptr, p.elem.val.len, end);
-        nd_coll_extend(&s->h, &p, cut, end, sizeof end);
+        cut = samples_close_block(p.elem.val.ptr, p.elem.val.len, end);
+        nd_coll_replace_value_suffix(&s->h, &p, cut, end, sizeof end);
     }
     samples_write(&ts, &v, 1, true, bytes, &len);
     series_put_block(s, ts, &(nd_arg){bytes, len});
-    drop_old(s, ts);
+    drop_expired_blocks(s, ts);
 }
 
-static double joined(double old, double v, series_policy policy)
+static double resolve_duplicate(double old, double v, series_policy policy)
 {
     if (policy == SERIES_FIRST)
         return old;
@@ -215,36 +218,36 @@ static double joined(double old, double v, series_policy policy)
     return policy == SERIES_SUM ? old + v : policy == SERIES_MIN ? (v < old ? v : old) : (v > old ? v : old);
 }
 
-/* The block for a sample that is not newer than all others; false: a part lies before and behind its time, or nothing does. */
-static bool find_place(series *s, int64_t ts, nd_place *p)
+/* Finds the block for an out-of-order sample. Returns false if there is none, or only references around its time. */
+static bool find_insertion_block(series *s, int64_t ts, nd_place *p)
 {
-    const uint64_t rank = series_rank_of(s, ts);
+    const uint64_t rank = series_block_rank_at_time(s, ts);
     if (!nd_coll_at(&s->h, ND_TREE_MAIN, rank ? rank : 1, p))
         return false;
-    if (!series_is_ref(&p->elem))
+    if (!series_is_archive_ref(&p->elem))
         return true;
-    return rank && nd_coll_at(&s->h, ND_TREE_MAIN, rank + 1, p) && !series_is_ref(&p->elem);
+    return rank && nd_coll_at(&s->h, ND_TREE_MAIN, rank + 1, p) && !series_is_archive_ref(&p->elem);
 }
 
-/* A sample that is not newer than all others: its block is coded anew. */
-static bool insert(series *s, int64_t ts, double v, series_policy policy)
+/* Inserts an out-of-order sample by encoding its block again. */
+static bool insert_sample(series *s, int64_t ts, double v, series_policy policy)
 {
     int64_t times[SAMPLES_MAX + 1];
     double values[SAMPLES_MAX + 1];
     nd_place p;
-    if (!find_place(s, ts, &p)) {
+    if (!find_insertion_block(s, ts, &p)) {
         series_add_block(s, &ts, &v, 1);
         return true;
     }
     const int64_t old = series_block_begin(&p.elem);
-    const bool last = samples_are_open(p.elem.val.ptr, p.elem.val.len);
+    const bool last = samples_block_is_open(p.elem.val.ptr, p.elem.val.len);
     uint32_t n = samples_read(old, p.elem.val.ptr, p.elem.val.len, times, values), at = n;
     while (at > 0 && times[at - 1] >= ts)
         at--;
     if (at < n && times[at] == ts) {
         if (policy <= SERIES_BLOCK)
             return false;
-        const double now = joined(values[at], v, policy);
+        const double now = resolve_duplicate(values[at], v, policy);
         if (memcmp(&now, &values[at], sizeof now) == 0)
             return true;
         values[at] = now;
@@ -262,8 +265,8 @@ static bool insert(series *s, int64_t ts, double v, series_policy policy)
 bool series_add(series *s, sample last, int64_t ts, double v, series_policy policy)
 {
     if (last.known && ts <= last.ts)
-        return insert(s, ts, v, policy);
-    append(s, ts, v);
+        return insert_sample(s, ts, v, policy);
+    append_sample(s, ts, v);
     return true;
 }
 
@@ -272,7 +275,8 @@ void series_add_block(series *s, const int64_t *ts, const double *v, uint32_t n)
     put_samples(s, ts[0], ts, v, n, false);
 }
 
-/* The samples of one block that lie in [from, to]; of a part all do, or none (series_warm). */
+/* Deletes one block's samples in [from, to]. An archived part is wholly inside or outside the range
+ * (series_require_unarchived). */
 static uint64_t delete_in_block(series *s, uint64_t rank, int64_t from, int64_t to)
 {
     int64_t ts[SAMPLES_MAX];
@@ -281,11 +285,11 @@ static uint64_t delete_in_block(series *s, uint64_t rank, int64_t from, int64_t 
     if (rank == 0 || !nd_coll_at(&s->h, ND_TREE_MAIN, rank, &p))
         return 0;
     const int64_t begin = series_block_begin(&p.elem);
-    if (series_is_ref(&p.elem)) {
-        const uint32_t all = series_samples_of(&p.elem);
+    if (series_is_archive_ref(&p.elem)) {
+        const uint32_t all = series_sample_count(&p.elem);
         return begin < from ? 0 : all * nd_coll_remove(&s->h, &p, 1);
     }
-    const bool last = samples_are_open(p.elem.val.ptr, p.elem.val.len);
+    const bool last = samples_block_is_open(p.elem.val.ptr, p.elem.val.len);
     const uint32_t n = samples_read(begin, p.elem.val.ptr, p.elem.val.len, ts, v);
     uint32_t kept = 0;
     for (uint32_t i = 0; i < n; i++)
@@ -303,14 +307,14 @@ uint64_t series_delete(series *s, int64_t from, int64_t to)
     uint64_t gone = 0, first, end;
     if (!s->h.exists || from > to)
         return 0;
-    first = series_rank_of(s, from);
-    end = series_rank_of(s, to);
+    first = series_block_rank_at_time(s, from);
+    end = series_block_rank_at_time(s, to);
     if (end > first + 1) { /* whole blocks */
         nd_walker w;
         nd_elem e;
         nd_walker_begin(&w, &s->h, ND_TREE_MAIN, first + 1, end - first - 1, false);
         while (nd_walker_next(&w, &e))
-            gone += series_samples_of(&e);
+            gone += series_sample_count(&e);
         nd_walker_end(&w);
         cmd_remove_range(&s->h, first + 1, end - first - 1);
         end = first + 1;
@@ -320,7 +324,7 @@ uint64_t series_delete(series *s, int64_t from, int64_t to)
     return gone + delete_in_block(s, first, from, to);
 }
 
-/* ---- answers ---- */
+/* ---- replies ---- */
 
 void series_put_value(nd_reply *to, double v)
 {
@@ -358,7 +362,7 @@ void series_reply_labels(nd_cmd *c, const series_extra *x, const nd_arg *names, 
     n = names ? n : x->n_labels;
     (map ? nd_reply_map : nd_reply_array)(c->reply, n);
     for (uint32_t i = 0; i < n; i++) {
-        const nd_arg *name = names ? &names[i] : &x->labels[i].name, *value = series_label_of(x, name);
+        const nd_arg *name = names ? &names[i] : &x->labels[i].name, *value = series_label_value(x, name);
         if (!map)
             cmd_reply_array(c, 2);
         cmd_reply_bulk(c, name);

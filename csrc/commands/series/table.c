@@ -6,12 +6,12 @@
 #include "commands/series/index.h"
 #include "commands/series/range.h"
 
-#define LISTED_MAX 1024    /* series, behind which a list begins no other vShard */
-#define ENTRIES_MAX 32768  /* the same of entries of the index, also those of series with other keys */
-#define PAGE_MAX (1 << 20) /* samples */
+#define LISTED_MAX 1024    /* a listing starts no further vShard after this many series */
+#define ENTRIES_MAX 32768  /* a listing also stops after this many index entries, matching or not */
+#define PAGE_MAX (1 << 20) /* most samples in a page */
 #define COLD_SHARE 8       /* a page begins no other series once it needs this fraction of the memory for old samples */
 
-enum { LIST_VSHARD = 4, LIST_PREFIX, LIST_LABELS }; /* places of arguments */
+enum { LIST_VSHARD = 4, LIST_PREFIX, LIST_LABELS }; /* argument indexes */
 enum { PAGE_SAMPLES = 4, PAGE_RESUME, PAGE_FIRST, PAGE_LAST, PAGE_KEYS };
 
 typedef struct listing {
@@ -19,15 +19,15 @@ typedef struct listing {
     uint32_t listed;
 } listing;
 
-static void list_one(void *ctx, series *s, const series_extra *x)
+static void list_series(void *ctx, series *s, const series_extra *x)
 {
     listing *l = ctx;
     nd_cmd *c = l->c;
-    const nd_arg key = nd_db_name(&s->h.key);
+    const nd_arg key = nd_db_strip_prefix(&s->h.key);
     l->listed++;
     cmd_reply_bulk(c, &key);
     for (uint32_t i = LIST_LABELS; i < c->argc; i++) {
-        const nd_arg *value = series_label_of(x, cmd_arg(c, i));
+        const nd_arg *value = series_label_value(x, cmd_arg(c, i));
         if (value)
             cmd_reply_bulk(c, value);
         else
@@ -43,19 +43,22 @@ void series_table_list(nd_cmd *c)
         cmd_error(c, ERR_SYNTAX);
         return;
     }
-    uint32_t vshard = (uint32_t)cmd_arg_within(c, LIST_VSHARD, c->vshard_first, c->vshard_last, ERR_SYNTAX);
+    uint32_t vshard = (uint32_t)cmd_arg_in_range(c, LIST_VSHARD, c->vshard_first, c->vshard_last, ERR_SYNTAX);
     const series_filters filters = {.prefix = *cmd_arg(c, LIST_PREFIX), .unlabelled = true};
     uint64_t entries = 0;
     for (; vshard <= c->vshard_last && l.listed < LISTED_MAX && entries < ENTRIES_MAX && !cmd_stopped(c); vshard++)
-        entries += series_find(c, vshard, 0, &filters, list_one, &l);
+        entries += series_find(c, vshard, 0, &filters, list_series, &l);
     cmd_reply_int(c, vshard);
     if (cmd_reply_fits(c, at))
-        cmd_reply_array_at(c, at, (uint64_t)l.listed * (1 + c->argc - LIST_LABELS) + 1);
+        cmd_insert_array_header(c, at, (uint64_t)l.listed * (1 + c->argc - LIST_LABELS) + 1);
 }
 
-static bool cold_is_full(const nd_cmd *c) { return c->cold && c->parts_bytes > c->cold->cache.bytes_max / COLD_SHARE; }
+static bool exceeds_cold_cache_share(const nd_cmd *c)
+{
+    return c->cold && c->parts_bytes > c->cold->cache.bytes_max / COLD_SHARE;
+}
 
-void series_table_page(nd_cmd *c)
+void series_table_reply_sample_page(nd_cmd *c)
 {
     enum { COUNTS, TIMES, VALUES, STRINGS };
     nd_reply page[STRINGS];
@@ -63,13 +66,13 @@ void series_table_page(nd_cmd *c)
         cmd_error(c, ERR_SYNTAX);
         return;
     }
-    range_options o = {.count = (uint64_t)cmd_arg_within(c, PAGE_SAMPLES, 1, PAGE_MAX, ERR_SYNTAX)};
-    const int64_t resume = cmd_arg_within(c, PAGE_RESUME, 0, INT64_MAX, ERR_SYNTAX);
-    const int64_t first = cmd_arg_within(c, PAGE_FIRST, 0, INT64_MAX, ERR_SYNTAX);
-    o.to = cmd_arg_within(c, PAGE_LAST, 0, INT64_MAX, ERR_SYNTAX);
+    range_options o = {.count = (uint64_t)cmd_arg_in_range(c, PAGE_SAMPLES, 1, PAGE_MAX, ERR_SYNTAX)};
+    const int64_t resume = cmd_arg_in_range(c, PAGE_RESUME, 0, INT64_MAX, ERR_SYNTAX);
+    const int64_t first = cmd_arg_in_range(c, PAGE_FIRST, 0, INT64_MAX, ERR_SYNTAX);
+    o.to = cmd_arg_in_range(c, PAGE_LAST, 0, INT64_MAX, ERR_SYNTAX);
     for (int k = 0; k < STRINGS; k++)
         nd_reply_init(&page[k]);
-    for (uint32_t i = PAGE_KEYS; i < c->argc && o.count && !cold_is_full(c) && !cmd_stopped(c); i++) {
+    for (uint32_t i = PAGE_KEYS; i < c->argc && o.count && !exceeds_cold_cache_share(c) && !cmd_stopped(c); i++) {
         const uint32_t vshard = nd_vshard_of_key(cmd_arg(c, i));
         range_rows rows = {0};
         series s;
@@ -80,7 +83,7 @@ void series_table_page(nd_cmd *c)
         o.from = i == PAGE_KEYS ? resume : first;
         series_open_key(c, vshard, cmd_arg(c, i), &s);
         if (s.h.exists)
-            range_run(c, &s, &o, (sample){.known = false}, &rows);
+            range_run_query(c, &s, &o, (sample){.known = false}, &rows);
         nd_reply_raw(&page[COUNTS], &rows.n, sizeof rows.n);
         if (rows.n) {
             nd_reply_raw(&page[TIMES], rows.ts, rows.n * sizeof *rows.ts);

@@ -3,7 +3,7 @@
 
 /* ---- trimming ---- */
 
-#define NODE_ENTRIES 100 /* Redis keeps so many entries together, and "~" lets it remove only whole nodes */
+#define NODE_ENTRIES 100 /* entries per node in Redis, where a "~" trim removes only whole nodes */
 #define LIMIT_DEFAULT (100 * NODE_ENTRIES)
 
 typedef struct trim {
@@ -14,10 +14,10 @@ typedef struct trim {
     stream_id from;
 } trim;
 
-/* MAXLEN|MINID [=|~] threshold at argv[i]; returns the last argument that it took. */
+/* Parses MAXLEN|MINID [=|~] threshold at argv[i]. Returns the index of its last argument. */
 static uint32_t parse_threshold(nd_cmd *c, uint32_t i, trim *t)
 {
-    const bool by_length = cmd_word(cmd_arg(c, i), "maxlen");
+    const bool by_length = cmd_is_word(cmd_arg(c, i), "maxlen");
     const nd_arg *next = cmd_arg(c, ++i);
     if (t->by)
         cmd_error(c, "ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
@@ -44,7 +44,7 @@ static uint64_t parse_limit(nd_cmd *c, uint32_t i)
     return (uint64_t)n;
 }
 
-static void check_trim(nd_cmd *c, trim *t)
+static void check_trim_options(nd_cmd *c, trim *t)
 {
     if (t->limit && !t->by)
         cmd_error(c, "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy");
@@ -54,9 +54,9 @@ static void check_trim(nd_cmd *c, trim *t)
         t->limit = LIMIT_DEFAULT;
 }
 
-/* The number of entries that go when whole nodes go, of `most` that may. Where nodes begin follows from the entries ever added, as long
- * as none was deleted and all are short: so it is as in Redis. */
-static uint64_t whole_nodes(const stream *s, const trim *t, uint64_t most)
+/* Returns how many of at most `most` entries an approximate trim removes, in whole Redis nodes. Node boundaries are
+ * derived from the entries ever added, which matches Redis while none was deleted and all are short. */
+static uint64_t approximate_trim_count(const stream *s, const trim *t, uint64_t most)
 {
     uint64_t gone = 0, first = s->meta.added - s->meta.length;
     while (gone < s->meta.length) {
@@ -74,7 +74,7 @@ static uint64_t trim_with_refs(stream *s, const stream_refs *refs, uint64_t n)
 {
     uint64_t gone = 0;
     for (nd_place p; gone < n && nd_coll_at(&s->h, ND_TREE_MAIN, nd_coll_count(&s->h) - s->meta.length, &p); gone++) {
-        stream_refs_release(s, refs, stream_id_of(&p.elem.key, 0));
+        stream_refs_prepare_entry_delete(s, refs, stream_id_decode(&p.elem.key, 0));
         cmd_remove_range(&s->h, nd_coll_count(&s->h) - s->meta.length, 1);
         s->meta.length--;
     }
@@ -106,26 +106,26 @@ static uint64_t trim_by_rule(const nd_cmd *c, stream *s, const trim *t, uint64_t
     const uint64_t gone = t->refs == REFS_ACKED ? trim_acked(c, s, t, &refs, most) : trim_with_refs(s, &refs, most);
     stream_refs_end(&refs);
     if (gone)
-        stream_keep(s);
+        stream_save_meta(s);
     return gone;
 }
 
-/* Remove the oldest entries: how many. */
-static uint64_t do_trim(const nd_cmd *c, stream *s, const trim *t)
+/* Removes the oldest entries, and returns their number. */
+static uint64_t trim_stream(const nd_cmd *c, stream *s, const trim *t)
 {
     if (!t->by || s->meta.length == 0 || (t->by == TRIM_LENGTH && s->meta.length <= t->length))
         return 0;
     uint64_t first = nd_coll_count(&s->h) - s->meta.length;
-    uint64_t gone = t->by == TRIM_LENGTH ? s->meta.length - t->length : stream_entries_from(s, t->from) - first;
+    uint64_t gone = t->by == TRIM_LENGTH ? s->meta.length - t->length : stream_rank_from_id(s, t->from) - first;
     if (t->about)
-        gone = whole_nodes(s, t, gone);
+        gone = approximate_trim_count(s, t, gone);
     if (gone == 0)
         return 0;
     if (t->refs > REFS_KEEP)
         return trim_by_rule(c, s, t, gone);
     cmd_remove_range(&s->h, first, gone);
     s->meta.length -= gone;
-    stream_keep(s);
+    stream_save_meta(s);
     return gone;
 }
 
@@ -135,38 +135,38 @@ static void cmd_xtrim(nd_cmd *c)
     stream s;
     for (uint32_t i = 2; i < c->argc && !cmd_stopped(c); i++) {
         const bool more = i + 1 < c->argc;
-        if (more && (cmd_word(cmd_arg(c, i), "maxlen") || cmd_word(cmd_arg(c, i), "minid"))) {
+        if (more && (cmd_is_word(cmd_arg(c, i), "maxlen") || cmd_is_word(cmd_arg(c, i), "minid"))) {
             i = parse_threshold(c, i, &t);
-        } else if (more && cmd_word(cmd_arg(c, i), "limit")) {
+        } else if (more && cmd_is_word(cmd_arg(c, i), "limit")) {
             t.limit = parse_limit(c, ++i);
             t.limited = true;
-        } else if (!t.refs && stream_refs_word(cmd_arg(c, i))) {
-            t.refs = stream_refs_word(cmd_arg(c, i));
+        } else if (!t.refs && stream_refs_parse_rule(cmd_arg(c, i))) {
+            t.refs = stream_refs_parse_rule(cmd_arg(c, i));
         } else {
             cmd_error(c, ERR_SYNTAX);
         }
     }
     if (!t.by && !t.limit)
         cmd_error(c, "ERR syntax error, XTRIM must be called with a trimming strategy");
-    check_trim(c, &t);
+    check_trim_options(c, &t);
     stream_open(c, 1, &s);
-    cmd_reply_int(c, cmd_stopped(c) || !s.h.exists ? 0 : (int64_t)do_trim(c, &s, &t));
+    cmd_reply_int(c, cmd_stopped(c) || !s.h.exists ? 0 : (int64_t)trim_stream(c, &s, &t));
 }
 
 /* ---- XADD ---- */
 
-typedef struct addition {
+typedef struct xadd_args {
     trim trim;
-    bool makes; /* a stream, if there is none */
-    bool star;  /* the whole id is the node's to choose */
+    bool makes; /* create the stream if it is missing */
+    bool star;  /* the server generates the whole id */
     stream_id id;
     stream_id_form form;
-    uint32_t pairs; /* the first name */
-} addition;
+    uint32_t pairs; /* index of the first field name */
+} xadd_args;
 
-static addition parse_addition(nd_cmd *c)
+static xadd_args parse_xadd_args(nd_cmd *c)
 {
-    addition a = {.makes = true, .form = STREAM_ID_WHOLE};
+    xadd_args a = {.makes = true, .form = STREAM_ID_WHOLE};
     uint32_t i = 2;
     for (; i < c->argc && !cmd_stopped(c); i++) {
         const nd_arg *arg = cmd_arg(c, i);
@@ -174,22 +174,22 @@ static addition parse_addition(nd_cmd *c)
         a.star = arg->len == 1 && arg->ptr[0] == '*';
         if (a.star)
             break;
-        if (more && (cmd_word(arg, "maxlen") || cmd_word(arg, "minid"))) {
+        if (more && (cmd_is_word(arg, "maxlen") || cmd_is_word(arg, "minid"))) {
             i = parse_threshold(c, i, &a.trim);
-        } else if (more && cmd_word(arg, "limit")) {
+        } else if (more && cmd_is_word(arg, "limit")) {
             a.trim.limit = parse_limit(c, ++i);
             a.trim.limited = true;
-        } else if (cmd_word(arg, "nomkstream")) {
+        } else if (cmd_is_word(arg, "nomkstream")) {
             a.makes = false;
-        } else if (!a.trim.refs && stream_refs_word(arg)) {
-            a.trim.refs = stream_refs_word(arg);
+        } else if (!a.trim.refs && stream_refs_parse_rule(arg)) {
+            a.trim.refs = stream_refs_parse_rule(arg);
         } else if (stream_id_parse(arg, 0, &a.id, &a.form)) {
             break;
         } else {
             cmd_error(c, ERR_STREAM_ID);
         }
     }
-    check_trim(c, &a.trim);
+    check_trim_options(c, &a.trim);
     a.pairs = i + 1;
     if (!cmd_stopped(c) && (c->argc < i + 3 || (c->argc - i - 1) % 2))
         cmd_wrong_arity(c, "xadd");
@@ -198,8 +198,8 @@ static addition parse_addition(nd_cmd *c)
     return a;
 }
 
-/* The id of the new entry, above all before it. */
-static stream_id choose_id(nd_cmd *c, const stream *s, const addition *a)
+/* Chooses the new entry's id, which must exceed all earlier ones. */
+static stream_id choose_id(nd_cmd *c, const stream *s, const xadd_args *a)
 {
     const stream_id last = s->meta.last;
     stream_id id = a->id;
@@ -222,7 +222,7 @@ static stream_id choose_id(nd_cmd *c, const stream *s, const addition *a)
 static void cmd_xadd(nd_cmd *c)
 {
     stream s;
-    addition a = parse_addition(c);
+    xadd_args a = parse_xadd_args(c);
     stream_open(c, 1, &s);
     if (cmd_stopped(c))
         return;
@@ -234,19 +234,19 @@ static void cmd_xadd(nd_cmd *c)
     if (cmd_stopped(c))
         return;
     stream_append(&s, id, cmd_arg(c, a.pairs), (c->argc - a.pairs) / 2);
-    do_trim(c, &s, &a.trim);
+    trim_stream(c, &s, &a.trim);
     stream_reply_id(c, id);
 }
 
 /* ---- ranges ---- */
 
-static void range(nd_cmd *c, bool back)
+static void xrange_command(nd_cmd *c, bool back)
 {
     stream s;
     stream_id lo = stream_arg_bound(c, back ? 3 : 2, false), hi = stream_arg_bound(c, back ? 2 : 3, true);
     int64_t count = INT64_MAX;
     for (uint32_t i = 4; i < c->argc && !cmd_stopped(c); i += 2) {
-        if (i + 1 < c->argc && cmd_word(cmd_arg(c, i), "count"))
+        if (i + 1 < c->argc && cmd_is_word(cmd_arg(c, i), "count"))
             count = cmd_arg_int(c, i + 1);
         else
             cmd_error(c, ERR_SYNTAX);
@@ -260,16 +260,16 @@ static void range(nd_cmd *c, bool back)
     }
     uint64_t from = 0, end = 0;
     if (s.meta.length && stream_id_compare(lo, hi) <= 0) {
-        from = stream_entries_from(&s, lo);
-        end = stream_id_next(&hi) ? stream_entries_from(&s, hi) : nd_coll_count(&s.h);
+        from = stream_rank_from_id(&s, lo);
+        end = stream_id_next(&hi) ? stream_rank_from_id(&s, hi) : nd_coll_count(&s.h);
     }
     uint64_t n = end - from < (uint64_t)count ? end - from : (uint64_t)count;
     stream_reply_entries(c, &s, back && n ? end - 1 : from, n, back);
 }
 
-static void cmd_xrange(nd_cmd *c) { range(c, false); }
+static void cmd_xrange(nd_cmd *c) { xrange_command(c, false); }
 
-static void cmd_xrevrange(nd_cmd *c) { range(c, true); }
+static void cmd_xrevrange(nd_cmd *c) { xrange_command(c, true); }
 
 /* ---- the rest ---- */
 
@@ -293,7 +293,7 @@ static void cmd_xdel(nd_cmd *c)
         gone += before != s.meta.length;
     }
     if (gone)
-        stream_keep(&s);
+        stream_save_meta(&s);
     cmd_reply_int(c, gone);
 }
 
@@ -304,11 +304,11 @@ static void cmd_xsetid(nd_cmd *c)
     stream_id last = stream_arg_id(c, 2, 0), deleted = {0, 0}, greatest;
     int64_t added = -1;
     for (uint32_t i = 3; i < c->argc && !cmd_stopped(c); i += 2) {
-        if (i + 1 < c->argc && cmd_word(cmd_arg(c, i), "entriesadded")) {
+        if (i + 1 < c->argc && cmd_is_word(cmd_arg(c, i), "entriesadded")) {
             added = cmd_arg_int(c, i + 1);
             if (added < 0)
                 cmd_error(c, "ERR entries_added must be positive");
-        } else if (i + 1 < c->argc && cmd_word(cmd_arg(c, i), "maxdeletedid")) {
+        } else if (i + 1 < c->argc && cmd_is_word(cmd_arg(c, i), "maxdeletedid")) {
             deleted = stream_arg_id(c, i + 1, 0);
             if (stream_id_compare(last, deleted) < 0)
                 cmd_error(c, "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id");
@@ -332,7 +332,7 @@ static void cmd_xsetid(nd_cmd *c)
         s.meta.added = (uint64_t)added;
     if (!stream_id_is_zero(deleted))
         s.meta.deleted = deleted;
-    stream_keep(&s);
+    stream_save_meta(&s);
     cmd_reply_ok(c);
 }
 

@@ -1,16 +1,16 @@
-/* cmd_stream_group.c: XGROUP, and what becomes of entries that consumers were given: XACK, XNACK, XPENDING, XCLAIM, XAUTOCLAIM. */
+/* cmd_stream_group.c: XGROUP, and the commands on pending entries: XACK, XNACK, XPENDING, XCLAIM, XAUTOCLAIM. */
 #include "commands/stream/group.h"
 
 /* ---- XGROUP ---- */
 
-/* ENTRIESREAD n and, if it may stand there, MKSTREAM, from argv[5] on. */
+/* Parses ENTRIESREAD n and, where it is allowed, MKSTREAM, from argv[5] on. */
 static int64_t parse_group_options(nd_cmd *c, bool *makes)
 {
     int64_t read = STREAM_READ_UNKNOWN;
     for (uint32_t i = 5; i < c->argc && !cmd_stopped(c); i++) {
-        if (makes && cmd_word(cmd_arg(c, i), "mkstream")) {
+        if (makes && cmd_is_word(cmd_arg(c, i), "mkstream")) {
             *makes = true;
-        } else if (i + 1 < c->argc && cmd_word(cmd_arg(c, i), "entriesread")) {
+        } else if (i + 1 < c->argc && cmd_is_word(cmd_arg(c, i), "entriesread")) {
             read = cmd_arg_int(c, ++i);
             if (read < 0 && read != STREAM_READ_UNKNOWN)
                 cmd_error(c, "ERR value for ENTRIESREAD must be positive or -1");
@@ -22,7 +22,7 @@ static int64_t parse_group_options(nd_cmd *c, bool *makes)
     return read;
 }
 
-/* The stream in argv[2] and the group in argv[3]; an error where there is none, but for who makes it. */
+/* Opens the stream argv[2] and the group argv[3]. A missing one is an error, unless the command creates it. */
 static bool open_group(nd_cmd *c, stream *s, group_state *g, bool makes_stream, bool needs_group)
 {
     stream_open(c, 2, s);
@@ -32,14 +32,14 @@ static bool open_group(nd_cmd *c, stream *s, group_state *g, bool makes_stream, 
                   "MKSTREAM option to create an empty stream automatically.");
     const bool found = !cmd_stopped(c) && group_find(s, cmd_arg(c, 3), g);
     if (!found && needs_group && !cmd_stopped(c)) {
-        nd_arg name = nd_db_name(cmd_arg(c, 2));
+        nd_arg name = nd_db_strip_prefix(cmd_arg(c, 2));
         cmd_errorf(c, "NOGROUP No such consumer group '%.*s' for key name '%.*s'", (int)cmd_arg(c, 3)->len,
                    cmd_arg(c, 3)->ptr, (int)name.len, name.ptr);
     }
     return found;
 }
 
-/* "$" is the last one. */
+/* Parses an id, where "$" means the stream's last. */
 static stream_id parse_group_id(nd_cmd *c, const stream *s, uint32_t i)
 {
     const nd_arg *a = cmd_arg(c, i);
@@ -47,7 +47,7 @@ static stream_id parse_group_id(nd_cmd *c, const stream *s, uint32_t i)
 }
 
 /* A group cannot have read more entries than were ever added; its lag would be negative. */
-static int64_t entries_read(const nd_cmd *c, const stream *s, int64_t given)
+static int64_t clamp_entries_read(const nd_cmd *c, const stream *s, int64_t given)
 {
     const bool too_many = given > 0 && (uint64_t)given > s->meta.added;
     return too_many && c->level >= STREAM_LEVEL_OF_CLAIMS ? (int64_t)s->meta.added : given;
@@ -66,7 +66,7 @@ static void cmd_xgroup_create(nd_cmd *c)
         cmd_error(c, "BUSYGROUP Consumer Group name already exists");
     if (cmd_stopped(c))
         return;
-    g = (group_state){.last = last, .read = entries_read(c, &s, read)};
+    g = (group_state){.last = last, .read = clamp_entries_read(c, &s, read)};
     group_create(&s, cmd_arg(c, 3), &g);
     cmd_reply_ok(c);
 }
@@ -77,13 +77,13 @@ static void cmd_xgroup_setid(nd_cmd *c)
     group_state g;
     int64_t read = parse_group_options(c, NULL);
     open_group(c, &s, &g, false, true);
-    const bool is_end = cmd_word(cmd_arg(c, 4), "-") || cmd_word(cmd_arg(c, 4), "+");
+    const bool is_end = cmd_is_word(cmd_arg(c, 4), "-") || cmd_is_word(cmd_arg(c, 4), "+");
     const stream_id last =
         is_end && c->level >= STREAM_LEVEL_OF_REDIS_8 ? stream_arg_bound(c, 4, false) : parse_group_id(c, &s, 4);
     if (cmd_stopped(c))
         return;
     g.last = last;
-    g.read = entries_read(c, &s, read);
+    g.read = clamp_entries_read(c, &s, read);
     group_put(&s, cmd_arg(c, 3), &g);
     cmd_reply_ok(c);
 }
@@ -109,7 +109,7 @@ static void cmd_xgroup_createconsumer(nd_cmd *c)
         return;
     bool there = consumer_find(&s, g.number, cmd_arg(c, 4), &who);
     if (!there)
-        consumer_see(c, &s, g.number, cmd_arg(c, 4), false);
+        consumer_touch(c, &s, g.number, cmd_arg(c, 4), false);
     cmd_reply_int(c, !there);
 }
 
@@ -179,27 +179,28 @@ typedef struct nack {
     uint32_t first, end; /* the arguments that are ids */
 } nack;
 
-/* SILENT|FAIL|FATAL, and then in any order: IDS n id … [RETRYCOUNT n] [FORCE] */
+/* Parses SILENT|FAIL|FATAL, and then in any order: IDS n id … [RETRYCOUNT n] [FORCE] */
 static nack parse_nack(nd_cmd *c)
 {
-    nack how = {.silent = cmd_word(cmd_arg(c, 3), "silent"), .fatal = cmd_word(cmd_arg(c, 3), "fatal"), .times = -1};
-    if (!how.silent && !how.fatal && !cmd_word(cmd_arg(c, 3), "fail"))
+    nack how = {
+        .silent = cmd_is_word(cmd_arg(c, 3), "silent"), .fatal = cmd_is_word(cmd_arg(c, 3), "fatal"), .times = -1};
+    if (!how.silent && !how.fatal && !cmd_is_word(cmd_arg(c, 3), "fail"))
         cmd_error(c, "ERR mode must be SILENT, FAIL, or FATAL");
     for (uint32_t i = 4; i < c->argc && !cmd_stopped(c); i++) {
         const nd_arg *a = cmd_arg(c, i);
         const bool more = i + 1 < c->argc;
-        if (more && cmd_word(a, "ids") && !how.first) {
-            const int64_t n = cmd_arg_within(c, ++i, 1, INT64_MAX, "ERR numids must be a positive integer");
+        if (more && cmd_is_word(a, "ids") && !how.first) {
+            const int64_t n = cmd_arg_in_range(c, ++i, 1, INT64_MAX, "ERR numids must be a positive integer");
             if (n >= c->argc - i)
                 cmd_error(c, "ERR number of IDs doesn't match numids");
             how.first = i + 1;
             i += (uint32_t)n;
             how.end = i + 1;
-        } else if (more && cmd_word(a, "retrycount")) {
+        } else if (more && cmd_is_word(a, "retrycount")) {
             how.times = cmd_arg_int(c, ++i);
             if (how.times < 0)
                 cmd_error(c, "ERR Invalid RETRYCOUNT value, must be >= 0");
-        } else if (cmd_word(a, "force")) {
+        } else if (cmd_is_word(a, "force")) {
             how.force = true;
         } else {
             cmd_errorf(c, "ERR Unrecognized XNACK option '%.*s'", (int)a->len, a->ptr);
@@ -218,7 +219,7 @@ static void cmd_xnack(nd_cmd *c)
     group_state g;
     int64_t released = 0;
     stream_open(c, 1, &s);
-    group_of_args(c, &s, &g);
+    group_find_or_reply(c, &s, &g);
     const nack how = parse_nack(c);
     for (uint32_t i = how.first; i < how.end && !cmd_stopped(c); i++) {
         const stream_id id = stream_arg_id(c, i, 0);
@@ -227,7 +228,7 @@ static void cmd_xnack(nd_cmd *c)
         if (!pending_find(&s, g.number, id, &p) && !(how.force && stream_find_entry(&s, id, &entry)))
             continue;
         const uint64_t by_mode = how.fatal ? INT64_MAX : p.times - (how.silent && p.times > 0);
-        pending_release(&s, g.number, id, how.times >= 0 ? (uint64_t)how.times : by_mode);
+        pending_clear_owner(&s, g.number, id, how.times >= 0 ? (uint64_t)how.times : by_mode);
         released++;
     }
     cmd_reply_int(c, released);
@@ -235,10 +236,10 @@ static void cmd_xnack(nd_cmd *c)
 
 /* ---- XPENDING ---- */
 
-/* Whether a command that wants this idle time takes the entry. One without an owner is idle enough for all. */
-static bool is_idle(const nd_cmd *c, const pending_state *p, int64_t idle_min)
+/* Whether the pending entry has been idle for at least idle_min. An entry without an owner always qualifies. */
+static bool meets_min_idle_time(const nd_cmd *c, const pending_state *p, int64_t idle_min)
 {
-    return idle_min <= 0 || !p->consumer || c->now_ms - p->given_ms >= idle_min;
+    return idle_min <= 0 || !p->consumer || c->now_ms - p->delivered_ms >= idle_min;
 }
 
 static void reply_id_at(nd_cmd *c, stream *s, uint64_t rank)
@@ -248,10 +249,10 @@ static void reply_id_at(nd_cmd *c, stream *s, uint64_t rank)
         stream_reply_id(c, pending_id(&p.elem));
 }
 
-/* How many entries the group owes, the first and the last, and how many each consumer. */
-static void reply_summary(nd_cmd *c, stream *s, uint32_t group)
+/* Replies with the number of pending entries, their first and last id, and the count for each consumer. */
+static void reply_pending_summary(nd_cmd *c, stream *s, uint32_t group)
 {
-    const uint64_t first = pending_from(s, group, 0, STREAM_ID_LEAST), n = group_pending(s, group);
+    const uint64_t first = pending_rank_from(s, group, 0, STREAM_ID_LEAST), n = group_pending_count(s, group);
     cmd_reply_array(c, 4);
     cmd_reply_int(c, (int64_t)n);
     if (n == 0) {
@@ -270,7 +271,7 @@ static void reply_summary(nd_cmd *c, stream *s, uint32_t group)
     while (cmd_reply_fits(c, at) && nd_walker_next(&w, &e)) {
         char text[24];
         nd_arg name;
-        const uint64_t owed = consumer_pending(s, group, consumer_of(&e, &name).number);
+        const uint64_t owed = consumer_pending_count(s, group, consumer_decode(&e, &name).number);
         if (owed == 0)
             continue;
         owing++;
@@ -279,16 +280,16 @@ static void reply_summary(nd_cmd *c, stream *s, uint32_t group)
         cmd_reply_bulk(c, &(nd_arg){(const uint8_t *)text, nd_print_i64(text, (int64_t)owed)});
     }
     nd_walker_end(&w);
-    cmd_reply_array_at(c, at, owing);
+    cmd_insert_array_header(c, at, owing);
 }
 
 typedef struct pending_range {
     int64_t idle_min, count;
     stream_id lo, hi;
-    uint32_t consumer; /* argument, 0 = any */
+    uint32_t consumer; /* index of the consumer's name; 0 = any */
 } pending_range;
 
-/* [IDLE min-idle] start end count [consumer] */
+/* Parses [IDLE min-idle] start end count [consumer] */
 static pending_range parse_pending_range(nd_cmd *c)
 {
     uint32_t i = 3;
@@ -297,7 +298,7 @@ static pending_range parse_pending_range(nd_cmd *c)
         cmd_error(c, ERR_SYNTAX);
         return r;
     }
-    if (cmd_word(cmd_arg(c, i), "idle")) {
+    if (cmd_is_word(cmd_arg(c, i), "idle")) {
         r.idle_min = cmd_arg_int(c, i + 1);
         i += 2;
         if (c->argc < 8) {
@@ -312,24 +313,26 @@ static pending_range parse_pending_range(nd_cmd *c)
     return r;
 }
 
-#define LOOKUP_COST 8 /* looking up one pending entry takes as long as walking over so many */
+#define LOOKUP_COST 8 /* cost of looking up one pending entry, in entries iterated */
 
-/* The ranks of the group's pending entries in the range, or of one consumer's (not 0): returns how many, from *from on. */
-static uint64_t pending_within(stream *s, uint32_t group, uint32_t consumer, const pending_range *r, uint64_t *from)
+/* Counts the group's pending entries in the range, or one consumer's (not 0). Sets *from to the first one's rank. */
+static uint64_t count_pending_in_range(stream *s, uint32_t group, uint32_t consumer, const pending_range *r,
+                                       uint64_t *from)
 {
     stream_id behind = r->hi;
-    *from = pending_from(s, group, consumer, r->lo);
-    return (stream_id_next(&behind) ? pending_from(s, group, consumer, behind) : pending_end(s, group, consumer)) -
+    *from = pending_rank_from(s, group, consumer, r->lo);
+    return (stream_id_next(&behind) ? pending_rank_from(s, group, consumer, behind)
+                                    : pending_end_rank(s, group, consumer)) -
            *from;
 }
 
-/* Begins a walk over the candidates. Only the group's run has the idle times, so a search among many entries of one consumer
- * walks that one too. */
+/* Starts iterating over the candidates. Only the group's list has idle times, so it is also used for a consumer with
+ * many entries. */
 static void walk_pending(stream *s, uint32_t group, uint32_t consumer, const pending_range *r, nd_walker *w)
 {
-    uint64_t from, n = pending_within(s, group, consumer, r, &from), group_from;
+    uint64_t from, n = count_pending_in_range(s, group, consumer, r, &from), group_from;
     if (consumer && r->idle_min) {
-        const uint64_t all = pending_within(s, group, 0, r, &group_from);
+        const uint64_t all = count_pending_in_range(s, group, 0, r, &group_from);
         if (all / LOOKUP_COST < n) {
             from = group_from;
             n = all;
@@ -355,21 +358,21 @@ static void reply_pending(nd_cmd *c, stream *s, uint32_t group, const pending_ra
         pending_state p;
         nd_place place;
         if (e.key.ptr[0] == STREAM_PENDING)
-            p = pending_of(&e);
+            p = pending_decode(&e);
         else if (!pending_find(s, group, pending_id(&e), &p))
             continue;
-        if ((who.number && p.consumer != who.number) || !is_idle(c, &p, r->idle_min))
+        if ((who.number && p.consumer != who.number) || !meets_min_idle_time(c, &p, r->idle_min))
             continue;
         given++;
         cmd_reply_array(c, 4);
         stream_reply_id(c, pending_id(&e));
         nd_arg name = consumer_name(s, group, p.consumer, &place);
         cmd_reply_bulk(c, &name);
-        cmd_reply_int(c, p.consumer ? stream_idle_ms(c, p.given_ms) : -1);
+        cmd_reply_int(c, p.consumer ? stream_idle_ms(c, p.delivered_ms) : -1);
         cmd_reply_int(c, (int64_t)p.times);
     }
     nd_walker_end(&w);
-    cmd_reply_array_at(c, at, (uint64_t)given);
+    cmd_insert_array_header(c, at, (uint64_t)given);
 }
 
 static void cmd_xpending(nd_cmd *c)
@@ -380,11 +383,11 @@ static void cmd_xpending(nd_cmd *c)
     if (c->argc != 3)
         r = parse_pending_range(c);
     stream_open(c, 1, &s);
-    group_of_args(c, &s, &g);
+    group_find_or_reply(c, &s, &g);
     if (cmd_stopped(c))
         return;
     if (c->argc == 3)
-        reply_summary(c, &s, g.number);
+        reply_pending_summary(c, &s, g.number);
     else
         reply_pending(c, &s, g.number, &r);
 }
@@ -392,9 +395,9 @@ static void cmd_xpending(nd_cmd *c)
 /* ---- XCLAIM, XAUTOCLAIM ---- */
 
 typedef struct claim {
-    int64_t idle_min, given_ms, times; /* times < 0: one more than before */
+    int64_t idle_min, delivered_ms, times; /* times < 0: increment the delivery count */
     bool force, only_ids;
-    consumer_state who; /* made with the first entry that it gets */
+    consumer_state who; /* the claiming consumer, which is created with its first entry */
 } claim;
 
 /* Gives a pending entry to its new consumer, and adds its part of the reply; returns about how many bytes that is. */
@@ -407,52 +410,53 @@ static size_t claim_entry(nd_cmd *c, stream *s, uint32_t group, claim *how, stre
     else
         bytes = stream_reply_entry(c, s, entry);
     if (!how->who.number)
-        how->who = consumer_see(c, s, group, cmd_arg(c, 3), true);
+        how->who = consumer_touch(c, s, group, cmd_arg(c, 3), true);
     uint64_t times = how->times >= 0 ? (uint64_t)how->times : was->times + !how->only_ids;
-    times = times < pending_times_max(c->level) ? times : pending_times_max(c->level);
-    pending_give(s, group, id,
-                 &(pending_state){.given_ms = how->given_ms, .consumer = how->who.number, .times = times});
+    times = times < pending_delivery_count_max(c->level) ? times : pending_delivery_count_max(c->level);
+    pending_assign(s, group, id,
+                   &(pending_state){.delivered_ms = how->delivered_ms, .consumer = how->who.number, .times = times});
     return bytes;
 }
 
-/* The options behind XCLAIM's ids; *last: the group has got so far at least. */
+/* Parses the options after XCLAIM's ids. *last gets LASTID, to which the group advances. */
 static void parse_claim(nd_cmd *c, uint32_t i, claim *how, stream_id *last)
 {
     for (; i < c->argc && !cmd_stopped(c); i++) {
         const nd_arg *a = cmd_arg(c, i);
         const bool more = i + 1 < c->argc;
-        if (cmd_word(a, "force"))
+        if (cmd_is_word(a, "force"))
             how->force = true;
-        else if (cmd_word(a, "justid"))
+        else if (cmd_is_word(a, "justid"))
             how->only_ids = true;
-        else if (more && cmd_word(a, "idle"))
-            how->given_ms = (int64_t)((uint64_t)c->now_ms -
-                                      (uint64_t)cmd_arg_within(c, ++i, INT64_MIN, INT64_MAX,
-                                                               "ERR Invalid IDLE option argument for XCLAIM"));
-        else if (more && cmd_word(a, "time"))
-            how->given_ms = cmd_arg_within(c, ++i, INT64_MIN, INT64_MAX, "ERR Invalid TIME option argument for XCLAIM");
-        else if (more && cmd_word(a, "retrycount"))
+        else if (more && cmd_is_word(a, "idle"))
+            how->delivered_ms = (int64_t)((uint64_t)c->now_ms -
+                                          (uint64_t)cmd_arg_in_range(c, ++i, INT64_MIN, INT64_MAX,
+                                                                     "ERR Invalid IDLE option argument for XCLAIM"));
+        else if (more && cmd_is_word(a, "time"))
+            how->delivered_ms =
+                cmd_arg_in_range(c, ++i, INT64_MIN, INT64_MAX, "ERR Invalid TIME option argument for XCLAIM");
+        else if (more && cmd_is_word(a, "retrycount"))
             how->times =
-                cmd_arg_within(c, ++i, INT64_MIN, INT64_MAX, "ERR Invalid RETRYCOUNT option argument for XCLAIM");
-        else if (more && cmd_word(a, "lastid"))
+                cmd_arg_in_range(c, ++i, INT64_MIN, INT64_MAX, "ERR Invalid RETRYCOUNT option argument for XCLAIM");
+        else if (more && cmd_is_word(a, "lastid"))
             *last = stream_arg_id(c, ++i, 0);
         else
             cmd_errorf(c, "ERR Unrecognized XCLAIM option '%.*s'", (int)a->len, a->ptr);
     }
-    if (how->given_ms < 0 || how->given_ms > c->now_ms)
-        how->given_ms = c->now_ms;
+    if (how->delivered_ms < 0 || how->delivered_ms > c->now_ms)
+        how->delivered_ms = c->now_ms;
 }
 
 static void cmd_xclaim(nd_cmd *c)
 {
     stream s;
     group_state g;
-    claim how = {.given_ms = c->now_ms, .times = -1};
+    claim how = {.delivered_ms = c->now_ms, .times = -1};
     stream_id last = {0, 0}, id;
     uint32_t end = 5;
     stream_open(c, 1, &s);
-    group_of_args(c, &s, &g);
-    how.idle_min = cmd_arg_within(c, 4, INT64_MIN, INT64_MAX, "ERR Invalid min-idle-time argument for XCLAIM");
+    group_find_or_reply(c, &s, &g);
+    how.idle_min = cmd_arg_in_range(c, 4, INT64_MIN, INT64_MAX, "ERR Invalid min-idle-time argument for XCLAIM");
     while (end < c->argc && stream_id_parse(cmd_arg(c, end), 0, &id, NULL))
         end++;
     parse_claim(c, end, &how, &last);
@@ -476,23 +480,23 @@ static void cmd_xclaim(nd_cmd *c)
                 pending_drop(&s, g.number, id, &p);
             continue;
         }
-        if (pending ? !is_idle(c, &p, how.idle_min) : !how.force)
+        if (pending ? !meets_min_idle_time(c, &p, how.idle_min) : !how.force)
             continue;
         bytes += claim_entry(c, &s, g.number, &how, id, &p, &entry.elem);
         claimed++;
     }
     if (!claimed)
-        consumer_polled(c, &s, g.number, cmd_arg(c, 3));
-    cmd_reply_array_at(c, at, claimed);
+        consumer_record_empty_poll(c, &s, g.number, cmd_arg(c, 3));
+    cmd_insert_array_header(c, at, claimed);
 }
 
 static uint64_t parse_autoclaim(nd_cmd *c, claim *how)
 {
     int64_t count = 100;
     for (uint32_t i = 6; i < c->argc && !cmd_stopped(c); i++) {
-        if (i + 1 < c->argc && cmd_word(cmd_arg(c, i), "count"))
-            count = cmd_arg_within(c, ++i, 1, INT64_MAX / 16, "ERR COUNT must be > 0");
-        else if (cmd_word(cmd_arg(c, i), "justid"))
+        if (i + 1 < c->argc && cmd_is_word(cmd_arg(c, i), "count"))
+            count = cmd_arg_in_range(c, ++i, 1, INT64_MAX / 16, "ERR COUNT must be > 0");
+        else if (cmd_is_word(cmd_arg(c, i), "justid"))
             how->only_ids = true;
         else
             cmd_error(c, ERR_SYNTAX);
@@ -500,23 +504,23 @@ static uint64_t parse_autoclaim(nd_cmd *c, claim *how)
     return (uint64_t)count;
 }
 
-#define AUTOCLAIM_LOOKS 10 /* at so many times the entries that are wanted */
+#define AUTOCLAIM_SCAN_FACTOR 10 /* entries examined for each one requested */
 
 static void cmd_xautoclaim(nd_cmd *c)
 {
     stream s;
     group_state g;
-    claim how = {.given_ms = c->now_ms, .times = -1};
-    how.idle_min = cmd_arg_within(c, 4, INT64_MIN, INT64_MAX, "ERR Invalid min-idle-time argument for XAUTOCLAIM");
+    claim how = {.delivered_ms = c->now_ms, .times = -1};
+    how.idle_min = cmd_arg_in_range(c, 4, INT64_MIN, INT64_MAX, "ERR Invalid min-idle-time argument for XAUTOCLAIM");
     const stream_id start = stream_arg_bound(c, 5, false);
-    uint64_t count = parse_autoclaim(c, &how), looks = count * AUTOCLAIM_LOOKS, claimed = 0, gone_n = 0;
+    uint64_t count = parse_autoclaim(c, &how), looks = count * AUTOCLAIM_SCAN_FACTOR, claimed = 0, gone_n = 0;
     stream_open(c, 1, &s);
-    group_of_args(c, &s, &g);
+    group_find_or_reply(c, &s, &g);
     group_check_name(c, cmd_arg(c, 3));
     if (cmd_stopped(c))
         return;
     nd_reply *to = c->reply, entries = {.resp = to->resp, .discard = to->discard}, gone = entries;
-    uint64_t rank = pending_from(&s, g.number, 0, start), end = pending_end(&s, g.number, 0);
+    uint64_t rank = pending_rank_from(&s, g.number, 0, start), end = pending_end_rank(&s, g.number, 0);
     size_t bytes = 0;
     c->reply = &entries; /* cppcheck-suppress autoVariables; it is put back below */
     for (nd_place p; looks-- && count && bytes < CMD_TAKEN_BYTES_MAX && rank < end; rank++) {
@@ -524,18 +528,18 @@ static void cmd_xautoclaim(nd_cmd *c)
         if (!nd_coll_at(&s.h, ND_TREE_MAIN, rank, &p))
             break;
         const stream_id id = pending_id(&p.elem);
-        const pending_state was = pending_of(&p.elem);
+        const pending_state was = pending_decode(&p.elem);
         const bool there = stream_find_entry(&s, id, &entry);
-        if (there && !is_idle(c, &was, how.idle_min))
+        if (there && !meets_min_idle_time(c, &was, how.idle_min))
             continue;
         count--;
         if (there) {
             const bool first = !how.who.number;
             bytes += claim_entry(c, &s, g.number, &how, id, &was, &entry.elem);
             claimed++;
-            if (first) { /* a new consumer stands before what is pending */
-                rank = pending_from(&s, g.number, 0, id);
-                end = pending_end(&s, g.number, 0);
+            if (first) { /* a new consumer shifts the ranks of the pending entries */
+                rank = pending_rank_from(&s, g.number, 0, id);
+                end = pending_end_rank(&s, g.number, 0);
             }
             continue;
         }
@@ -559,7 +563,7 @@ static void cmd_xautoclaim(nd_cmd *c)
     nd_reply_free(&entries);
     nd_reply_free(&gone);
     if (!claimed)
-        consumer_polled(c, &s, g.number, cmd_arg(c, 3));
+        consumer_record_empty_poll(c, &s, g.number, cmd_arg(c, 3));
 }
 
 const nd_cmd_reg nd_cmds_stream_group[] = {{"xgroup_create", cmd_xgroup_create},

@@ -1,33 +1,33 @@
 /* cmd_stream_info.c: XINFO. */
 #include "commands/stream/group.h"
 
-#define FULL_COUNT 10       /* entries, and pending ones of each group and consumer */
-#define NODE_ENTRIES 100ull /* Redis keeps so many together */
+#define FULL_COUNT 10       /* default COUNT of entries, and of pending ones per group and consumer */
+#define NODE_ENTRIES 100ull /* entries per node in Redis */
 
-static void map(nd_cmd *c, size_t pairs)
+static void reply_map_header(nd_cmd *c, size_t pairs)
 {
     if (!cmd_stopped(c))
         nd_reply_map(c->reply, pairs);
 }
 
-static void name(nd_cmd *c, const char *text)
+static void reply_field_name(nd_cmd *c, const char *text)
 {
     cmd_reply_bulk(c, &(nd_arg){(const uint8_t *)text, (uint32_t)strlen(text)});
 }
 
-static void number(nd_cmd *c, const char *text, int64_t v)
+static void reply_int_field(nd_cmd *c, const char *text, int64_t v)
 {
-    name(c, text);
+    reply_field_name(c, text);
     cmd_reply_int(c, v);
 }
 
-static void id_named(nd_cmd *c, const char *text, stream_id id)
+static void reply_id_field(nd_cmd *c, const char *text, stream_id id)
 {
-    name(c, text);
+    reply_field_name(c, text);
     stream_reply_id(c, id);
 }
 
-/* The stream in argv[2]; without it there is an error. */
+/* Opens the stream argv[2]. A missing key is an error. */
 static void open_stream(nd_cmd *c, stream *s)
 {
     stream_open(c, 2, s);
@@ -35,7 +35,7 @@ static void open_stream(nd_cmd *c, stream *s)
         cmd_error(c, ERR_NO_KEY);
 }
 
-static void wrong_form(nd_cmd *c)
+static void reply_syntax_error(nd_cmd *c)
 {
     cmd_errorf(c, "ERR unknown subcommand or wrong number of arguments for '%.*s'. Try XINFO HELP.",
                (int)cmd_arg(c, 1)->len, cmd_arg(c, 1)->ptr);
@@ -43,23 +43,23 @@ static void wrong_form(nd_cmd *c)
 
 /* ---- groups ---- */
 
-/* Entries read so far, and how many are still to come; either may be unknown. */
-static void reply_progress(nd_cmd *c, stream *s, const group_state *g)
+/* Replies with the group's entries-read and lag. Either may be unknown. */
+static void reply_entries_read_and_lag(nd_cmd *c, stream *s, const group_state *g)
 {
     int64_t read = g->read;
-    name(c, "entries-read");
+    reply_field_name(c, "entries-read");
     if (read == STREAM_READ_UNKNOWN)
         cmd_reply_nil(c);
     else
         cmd_reply_int(c, read);
-    name(c, "lag");
-    if (read == STREAM_READ_UNKNOWN || stream_has_gap(s, g->last))
-        read = stream_read_at(s, g->last);
+    reply_field_name(c, "lag");
+    if (read == STREAM_READ_UNKNOWN || stream_has_deletions_from(s, g->last))
+        read = stream_entries_added_up_to(s, g->last);
     stream_id first;
-    if (s->meta.added == 0 || !stream_first_from(s, STREAM_ID_LEAST, &first))
+    if (s->meta.added == 0 || !stream_first_id_from(s, STREAM_ID_LEAST, &first))
         cmd_reply_int(c, 0);
     else if (stream_id_compare(g->last, first) < 0 && stream_id_compare(s->meta.deleted, first) < 0)
-        cmd_reply_int(c, (int64_t)s->meta.length); /* a trim may have passed the group */
+        cmd_reply_int(c, (int64_t)s->meta.length); /* a trim may have removed entries that the group has not read */
     else if (read == STREAM_READ_UNKNOWN)
         cmd_reply_nil(c);
     else
@@ -78,15 +78,15 @@ static void cmd_xinfo_groups(nd_cmd *c)
         return;
     cmd_reply_array(c, groups_walk(&s, &w));
     while (cmd_reply_fits(c, at) && nd_walker_next(&w, &e)) {
-        const group_state g = group_of(&e, &own);
+        const group_state g = group_decode(&e, &own);
         nd_walker consumers;
-        map(c, 6);
-        name(c, "name");
+        reply_map_header(c, 6);
+        reply_field_name(c, "name");
         cmd_reply_bulk(c, &own);
-        number(c, "consumers", (int64_t)consumers_walk(&s, g.number, &consumers));
-        number(c, "pending", (int64_t)group_pending(&s, g.number));
-        id_named(c, "last-delivered-id", g.last);
-        reply_progress(c, &s, &g);
+        reply_int_field(c, "consumers", (int64_t)consumers_walk(&s, g.number, &consumers));
+        reply_int_field(c, "pending", (int64_t)group_pending_count(&s, g.number));
+        reply_id_field(c, "last-delivered-id", g.last);
+        reply_entries_read_and_lag(c, &s, &g);
     }
     nd_walker_end(&w);
 }
@@ -101,7 +101,7 @@ static void cmd_xinfo_consumers(nd_cmd *c)
     const size_t at = c->reply->len;
     open_stream(c, &s);
     if (!cmd_stopped(c) && !group_find(&s, cmd_arg(c, 3), &g)) {
-        nd_arg key = nd_db_name(cmd_arg(c, 2));
+        nd_arg key = nd_db_strip_prefix(cmd_arg(c, 2));
         cmd_errorf(c, "NOGROUP No such consumer group '%.*s' for key name '%.*s'", (int)cmd_arg(c, 3)->len,
                    cmd_arg(c, 3)->ptr, (int)key.len, key.ptr);
     }
@@ -109,29 +109,30 @@ static void cmd_xinfo_consumers(nd_cmd *c)
         return;
     cmd_reply_array(c, consumers_walk(&s, g.number, &w));
     while (cmd_reply_fits(c, at) && nd_walker_next(&w, &e)) {
-        const consumer_state who = consumer_of(&e, &own);
-        map(c, 4);
-        name(c, "name");
+        const consumer_state who = consumer_decode(&e, &own);
+        reply_map_header(c, 4);
+        reply_field_name(c, "name");
         cmd_reply_bulk(c, &own);
-        number(c, "pending", (int64_t)consumer_pending(&s, g.number, who.number));
-        number(c, "idle", stream_idle_ms(c, who.seen_ms));
-        number(c, "inactive", who.active_ms == CONSUMER_NEVER_ACTIVE ? -1 : stream_idle_ms(c, who.active_ms));
+        reply_int_field(c, "pending", (int64_t)consumer_pending_count(&s, g.number, who.number));
+        reply_int_field(c, "idle", stream_idle_ms(c, who.seen_ms));
+        reply_int_field(c, "inactive", who.active_ms == CONSUMER_NEVER_ACTIVE ? -1 : stream_idle_ms(c, who.active_ms));
     }
     nd_walker_end(&w);
 }
 
 /* ---- STREAM ---- */
 
-/* The first entries that a group owes, or one of its consumers; the group's with the consumer's name. */
-static void reply_owed(nd_cmd *c, stream *s, uint32_t group, uint32_t consumer, uint64_t most)
+/* Replies with the first pending entries of a consumer, or of a group together with their consumers' names. */
+static void reply_pending(nd_cmd *c, stream *s, uint32_t group, uint32_t consumer, uint64_t most)
 {
-    const uint64_t from = pending_from(s, group, consumer, STREAM_ID_LEAST), n = pending_end(s, group, consumer) - from;
+    const uint64_t from = pending_rank_from(s, group, consumer, STREAM_ID_LEAST),
+                   n = pending_end_rank(s, group, consumer) - from;
     const uint64_t shown = n < most ? n : most;
     const size_t at = c->reply->len;
     nd_walker w;
     nd_elem e;
-    number(c, "pel-count", (int64_t)n);
-    name(c, "pending");
+    reply_int_field(c, "pel-count", (int64_t)n);
+    reply_field_name(c, "pending");
     cmd_reply_array(c, shown);
     nd_walker_begin(&w, &s->h, ND_TREE_MAIN, from, shown, false);
     while (cmd_reply_fits(c, at) && nd_walker_next(&w, &e)) {
@@ -144,7 +145,7 @@ static void reply_owed(nd_cmd *c, stream *s, uint32_t group, uint32_t consumer, 
             nd_arg own = consumer_name(s, group, p.consumer, &place);
             cmd_reply_bulk(c, &own);
         }
-        cmd_reply_int(c, pending_time(&p));
+        cmd_reply_int(c, pending_delivery_time(&p));
         cmd_reply_int(c, (int64_t)p.times);
     }
     nd_walker_end(&w);
@@ -156,46 +157,46 @@ static void reply_group(nd_cmd *c, stream *s, const nd_elem *group, uint64_t mos
     nd_arg own;
     nd_walker w;
     nd_elem e;
-    const group_state g = group_of(group, &own);
-    map(c, 7);
-    name(c, "name");
+    const group_state g = group_decode(group, &own);
+    reply_map_header(c, 7);
+    reply_field_name(c, "name");
     cmd_reply_bulk(c, &own);
-    id_named(c, "last-delivered-id", g.last);
-    reply_progress(c, s, &g);
-    reply_owed(c, s, g.number, 0, most);
-    name(c, "consumers");
+    reply_id_field(c, "last-delivered-id", g.last);
+    reply_entries_read_and_lag(c, s, &g);
+    reply_pending(c, s, g.number, 0, most);
+    reply_field_name(c, "consumers");
     cmd_reply_array(c, consumers_walk(s, g.number, &w));
     while (cmd_reply_fits(c, at) && nd_walker_next(&w, &e)) {
-        const consumer_state who = consumer_of(&e, &own);
-        map(c, 5);
-        name(c, "name");
+        const consumer_state who = consumer_decode(&e, &own);
+        reply_map_header(c, 5);
+        reply_field_name(c, "name");
         cmd_reply_bulk(c, &own);
-        number(c, "seen-time", who.seen_ms);
-        number(c, "active-time", who.active_ms);
-        reply_owed(c, s, g.number, who.number, most);
+        reply_int_field(c, "seen-time", who.seen_ms);
+        reply_int_field(c, "active-time", who.active_ms);
+        reply_pending(c, s, g.number, who.number, most);
     }
     nd_walker_end(&w);
 }
 
-static void reply_full(nd_cmd *c, stream *s, uint64_t most)
+static void reply_xinfo_stream_full(nd_cmd *c, stream *s, uint64_t most)
 {
     const uint64_t shown = s->meta.length < most ? s->meta.length : most;
     const size_t at = c->reply->len;
     nd_walker w;
     nd_elem e;
-    name(c, "entries");
+    reply_field_name(c, "entries");
     stream_reply_entries(c, s, nd_coll_count(&s->h) - s->meta.length, shown, false);
-    name(c, "groups");
+    reply_field_name(c, "groups");
     cmd_reply_array(c, groups_walk(s, &w));
     while (cmd_reply_fits(c, at) && nd_walker_next(&w, &e))
         reply_group(c, s, &e, most);
     nd_walker_end(&w);
 }
 
-static void reply_edge(nd_cmd *c, stream *s, const char *text, uint64_t rank)
+static void reply_first_or_last_entry(nd_cmd *c, stream *s, const char *text, uint64_t rank)
 {
     nd_place p;
-    name(c, text);
+    reply_field_name(c, text);
     if (s->meta.length && nd_coll_at(&s->h, ND_TREE_MAIN, rank, &p))
         stream_reply_entry(c, s, &p.elem);
     else
@@ -211,9 +212,9 @@ static void cmd_xinfo_stream(nd_cmd *c)
     int64_t most = FULL_COUNT;
     const bool full = c->argc > 3;
     open_stream(c, &s);
-    if (full && (!cmd_word(cmd_arg(c, 3), "full") || c->argc == 5 || c->argc > 6 ||
-                 (c->argc == 6 && !cmd_word(cmd_arg(c, 4), "count"))))
-        wrong_form(c);
+    if (full && (!cmd_is_word(cmd_arg(c, 3), "full") || c->argc == 5 || c->argc > 6 ||
+                 (c->argc == 6 && !cmd_is_word(cmd_arg(c, 4), "count"))))
+        reply_syntax_error(c);
     if (c->argc == 6) {
         most = cmd_arg_int(c, 5);
         most = most < 0 ? FULL_COUNT : most == 0 ? INT64_MAX : most;
@@ -221,22 +222,22 @@ static void cmd_xinfo_stream(nd_cmd *c)
     if (cmd_stopped(c))
         return;
     const uint64_t nodes = (s.meta.length + NODE_ENTRIES - 1) / NODE_ENTRIES, n = nd_coll_count(&s.h);
-    stream_first_from(&s, STREAM_ID_LEAST, &first);
-    map(c, full ? 9 : 10);
-    number(c, "length", (int64_t)s.meta.length);
-    number(c, "radix-tree-keys", (int64_t)nodes);
-    number(c, "radix-tree-nodes", (int64_t)nodes + 1);
-    id_named(c, "last-generated-id", s.meta.last);
-    id_named(c, "max-deleted-entry-id", s.meta.deleted);
-    number(c, "entries-added", (int64_t)s.meta.added);
-    id_named(c, "recorded-first-entry-id", first);
+    stream_first_id_from(&s, STREAM_ID_LEAST, &first);
+    reply_map_header(c, full ? 9 : 10);
+    reply_int_field(c, "length", (int64_t)s.meta.length);
+    reply_int_field(c, "radix-tree-keys", (int64_t)nodes);
+    reply_int_field(c, "radix-tree-nodes", (int64_t)nodes + 1);
+    reply_id_field(c, "last-generated-id", s.meta.last);
+    reply_id_field(c, "max-deleted-entry-id", s.meta.deleted);
+    reply_int_field(c, "entries-added", (int64_t)s.meta.added);
+    reply_id_field(c, "recorded-first-entry-id", first);
     if (full) {
-        reply_full(c, &s, (uint64_t)most);
+        reply_xinfo_stream_full(c, &s, (uint64_t)most);
         return;
     }
-    number(c, "groups", (int64_t)groups_walk(&s, &w));
-    reply_edge(c, &s, "first-entry", n - s.meta.length);
-    reply_edge(c, &s, "last-entry", n - 1);
+    reply_int_field(c, "groups", (int64_t)groups_walk(&s, &w));
+    reply_first_or_last_entry(c, &s, "first-entry", n - s.meta.length);
+    reply_first_or_last_entry(c, &s, "last-entry", n - 1);
 }
 
 static void cmd_xinfo_help(nd_cmd *c)

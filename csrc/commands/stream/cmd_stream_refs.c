@@ -1,12 +1,12 @@
 /* cmd_stream_refs.c: see refs.h; and the commands XDELEX and XACKDEL. Replies and errors are those of Redis 8.8. */
 #include "commands/stream/refs.h"
 
-stream_refs_rule stream_refs_word(const nd_arg *word)
+stream_refs_rule stream_refs_parse_rule(const nd_arg *word)
 {
-    return cmd_word(word, "keepref")  ? REFS_KEEP
-           : cmd_word(word, "delref") ? REFS_DROP
-           : cmd_word(word, "acked")  ? REFS_ACKED
-                                      : REFS_NONE;
+    return cmd_is_word(word, "keepref")  ? REFS_KEEP
+           : cmd_is_word(word, "delref") ? REFS_DROP
+           : cmd_is_word(word, "acked")  ? REFS_ACKED
+                                         : REFS_NONE;
 }
 
 void stream_refs_begin(stream *s, stream_refs *r, stream_refs_rule rule)
@@ -21,13 +21,13 @@ void stream_refs_begin(stream *s, stream_refs *r, stream_refs_rule rule)
     r->groups = calloc(n + 1, sizeof *r->groups);
     ND_ASSERT(r->groups);
     while (r->n < n && nd_walker_next(&w, &e))
-        r->groups[r->n++] = group_of(&e, &name);
+        r->groups[r->n++] = group_decode(&e, &name);
     nd_walker_end(&w);
 }
 
 void stream_refs_end(stream_refs *r) { free(r->groups); }
 
-bool stream_refs_release(stream *s, const stream_refs *r, stream_id id)
+bool stream_refs_prepare_entry_delete(stream *s, const stream_refs *r, stream_id id)
 {
     pending_state p;
     for (uint64_t i = 0; i < r->n; i++) {
@@ -48,7 +48,7 @@ typedef struct pending_walk {
     bool more; /* `id` is pending */
 } pending_walk;
 
-static void pending_step(pending_walk *p)
+static void advance_pending_walk(pending_walk *p)
 {
     nd_elem e;
     p->more = nd_walker_next(&p->walker, &e);
@@ -56,16 +56,16 @@ static void pending_step(pending_walk *p)
         p->id = pending_id(&e);
 }
 
-/* The ids that are asked for must rise. */
+/* Whether the id is pending. Successive calls must pass increasing ids. */
 static bool is_pending(pending_walk *p, stream_id id)
 {
     while (p->more && stream_id_compare(p->id, id) < 0)
-        pending_step(p);
+        advance_pending_walk(p);
     return p->more && stream_id_compare(p->id, id) == 0;
 }
 
 /* Adds the entry to the last run, or begins another; returns the number of runs. */
-static uint64_t add_to_runs(stream_run **runs, uint64_t n, uint64_t entry)
+static uint64_t add_to_entry_ranges(stream_run **runs, uint64_t n, uint64_t entry)
 {
     if (n && (*runs)[n - 1].from + (*runs)[n - 1].n == entry) {
         (*runs)[n - 1].n++;
@@ -82,32 +82,32 @@ static uint64_t add_to_runs(stream_run **runs, uint64_t n, uint64_t entry)
 uint64_t stream_refs_find_acked(stream *s, const stream_refs *r, uint64_t looks, uint64_t most, stream_run **runs)
 {
     pending_walk *walks = malloc((r->n + 1) * sizeof *walks);
-    stream_id first = STREAM_ID_LEAST, given = STREAM_ID_GREATEST; /* to all groups */
+    stream_id first = STREAM_ID_LEAST, given = STREAM_ID_GREATEST; /* given: the last id delivered to all groups */
     uint64_t walks_n = 0, n = 0;
     nd_walker entries;
     nd_elem e;
     ND_ASSERT(walks);
-    stream_first_from(s, STREAM_ID_LEAST, &first);
+    stream_first_id_from(s, STREAM_ID_LEAST, &first);
     for (uint64_t i = 0; i < r->n; i++) {
         const group_state *g = &r->groups[i];
-        const uint64_t from = pending_from(s, g->number, 0, first), end = pending_end(s, g->number, 0);
+        const uint64_t from = pending_rank_from(s, g->number, 0, first), end = pending_end_rank(s, g->number, 0);
         given = stream_id_compare(g->last, given) < 0 ? g->last : given;
         if (from == end)
             continue;
         nd_walker_begin(&walks[walks_n].walker, &s->h, ND_TREE_MAIN, from, end - from, false);
-        pending_step(&walks[walks_n++]);
+        advance_pending_walk(&walks[walks_n++]);
     }
     *runs = NULL;
     nd_walker_begin(&entries, &s->h, ND_TREE_MAIN, nd_coll_count(&s->h) - s->meta.length, looks, false);
     for (uint64_t at = 0, found = 0; found < most && nd_walker_next(&entries, &e); at++) {
-        const stream_id id = stream_id_of(&e.key, 0);
+        const stream_id id = stream_id_decode(&e.key, 0);
         uint64_t i = 0;
         if (stream_id_compare(id, given) > 0)
             break;
         while (i < walks_n && !is_pending(&walks[i], id))
             i++;
         if (i == walks_n) {
-            n = add_to_runs(runs, n, at);
+            n = add_to_entry_ranges(runs, n, at);
             found++;
         }
     }
@@ -125,16 +125,16 @@ typedef struct entries { /* ids: [first, end) of the arguments */
     uint32_t first, end;
 } entries;
 
-/* [KEEPREF|DELREF|ACKED] IDS n id … from argv[i] on, in any order. */
+/* Parses [KEEPREF|DELREF|ACKED] IDS n id … from argv[i] on, in any order. */
 static entries parse_entries(nd_cmd *c, uint32_t i)
 {
     entries e = {0};
     for (; i < c->argc && !cmd_stopped(c); i++) {
-        const stream_refs_rule rule = stream_refs_word(cmd_arg(c, i));
+        const stream_refs_rule rule = stream_refs_parse_rule(cmd_arg(c, i));
         if (rule && !e.rule) {
             e.rule = rule;
-        } else if (i + 1 < c->argc && !e.first && cmd_word(cmd_arg(c, i), "ids")) {
-            const int64_t n = cmd_arg_within(c, i + 1, 1, INT32_MAX, "ERR Number of IDs must be a positive integer");
+        } else if (i + 1 < c->argc && !e.first && cmd_is_word(cmd_arg(c, i), "ids")) {
+            const int64_t n = cmd_arg_in_range(c, i + 1, 1, INT32_MAX, "ERR Number of IDs must be a positive integer");
             if (n > (int64_t)c->argc - i - 2)
                 cmd_error(c, "ERR The `numids` parameter must match the number of arguments");
             e.first = i + 2;
@@ -149,7 +149,7 @@ static entries parse_entries(nd_cmd *c, uint32_t i)
     return e;
 }
 
-/* What XDELEX says of an entry. */
+/* XDELEX's result for an entry. */
 enum { GONE = 1, ABSENT = -1, STAYS = 2 };
 
 static int delete_entry(stream *s, const stream_refs *r, stream_id id)
@@ -157,17 +157,17 @@ static int delete_entry(stream *s, const stream_refs *r, stream_id id)
     nd_place p;
     if (!stream_find_entry(s, id, &p)) {
         if (r->rule == REFS_DROP)
-            stream_refs_release(s, r, id); /* of one that went before */
+            stream_refs_prepare_entry_delete(s, r, id); /* an entry deleted earlier may still be pending */
         return ABSENT;
     }
-    if (!stream_refs_release(s, r, id))
+    if (!stream_refs_prepare_entry_delete(s, r, id))
         return STAYS;
     stream_drop_entry(s, id);
     return GONE;
 }
 
-/* The stream and the ids are fine, or the command was answered: without a stream, or a group, there is none of the entries. */
-static bool ready(nd_cmd *c, const entries *e, bool there)
+/* Returns true if the stream and the ids are valid. Otherwise replies; without a stream or group, all are absent. */
+static bool check_stream_and_ids(nd_cmd *c, const entries *e, bool there)
 {
     if (cmd_stopped(c))
         return false;
@@ -186,7 +186,7 @@ static void cmd_xdelex(nd_cmd *c)
     bool changed = false;
     stream_open(c, 1, &s);
     const entries e = parse_entries(c, 2);
-    if (!ready(c, &e, !cmd_stopped(c) && s.h.exists))
+    if (!check_stream_and_ids(c, &e, !cmd_stopped(c) && s.h.exists))
         return;
     stream_refs_begin(&s, &r, e.rule);
     for (uint32_t i = e.first; i < e.end && !cmd_stopped(c); i++) {
@@ -196,7 +196,7 @@ static void cmd_xdelex(nd_cmd *c)
     }
     stream_refs_end(&r);
     if (changed)
-        stream_keep(&s);
+        stream_save_meta(&s);
 }
 
 static void cmd_xackdel(nd_cmd *c)
@@ -208,7 +208,7 @@ static void cmd_xackdel(nd_cmd *c)
     bool changed = false;
     stream_open(c, 1, &s);
     const entries e = parse_entries(c, 3);
-    if (!ready(c, &e, !cmd_stopped(c) && s.h.exists && group_find(&s, cmd_arg(c, 2), &g)))
+    if (!check_stream_and_ids(c, &e, !cmd_stopped(c) && s.h.exists && group_find(&s, cmd_arg(c, 2), &g)))
         return;
     stream_refs_begin(&s, &r, e.rule);
     for (uint32_t i = e.first; i < e.end && !cmd_stopped(c); i++) {
@@ -218,13 +218,13 @@ static void cmd_xackdel(nd_cmd *c)
             pending_drop(&s, g.number, id, &p);
             what = delete_entry(&s, &r, id);
             changed |= what == GONE;
-            what = what == ABSENT ? GONE : what; /* it was acknowledged, and is not there */
+            what = what == ABSENT ? GONE : what; /* an acknowledged entry that is missing counts as deleted */
         }
         cmd_reply_int(c, what);
     }
     stream_refs_end(&r);
     if (changed)
-        stream_keep(&s);
+        stream_save_meta(&s);
 }
 
 const nd_cmd_reg nd_cmds_stream_refs[] = {{"xdelex", cmd_xdelex}, {"xackdel", cmd_xackdel}, {NULL, NULL}};

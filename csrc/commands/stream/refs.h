@@ -1,17 +1,18 @@
-/* refs.h: what becomes of consumer groups' references when entries go: KEEPREF, DELREF, ACKED of XDELEX, XACKDEL, XTRIM, XADD. */
+/* refs.h: what becomes of consumer groups' references when entries are deleted: KEEPREF, DELREF, ACKED of XDELEX,
+ * XACKDEL, XTRIM, XADD. */
 #ifndef ND_COMMANDS_STREAM_REFS_H
 #define ND_COMMANDS_STREAM_REFS_H
 #include "commands/stream/group.h"
 
 typedef enum stream_refs_rule {
-    REFS_NONE, /* not said: as KEEPREF */
-    REFS_KEEP, /* groups go on to owe entries that have gone */
-    REFS_DROP, /* they do not */
-    REFS_ACKED /* entries stay until every group was given them and owes them no more */
+    REFS_NONE, /* not given: acts as KEEPREF */
+    REFS_KEEP, /* deleted entries stay pending */
+    REFS_DROP, /* deleted entries are no longer pending */
+    REFS_ACKED /* entries stay until every group has read and acknowledged them */
 } stream_refs_rule;
 
-/* The rule that a word names; REFS_NONE: it names none. */
-stream_refs_rule stream_refs_word(const nd_arg *word);
+/* Parses KEEPREF, DELREF or ACKED. Returns REFS_NONE for any other word. */
+stream_refs_rule stream_refs_parse_rule(const nd_arg *word);
 
 typedef struct stream_refs {
     stream_refs_rule rule;
@@ -21,10 +22,10 @@ typedef struct stream_refs {
 
 void stream_refs_begin(stream *s, stream_refs *r, stream_refs_rule rule);
 void stream_refs_end(stream_refs *r);
-/* False: the entry has to stay. Else what the rule takes away has gone, and the caller deletes the entry. */
-bool stream_refs_release(stream *s, const stream_refs *r, stream_id id);
+/* Returns false if the entry must stay. Otherwise drops references as the rule says; the caller deletes the entry. */
+bool stream_refs_prepare_entry_delete(stream *s, const stream_refs *r, stream_id id);
 
-typedef struct stream_run { /* of consecutive entries; `from` counts from the stream's first entry */
+typedef struct stream_run { /* consecutive entries; `from` counts from the stream's first entry */
     uint64_t from, n;
 } stream_run;
 

@@ -3,7 +3,7 @@
 
 #define NO_SHAPE 255
 #define SHAPE_NAMES_BYTES_MAX 160
-#define TEXT_FRAME 16 /* around a text in a reply */
+#define TEXT_FRAME 16 /* reply overhead of a string */
 #define LONG_TEXT 255 /* the length follows as four bytes */
 
 static const nd_arg meta_key = {(const uint8_t *)"", 1}; /* STREAM_META */
@@ -28,7 +28,7 @@ bool stream_id_before(stream_id *i)
     return true;
 }
 
-static uint32_t bytes_of(uint64_t v) { return v ? (71 - (uint32_t)__builtin_clzll(v)) / 8 : 0; }
+static uint32_t significant_bytes(uint64_t v) { return v ? (71 - (uint32_t)__builtin_clzll(v)) / 8 : 0; }
 
 static uint8_t *put_number(uint8_t *to, uint64_t v, uint32_t n)
 {
@@ -37,7 +37,7 @@ static uint8_t *put_number(uint8_t *to, uint64_t v, uint32_t n)
     return to + n;
 }
 
-static const uint8_t *take_number(const uint8_t *from, uint64_t *v, uint32_t n)
+static const uint8_t *read_number(const uint8_t *from, uint64_t *v, uint32_t n)
 {
     *v = 0;
     memcpy((uint8_t *)v + 8 - n, from, n);
@@ -47,7 +47,7 @@ static const uint8_t *take_number(const uint8_t *from, uint64_t *v, uint32_t n)
 
 uint32_t stream_id_key(uint8_t *to, stream_id i)
 {
-    uint32_t ms = bytes_of(i.ms), seq = bytes_of(i.seq);
+    uint32_t ms = significant_bytes(i.ms), seq = significant_bytes(i.seq);
     uint8_t *p = to;
     *p++ = (uint8_t)(STREAM_ENTRY + ms);
     p = put_number(p, i.ms, ms);
@@ -58,14 +58,14 @@ uint32_t stream_id_key(uint8_t *to, stream_id i)
     return (uint32_t)(p - to);
 }
 
-stream_id stream_id_of(const nd_arg *key, uint32_t skip)
+stream_id stream_id_decode(const nd_arg *key, uint32_t skip)
 {
     const uint8_t *p = key->ptr + skip, *end = key->ptr + key->len;
     stream_id i = {0, 0};
     uint32_t ms = *p++ - STREAM_ENTRY;
-    p = take_number(p, &i.ms, ms);
+    p = read_number(p, &i.ms, ms);
     if (p < end)
-        take_number(p + 1, &i.seq, *p);
+        read_number(p + 1, &i.seq, *p);
     return i;
 }
 
@@ -149,7 +149,7 @@ void stream_open(nd_cmd *c, uint32_t i, stream *s)
     s->meta = (stream_meta){0};
     s->shapes_len = 0;
     s->reshaped = false;
-    cmd_coll(c, i, ND_TYPE_STREAM, &s->h);
+    cmd_open_coll(c, i, ND_TYPE_STREAM, &s->h);
     if (cmd_stopped(c) || !s->h.exists || !nd_coll_find(&s->h, ND_TREE_MAIN, &meta_key, &p))
         return;
     memcpy(&s->meta, p.elem.val.ptr, sizeof s->meta);
@@ -157,7 +157,7 @@ void stream_open(nd_cmd *c, uint32_t i, stream *s)
     memcpy(s->shapes, p.elem.val.ptr + sizeof s->meta, s->shapes_len);
 }
 
-stream_meta stream_peek(nd_store *store, uint32_t vshard, const nd_arg *key, int64_t now_ms, int *fatal)
+stream_meta stream_peek_meta(nd_store *store, uint32_t vshard, const nd_arg *key, int64_t now_ms, int *fatal)
 {
     nd_reply none = {.discard = true};
     nd_cmd c = {.store = store, .vshard = vshard, .now_ms = now_ms, .argv = key, .argc = 1, .reply = &none};
@@ -168,11 +168,11 @@ stream_meta stream_peek(nd_store *store, uint32_t vshard, const nd_arg *key, int
     return s.meta;
 }
 
-void stream_keep(stream *s)
+void stream_save_meta(stream *s)
 {
     nd_place p;
     if (nd_coll_find(&s->h, ND_TREE_MAIN, &meta_key, &p) && !s->reshaped) {
-        nd_coll_patch(&s->h, &p, &s->meta, sizeof s->meta);
+        nd_coll_overwrite_value_prefix(&s->h, &p, &s->meta, sizeof s->meta);
         return;
     }
     uint8_t v[sizeof s->meta + STREAM_SHAPES_MAX];
@@ -182,26 +182,29 @@ void stream_keep(stream *s)
     s->reshaped = false;
 }
 
-bool stream_find(stream *s, const nd_arg *key, nd_place *p) { return nd_coll_find(&s->h, ND_TREE_MAIN, key, p); }
+bool stream_find_element(stream *s, const nd_arg *key, nd_place *p)
+{
+    return nd_coll_find(&s->h, ND_TREE_MAIN, key, p);
+}
 
-void stream_put(stream *s, const nd_arg *key, const nd_arg *val)
+void stream_put_element(stream *s, const nd_arg *key, const nd_arg *val)
 {
     nd_place p;
-    stream_find(s, key, &p);
+    stream_find_element(s, key, &p);
     nd_coll_put(&s->h, &p, key, val);
 }
 
-bool stream_remove(stream *s, const nd_arg *key)
+bool stream_remove_element(stream *s, const nd_arg *key)
 {
     nd_place p;
-    return stream_find(s, key, &p) && nd_coll_remove(&s->h, &p, 1) == 1;
+    return stream_find_element(s, key, &p) && nd_coll_remove(&s->h, &p, 1) == 1;
 }
 
-uint64_t stream_rank(stream *s, const nd_arg *key)
+uint64_t stream_rank_of_key(stream *s, const nd_arg *key)
 {
     nd_place p = {0};
     if (s->h.exists)
-        stream_find(s, key, &p);
+        stream_find_element(s, key, &p);
     return p.rank;
 }
 
@@ -219,7 +222,7 @@ static uint8_t *put_text(uint8_t *to, const nd_arg *a)
     return to + a->len;
 }
 
-static nd_arg take_text(const uint8_t **p)
+static nd_arg read_text(const uint8_t **p)
 {
     uint32_t len = *(*p)++;
     if (len == LONG_TEXT) {
@@ -231,8 +234,9 @@ static nd_arg take_text(const uint8_t **p)
     return a;
 }
 
-/* The number of the shape that these names make, a new one if there is room; or NO_SHAPE. */
-static uint8_t shape_of(stream *s, const nd_arg *pairs, uint32_t fields)
+/* Returns the number of the shape (the shared list) with these field names, adding it if there is room. Otherwise
+ * returns NO_SHAPE. */
+static uint8_t intern_field_names(stream *s, const nd_arg *pairs, uint32_t fields)
 {
     uint8_t names[SHAPE_NAMES_BYTES_MAX] = {0}, *p = names, number = 0;
     for (uint32_t i = 0; i < fields; i++) {
@@ -265,9 +269,9 @@ void stream_append(stream *s, stream_id i, const nd_arg *pairs, uint32_t fields)
         v = malloc(size);
         ND_ASSERT(v);
     }
-    if (s->meta.length == 0 && s->shapes_len > STREAM_SHAPES_MAX / 2) /* no entry needs them */
+    if (s->meta.length == 0 && s->shapes_len > STREAM_SHAPES_MAX / 2) /* an empty stream can drop its old shapes */
         s->shapes_len = 0;
-    const uint8_t shape = shape_of(s, pairs, fields);
+    const uint8_t shape = intern_field_names(s, pairs, fields);
     uint8_t *p = v;
     *p++ = shape;
     if (shape == NO_SHAPE) {
@@ -277,17 +281,17 @@ void stream_append(stream *s, stream_id i, const nd_arg *pairs, uint32_t fields)
     for (uint32_t k = 0; k + 1 < 2 * fields; k++)
         if (k % 2 || shape == NO_SHAPE)
             p = put_text(p, &pairs[k]);
-    const nd_arg *last = &pairs[2 * fields - 1]; /* it ends with the entry */
+    const nd_arg *last = &pairs[2 * fields - 1]; /* stored without a length */
     if (last->len)
         memcpy(p, last->ptr, last->len);
     p += last->len;
     s->meta.last = i;
     s->meta.added++;
     s->meta.length++;
-    stream_keep(s);
+    stream_save_meta(s);
     nd_arg name = {key, stream_id_key(key, i)};
     nd_place end;
-    nd_coll_end(&s->h, ND_TREE_MAIN, &end);
+    nd_coll_seek_end(&s->h, ND_TREE_MAIN, &end);
     nd_coll_put(&s->h, &end, &name, &(nd_arg){v, (uint32_t)(p - v)});
     if (v != small)
         free(v);
@@ -297,16 +301,16 @@ void stream_drop_entry(stream *s, stream_id id)
 {
     uint8_t key[STREAM_KEY_BYTES];
     const uint32_t len = stream_id_key(key, id);
-    if (!stream_remove(s, &(nd_arg){key, len}))
+    if (!stream_remove_element(s, &(nd_arg){key, len}))
         return;
     s->meta.length--;
     if (stream_id_compare(id, s->meta.deleted) > 0)
         s->meta.deleted = id;
 }
 
-stream_entry stream_entry_of(const stream *s, const nd_elem *e)
+stream_entry stream_entry_decode(const stream *s, const nd_elem *e)
 {
-    stream_entry x = {.id = stream_id_of(&e->key, 0), .values = e->val.ptr + 1, .end = e->val.ptr + e->val.len};
+    stream_entry x = {.id = stream_id_decode(&e->key, 0), .values = e->val.ptr + 1, .end = e->val.ptr + e->val.len};
     uint32_t at = 0;
     if (e->val.ptr[0] == NO_SHAPE) {
         memcpy(&x.fields, x.values, 4);
@@ -326,16 +330,16 @@ bool stream_entry_next(stream_entry *x, nd_arg *name, nd_arg *value)
     if (x->left == 0)
         return false;
     x->left--;
-    *name = take_text(x->names ? &x->names : &x->values);
-    *value = x->left ? take_text(&x->values) : (nd_arg){x->values, (uint32_t)(x->end - x->values)};
+    *name = read_text(x->names ? &x->names : &x->values);
+    *value = x->left ? read_text(&x->values) : (nd_arg){x->values, (uint32_t)(x->end - x->values)};
     return true;
 }
 
-uint64_t stream_entries_from(stream *s, stream_id from)
+uint64_t stream_rank_from_id(stream *s, stream_id from)
 {
     uint8_t key[STREAM_KEY_BYTES];
     const uint32_t len = stream_id_key(key, from);
-    return stream_rank(s, &(nd_arg){key, len});
+    return stream_rank_of_key(s, &(nd_arg){key, len});
 }
 
 static bool id_at(stream *s, uint64_t rank, stream_id *out)
@@ -343,13 +347,13 @@ static bool id_at(stream *s, uint64_t rank, stream_id *out)
     nd_place p;
     if (!s->h.exists || !nd_coll_at(&s->h, ND_TREE_MAIN, rank, &p) || p.elem.key.ptr[0] < STREAM_ENTRY)
         return false;
-    *out = stream_id_of(&p.elem.key, 0);
+    *out = stream_id_decode(&p.elem.key, 0);
     return true;
 }
 
-bool stream_first_from(stream *s, stream_id from, stream_id *out)
+bool stream_first_id_from(stream *s, stream_id from, stream_id *out)
 {
-    return s->meta.length && id_at(s, stream_entries_from(s, from), out);
+    return s->meta.length && id_at(s, stream_rank_from_id(s, from), out);
 }
 
 bool stream_last_entry(stream *s, stream_id *out) { return s->meta.length && id_at(s, nd_coll_count(&s->h) - 1, out); }
@@ -358,15 +362,18 @@ bool stream_find_entry(stream *s, stream_id id, nd_place *p)
 {
     uint8_t key[STREAM_KEY_BYTES];
     const nd_arg k = {key, stream_id_key(key, id)};
-    return stream_find(s, &k, p);
+    return stream_find_element(s, &k, p);
 }
 
-size_t stream_reply_entry(nd_cmd *c, const stream *s, const nd_elem *e) { return stream_reply_entry_with(c, s, e, 0); }
+size_t stream_reply_entry(nd_cmd *c, const stream *s, const nd_elem *e)
+{
+    return stream_reply_entry_with_extra_slots(c, s, e, 0);
+}
 
-size_t stream_reply_entry_with(nd_cmd *c, const stream *s, const nd_elem *e, uint32_t more)
+size_t stream_reply_entry_with_extra_slots(nd_cmd *c, const stream *s, const nd_elem *e, uint32_t more)
 {
     size_t bytes = STREAM_ID_CHARS + 2 * TEXT_FRAME;
-    stream_entry x = stream_entry_of(s, e);
+    stream_entry x = stream_entry_decode(s, e);
     nd_arg name, value;
     cmd_reply_array(c, 2 + more);
     stream_reply_id(c, x.id);

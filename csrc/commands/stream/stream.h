@@ -32,7 +32,7 @@ enum {
     STREAM_ENTRY = 16
 };
 
-#define STREAM_KEY_BYTES 32 /* of any element whose key has no name in it */
+#define STREAM_KEY_BYTES 32 /* longest key of an element without a name */
 #define STREAM_SHAPES_MAX 480
 /* From this apply level on, a group's counter follows a trim, XGROUP SETID takes "-" and "+", and a trim with ACKED removes whole
  * runs of entries, which leaves other pages than removing them one by one. */
@@ -50,12 +50,12 @@ typedef struct stream_id {
 #define STREAM_ID_GREATEST ((stream_id){UINT64_MAX, UINT64_MAX})
 
 typedef struct stream_meta {
-    stream_id last;    /* the greatest id ever given */
-    stream_id deleted; /* the greatest that XDEL took out */
+    stream_id last;    /* the greatest id ever assigned */
+    stream_id deleted; /* the greatest id that XDEL has deleted */
     uint64_t added;    /* entries ever added */
     uint64_t length;
-    uint32_t numbers;      /* given to groups and consumers so far */
-    uint32_t idle_indexed; /* 1 = it has IDLE elements */
+    uint32_t numbers;      /* numbers assigned to groups and consumers so far */
+    uint32_t idle_indexed; /* 1 if the stream has IDLE elements */
 } stream_meta;
 
 typedef struct stream {
@@ -74,19 +74,20 @@ static inline int stream_id_compare(stream_id a, stream_id b)
 }
 
 static inline bool stream_id_is_zero(stream_id i) { return (i.ms | i.seq) == 0; }
-/* The next id, or the one before; false: there is none, and *i is as it was. */
+/* These increment and decrement an id. On overflow they return false and leave it unchanged. */
 bool stream_id_next(stream_id *i);
 bool stream_id_before(stream_id *i);
-/* The key of an entry, or the end of another element's key: it sorts as the id does. Returns its length. */
+/* Encodes an id so that the bytes sort as the ids do, and returns the length. */
 uint32_t stream_id_key(uint8_t *to, stream_id i);
-stream_id stream_id_of(const nd_arg *key, uint32_t skip); /* skip: bytes before it */
+stream_id stream_id_decode(const nd_arg *key, uint32_t skip); /* skip: key bytes before the id */
 
 typedef enum stream_id_form { STREAM_ID_WHOLE, STREAM_ID_MS, STREAM_ID_STAR } stream_id_form; /* ms-seq, ms, ms-* */
-/* "ms-seq", or "ms" with this seq. form: also "ms-*" is taken, and it is told which one stood there. False: it is none. */
+/* Parses "ms-seq", or "ms" with this seq. If `form` is given, also accepts "ms-*" and reports the form. Returns false
+ * if the id is invalid. */
 bool stream_id_parse(const nd_arg *a, uint64_t seq, stream_id *out, stream_id_form *form);
-/* The same of argv[i]; anything else is answered with an error. */
+/* Parses the id in argv[i], or replies with an error. */
 stream_id stream_arg_id(nd_cmd *c, uint32_t i, uint64_t seq);
-/* An end of a range: "-", "+", an id; "(" before that leaves the id itself out. */
+/* Parses a range bound: "-", "+" or an id, which a leading "(" makes exclusive. */
 stream_id stream_arg_bound(nd_cmd *c, uint32_t i, bool upper);
 #define STREAM_ID_CHARS 44
 uint32_t stream_id_print(char to[STREAM_ID_CHARS], stream_id i);
@@ -94,43 +95,43 @@ void stream_reply_id(nd_cmd *c, stream_id i);
 
 /* ---- the stream ---- */
 
-/* *s = that of argv[i]; nothing there: an empty one, and s->h.exists is false. Another type is answered with WRONGTYPE. */
+/* Opens the stream argv[i]. If the key is absent, s->h.exists is false. Replies WRONGTYPE for another type. */
 void stream_open(nd_cmd *c, uint32_t i, stream *s);
-/* The facts of a stream, read without a command; nothing there: zeroes. */
-stream_meta stream_peek(nd_store *store, uint32_t vshard, const nd_arg *key, int64_t now_ms, int *fatal);
-/* Write what has changed of s->meta and the shapes. A stream begins with it. */
-void stream_keep(stream *s);
-bool stream_find(stream *s, const nd_arg *key, nd_place *p);
-void stream_put(stream *s, const nd_arg *key, const nd_arg *val);
-bool stream_remove(stream *s, const nd_arg *key); /* true: it was there */
-/* How many elements have a key below this one. */
-uint64_t stream_rank(stream *s, const nd_arg *key);
+/* Reads a stream's metadata outside a command. Returns zeroes if the key is absent. */
+stream_meta stream_peek_meta(nd_store *store, uint32_t vshard, const nd_arg *key, int64_t now_ms, int *fatal);
+/* Stores the changes of s->meta and the shapes. This creates a new stream. */
+void stream_save_meta(stream *s);
+bool stream_find_element(stream *s, const nd_arg *key, nd_place *p);
+void stream_put_element(stream *s, const nd_arg *key, const nd_arg *val);
+bool stream_remove_element(stream *s, const nd_arg *key); /* returns whether the element existed */
+/* Returns the number of elements whose key sorts before this one. */
+uint64_t stream_rank_of_key(stream *s, const nd_arg *key);
 
 /* ---- entries ---- */
 
-typedef struct stream_entry { /* being read; it points into the element and the stream's shapes */
+typedef struct stream_entry { /* an entry being read; points into the element and the stream's shapes */
     stream_id id;
     uint32_t fields, left;
-    const uint8_t *names, *values, *end; /* names NULL: they stand before their values */
+    const uint8_t *names, *values, *end; /* if names is NULL, each name precedes its value */
 } stream_entry;
 
-stream_entry stream_entry_of(const stream *s, const nd_elem *e);
+stream_entry stream_entry_decode(const stream *s, const nd_elem *e);
 bool stream_entry_next(stream_entry *x, nd_arg *name, nd_arg *value);
-/* Add an entry behind all others: names and values in turn. */
+/* Appends an entry. `pairs` alternates field names and values. */
 void stream_append(stream *s, stream_id i, const nd_arg *pairs, uint32_t fields);
-/* Takes out an entry that is there, as XDEL does; stream_keep is the caller's. */
+/* Removes an existing entry, as XDEL does. The caller must call stream_save_meta. */
 void stream_drop_entry(stream *s, stream_id id);
-/* The rank of the first entry that is not below the id. */
-uint64_t stream_entries_from(stream *s, stream_id from);
-/* That entry's id; false: there is none. */
-bool stream_first_from(stream *s, stream_id from, stream_id *out);
+/* Returns the rank of the first entry that is not below the id. */
+uint64_t stream_rank_from_id(stream *s, stream_id from);
+/* Finds the first entry id at or after `from`. Returns false if there is none. */
+bool stream_first_id_from(stream *s, stream_id from, stream_id *out);
 bool stream_last_entry(stream *s, stream_id *out);
-/* Returns about how many bytes that took, whether or not the reply is wanted. */
+/* Replies with an entry. Returns its approximate size, even if the reply is discarded. */
 size_t stream_reply_entry(nd_cmd *c, const stream *s, const nd_elem *e);
-/* The same, but the entry's array has room for `more` values, which the caller adds. */
-size_t stream_reply_entry_with(nd_cmd *c, const stream *s, const nd_elem *e, uint32_t more);
-/* False: the stream has no entry with this id. */
+/* Like stream_reply_entry, but leaves room in the array for `more` values, which the caller adds. */
+size_t stream_reply_entry_with_extra_slots(nd_cmd *c, const stream *s, const nd_elem *e, uint32_t more);
+/* Finds the entry with this id. Returns false if there is none. */
 bool stream_find_entry(stream *s, stream_id id, nd_place *p);
-/* An array of n entries from the rank on. */
+/* Replies with an array of n entries from `rank` on. */
 void stream_reply_entries(nd_cmd *c, stream *s, uint64_t rank, uint64_t n, bool back);
 #endif

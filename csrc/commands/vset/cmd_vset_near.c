@@ -1,49 +1,49 @@
-/* cmd_vset_near.c: VSIM and VLINKS: the members of a vector set that are most like one, or a vector. On rows, all are compared. */
+/* cmd_vset_near.c: VSIM and VLINKS, which find the members most similar to a member or vector. This search is exact. */
 #include "commands/vset/near.h"
 
 #define ERR_SIM "ERR syntax error in VSIM command"
 
-typedef struct near { /* one of the best */
-    double likeness;
-    uint8_t *bytes; /* its name, and behind it the attributes */
+typedef struct candidate { /* a result candidate */
+    double similarity;
+    uint8_t *bytes; /* the member's name, followed by its attributes */
     uint32_t len, attributes;
-} near;
+} candidate;
 
-/* < 0: a is better. */
-static int compare(const near *a, const near *b)
+/* Returns < 0 if a ranks before b. */
+static int compare_candidates(const candidate *a, const candidate *b)
 {
-    if (a->likeness != b->likeness)
-        return a->likeness > b->likeness ? -1 : 1;
+    if (a->similarity != b->similarity)
+        return a->similarity > b->similarity ? -1 : 1;
     const int order = memcmp(a->bytes, b->bytes, a->len < b->len ? a->len : b->len);
     return order ? order : (a->len > b->len) - (a->len < b->len);
 }
 
-static void sink(vsim *s, uint64_t i, uint64_t n)
+static void sift_down(vsim *s, uint64_t i, uint64_t n)
 {
-    const near moved = s->found[i];
+    const candidate moved = s->found[i];
     for (uint64_t k; (k = 2 * i + 1) < n; i = k) {
-        k += k + 1 < n && compare(&s->found[k + 1], &s->found[k]) > 0;
-        if (compare(&s->found[k], &moved) <= 0)
+        k += k + 1 < n && compare_candidates(&s->found[k + 1], &s->found[k]) > 0;
+        if (compare_candidates(&s->found[k], &moved) <= 0)
             break;
         s->found[i] = s->found[k];
     }
     s->found[i] = moved;
 }
 
-static void rise(vsim *s, uint64_t i)
+static void sift_up(vsim *s, uint64_t i)
 {
-    const near moved = s->found[i];
-    for (; i && compare(&s->found[(i - 1) / 2], &moved) < 0; i = (i - 1) / 2)
+    const candidate moved = s->found[i];
+    for (; i && compare_candidates(&s->found[(i - 1) / 2], &moved) < 0; i = (i - 1) / 2)
         s->found[i] = s->found[(i - 1) / 2];
     s->found[i] = moved;
 }
 
-static void keep(vsim *s, const nd_arg *name, const nd_arg *attributes, double likeness)
+static void keep_if_among_best(vsim *s, const nd_arg *name, const nd_arg *attributes, double similarity)
 {
     const uint32_t more = s->attributes ? attributes->len : 0;
-    near one = {likeness, (uint8_t *)name->ptr, name->len, more};
+    candidate one = {similarity, (uint8_t *)name->ptr, name->len, more};
     const bool full = s->n == s->most;
-    if (full && compare(&one, &s->found[0]) >= 0)
+    if (full && compare_candidates(&one, &s->found[0]) >= 0)
         return;
     one.bytes = malloc((size_t)one.len + more + 1);
     ND_ASSERT(one.bytes);
@@ -53,7 +53,7 @@ static void keep(vsim *s, const nd_arg *name, const nd_arg *attributes, double l
     if (full) {
         free(s->found[0].bytes);
         s->found[0] = one;
-        sink(s, 0, s->n);
+        sift_down(s, 0, s->n);
         return;
     }
     if (s->n == s->cap) {
@@ -62,67 +62,68 @@ static void keep(vsim *s, const nd_arg *name, const nd_arg *attributes, double l
         ND_ASSERT(s->found);
     }
     s->found[s->n] = one;
-    rise(s, s->n++);
+    sift_up(s, s->n++);
 }
 
-void vsim_offer(vsim *s, const nd_arg *name, const vset_member *m)
+void vsim_add_candidate(vsim *s, const nd_arg *name, const vset_member *m)
 {
-    const double likeness = vset_likeness(&s->target, m);
-    if (likeness < s->least || (s->n == s->most && likeness < s->found[0].likeness))
+    const double similarity = vset_similarity(&s->target, m);
+    if (similarity < s->least || (s->n == s->most && similarity < s->found[0].similarity))
         return;
-    if ((!s->but || !nd_same(s->but, name)) && (!s->filter || vset_filter_passes(s->filter, &m->attributes)))
-        keep(s, name, &m->attributes, likeness);
+    if ((!s->excluded || !nd_bytes_equal(s->excluded, name)) &&
+        (!s->filter || vset_filter_passes(s->filter, &m->attributes)))
+        keep_if_among_best(s, name, &m->attributes, similarity);
 }
 
-static void offer_all(nd_coll *h, vsim *s)
+static void scan_all_members(nd_coll *h, vsim *s)
 {
     nd_walker w;
     nd_elem e;
     nd_walker_begin(&w, h, ND_TREE_MAIN, 0, nd_coll_count(h), false);
     while (nd_walker_next(&w, &e)) {
-        const vset_member m = vset_read(&e.val);
-        vsim_offer(s, &e.key, &m);
+        const vset_member m = vset_decode_member(&e.val);
+        vsim_add_candidate(s, &e.key, &m);
     }
     nd_walker_end(&w);
 }
 
-static void reply_near(nd_cmd *c, const near *one, const vsim *s)
+static void reply_candidate(nd_cmd *c, const candidate *one, const vsim *s)
 {
     cmd_reply_bulk(c, &(nd_arg){one->bytes, one->len});
     if (s->scores && s->attributes)
         nd_reply_pair(c->reply);
     if (s->scores)
-        cmd_reply_double(c, one->likeness);
+        cmd_reply_double(c, one->similarity);
     if (s->attributes && one->attributes)
         cmd_reply_bulk(c, &(nd_arg){one->bytes + one->len, one->attributes});
     else if (s->attributes)
         cmd_reply_nil(c);
 }
 
-static void reply_all(nd_cmd *c, const vsim *s)
+static void reply_results(nd_cmd *c, const vsim *s)
 {
     const size_t at = c->reply->len;
     if (cmd_stopped(c))
         return;
     if (s->scores && s->attributes)
-        nd_reply_triples(c->reply, s->n);
+        nd_reply_map_of_pairs(c->reply, s->n);
     else if (s->scores || s->attributes)
         nd_reply_map(c->reply, s->n);
     else
         cmd_reply_array(c, s->n);
     for (uint64_t i = 0; i < s->n && cmd_reply_fits(c, at); i++)
-        reply_near(c, &s->found[i], s);
+        reply_candidate(c, &s->found[i], s);
 }
 
 void vsim_end(nd_cmd *c, vsim *s)
 {
-    for (uint64_t i = s->n; i-- > 1;) { /* the best one becomes the first */
-        const near worst = s->found[0];
+    for (uint64_t i = s->n; i-- > 1;) { /* heapsort, best first */
+        const candidate worst = s->found[0];
         s->found[0] = s->found[i];
         s->found[i] = worst;
-        sink(s, 0, i);
+        sift_down(s, 0, i);
     }
-    reply_all(c, s);
+    reply_results(c, s);
     for (uint64_t i = 0; i < s->n; i++)
         free(s->found[i].bytes);
     free(s->found);
@@ -131,13 +132,13 @@ void vsim_end(nd_cmd *c, vsim *s)
     vset_target_free(&s->target);
 }
 
-static vset_target aim_at(const vset_member *m)
+static vset_target target_from_member(const vset_member *m)
 {
     float *v = malloc(m->head.form.dimension * sizeof *v);
     ND_ASSERT(v);
     for (uint32_t i = 0; i < m->head.form.dimension; i++)
-        v[i] = vset_number(m, i);
-    return vset_aim(&m->head.form, v);
+        v[i] = vset_component(m, i);
+    return vset_make_search_target(&m->head.form, v);
 }
 
 /* Returns `out`, or NULL if the set has no such member. */
@@ -146,41 +147,41 @@ static const vset_member *find_member(nd_coll *h, const nd_arg *name, vset_membe
     nd_place p;
     if (!nd_coll_find(h, ND_TREE_MAIN, name, &p))
         return NULL;
-    *out = vset_read(&p.elem.val);
+    *out = vset_decode_member(&p.elem.val);
     return out;
 }
 
-static void read_filter(nd_cmd *c, vsim *s, const nd_arg *text)
+static void parse_filter(nd_cmd *c, vsim *s, const nd_arg *text)
 {
     nd_arg rest;
     vset_filter_free(s->filter);
-    s->filter = vset_filter_read(text, &rest);
+    s->filter = vset_filter_compile(text, &rest);
     if (!s->filter)
         cmd_errorf(c, "ERR syntax error in FILTER expression near: %.*s", (int)(rest.len < 64 ? rest.len : 64),
                    rest.ptr);
 }
 
-static void sim_options(nd_cmd *c, uint32_t i, vsim *s)
+static void parse_vsim_options(nd_cmd *c, uint32_t i, vsim *s)
 {
     for (; i < c->argc && !cmd_stopped(c); i++) {
         const nd_arg *word = cmd_arg(c, i);
         const bool more = i + 1 < c->argc;
         double far;
-        if (cmd_word(word, "withscores"))
+        if (cmd_is_word(word, "withscores"))
             s->scores = true;
-        else if (cmd_word(word, "withattribs"))
+        else if (cmd_is_word(word, "withattribs"))
             s->attributes = true;
-        else if (cmd_word(word, "truth") || cmd_word(word, "nothread"))
-            continue; /* vsim_may_approximate has seen them */
-        else if (cmd_word(word, "count") && more)
-            s->most = (uint64_t)cmd_arg_within(c, ++i, 1, INT64_MAX, "ERR invalid COUNT");
-        else if (cmd_word(word, "ef") && more)
-            s->reach = (uint32_t)cmd_arg_within(c, ++i, 1, 1000000, "ERR invalid EF");
-        else if (cmd_word(word, "filter-ef") && more)
-            cmd_arg_within(c, ++i, 1, INT64_MAX, "ERR invalid FILTER-EF");
-        else if (cmd_word(word, "filter") && more)
-            read_filter(c, s, cmd_arg(c, ++i));
-        else if (cmd_word(word, "epsilon") && more) {
+        else if (cmd_is_word(word, "truth") || cmd_is_word(word, "nothread"))
+            continue; /* vsim_may_approximate handles these options */
+        else if (cmd_is_word(word, "count") && more)
+            s->most = (uint64_t)cmd_arg_in_range(c, ++i, 1, INT64_MAX, "ERR invalid COUNT");
+        else if (cmd_is_word(word, "ef") && more)
+            s->ef = (uint32_t)cmd_arg_in_range(c, ++i, 1, 1000000, "ERR invalid EF");
+        else if (cmd_is_word(word, "filter-ef") && more)
+            cmd_arg_in_range(c, ++i, 1, INT64_MAX, "ERR invalid FILTER-EF");
+        else if (cmd_is_word(word, "filter") && more)
+            parse_filter(c, s, cmd_arg(c, ++i));
+        else if (cmd_is_word(word, "epsilon") && more) {
             if (!cmd_parse_double(cmd_arg(c, ++i), &far) || far <= 0)
                 cmd_error(c, "ERR invalid EPSILON");
             s->least = 1 - far;
@@ -193,9 +194,9 @@ bool vsim_may_approximate(const nd_arg *argv, uint32_t argc)
 {
     int64_t count;
     for (uint32_t i = 4; i < argc; i++) {
-        if (cmd_word(&argv[i], "truth") || cmd_word(&argv[i], "nothread"))
+        if (cmd_is_word(&argv[i], "truth") || cmd_is_word(&argv[i], "nothread"))
             return false;
-        if (cmd_word(&argv[i - 1], "count") && nd_parse_i64(argv[i].ptr, argv[i].len, &count) &&
+        if (cmd_is_word(&argv[i - 1], "count") && nd_parse_i64(argv[i].ptr, argv[i].len, &count) &&
             count > VSIM_APPROXIMATE_COUNT_MAX)
             return false;
     }
@@ -204,15 +205,16 @@ bool vsim_may_approximate(const nd_arg *argv, uint32_t argc)
 
 vsim vsim_begin(nd_cmd *c)
 {
-    vsim s = {.most = 10, .member = cmd_word(cmd_arg(c, 2), "ele") ? cmd_arg(c, 3) : NULL};
+    vsim s = {.most = 10, .member = cmd_is_word(cmd_arg(c, 2), "ele") ? cmd_arg(c, 3) : NULL};
     uint32_t i = 2;
     s.given = s.member ? NULL : vset_arg_vector(c, &i, &s.given_n);
-    sim_options(c, s.member ? 4 : i, &s);
+    parse_vsim_options(c, s.member ? 4 : i, &s);
     return s;
 }
 
-/* A set that projects takes a vector both as it is sent and as it is kept. If both have the same size, it is taken as sent. */
-bool vsim_aim(nd_cmd *c, vsim *s, const vset_form *form, const vset_member *member)
+/* A set with REDUCE accepts a vector of the original or of the reduced dimension. If the two are equal, it counts as an
+ * original. */
+bool vsim_set_target(nd_cmd *c, vsim *s, const vset_form *form, const vset_member *member)
 {
     if (s->member && !member)
         cmd_error(c, "ERR element not found in set");
@@ -221,14 +223,14 @@ bool vsim_aim(nd_cmd *c, vsim *s, const vset_form *form, const vset_member *memb
     if (cmd_stopped(c))
         return false;
     if (s->member) {
-        s->target = aim_at(member);
+        s->target = target_from_member(member);
     } else if (s->given_n == form->given) {
         float *reduced = malloc(form->dimension * sizeof *reduced);
         ND_ASSERT(reduced);
         vset_project(form, s->given, reduced);
-        s->target = vset_aim(form, reduced);
+        s->target = vset_make_search_target(form, reduced);
     } else {
-        s->target = vset_aim(form, s->given);
+        s->target = vset_make_search_target(form, s->given);
         s->given = NULL;
     }
     return true;
@@ -243,26 +245,26 @@ static void cmd_vsim(nd_cmd *c)
     vset_member m;
     vsim s = vsim_begin(c);
     vset_open(c, &h, &form);
-    if (h.exists && vsim_aim(c, &s, &form, s.member ? find_member(&h, s.member, &m) : NULL))
-        offer_all(&h, &s);
+    if (h.exists && vsim_set_target(c, &s, &form, s.member ? find_member(&h, s.member, &m) : NULL))
+        scan_all_members(&h, &s);
     vsim_end(c, &s);
 }
 
-/* VLINKS key member [WITHSCORES]: one level, in which each member leads to those that are most like it. */
+/* VLINKS key member [WITHSCORES]: replies with a single graph level, which lists the most similar members. */
 static void cmd_vlinks(nd_cmd *c)
 {
     nd_coll h;
     vset_form form;
     vset_member m;
-    if (c->argc == 4 && !cmd_word(cmd_arg(c, 3), "withscores"))
+    if (c->argc == 4 && !cmd_is_word(cmd_arg(c, 3), "withscores"))
         cmd_wrong_arity(c, "vlinks");
     vset_open(c, &h, &form);
     if (!find_member(&h, cmd_arg(c, 2), &m)) {
         cmd_reply_nil(c);
         return;
     }
-    vsim s = {.most = form.links, .scores = c->argc == 4, .but = cmd_arg(c, 2), .target = aim_at(&m)};
-    offer_all(&h, &s);
+    vsim s = {.most = form.links, .scores = c->argc == 4, .excluded = cmd_arg(c, 2), .target = target_from_member(&m)};
+    scan_all_members(&h, &s);
     cmd_reply_array(c, 1);
     vsim_end(c, &s);
 }

@@ -11,21 +11,21 @@
 typedef struct nd_vset_copies nd_vset_copies;
 nd_vset_copies *nd_vset_copies_new(uint64_t bytes_max);
 void nd_vset_copies_free(nd_vset_copies *all);
-/* Takes whole messages (messages.h) from `at` on, up to the first question. Returns where the next one begins. */
-uint64_t nd_vset_copies_take(nd_vset_copies *all, const uint8_t *p, uint64_t n, uint64_t at);
-/* The messages for the worker since the last call, valid until the next take; returns their length. */
-uint64_t nd_vset_copies_answers(nd_vset_copies *all, const uint8_t **p);
-/* A step of the work on graphs, which no query waits for. False: nothing is left to do now. */
-bool nd_vset_copies_tend(nd_vset_copies *all);
+/* Processes whole messages (messages.h) from `at` on, up to the first query. Returns where the next one begins. */
+uint64_t nd_vset_copies_process_messages(nd_vset_copies *all, const uint8_t *p, uint64_t n, uint64_t at);
+/* Returns the length of the new messages for the worker. *p is valid until more input is processed. */
+uint64_t nd_vset_copies_output(nd_vset_copies *all, const uint8_t **p);
+/* Does one step of background work on the graphs. Returns false if there is nothing to do. */
+bool nd_vset_copies_build_step(nd_vset_copies *all);
 uint64_t nd_vset_copies_bytes(const nd_vset_copies *all);
-uint64_t nd_vset_copies_linked(const nd_vset_copies *all); /* members that are in graphs */
+uint64_t nd_vset_copies_indexed_count(const nd_vset_copies *all); /* members that are in graphs */
 
 uint64_t nd_vset_copies_version(const nd_vset_copies *all); /* rises when a copy is opened or closed */
-/* The number and the key of the i-th copy; 0 behind the last. */
+/* Returns the number and the key of the i-th copy, or 0 past the last. */
 uint64_t nd_vset_copies_list(const nd_vset_copies *all, uint32_t i, const uint8_t **key, uint32_t *key_len);
-/* The graph of a copy, which any message may free; NULL: there is none. */
+/* Returns a copy's graph, or NULL. Any later message may free it. */
 hnsw *nd_vset_copies_graph(const nd_vset_copies *all, uint64_t number);
-/* The copy takes over a graph that was read (search/hnsw_file.h). False: it has one, or is closed. */
+/* Gives the copy a graph loaded from a file (search/hnsw_file.h). Returns false if it already has one, or is closed. */
 bool nd_vset_copies_adopt_graph(nd_vset_copies *all, uint64_t number, hnsw *g);
 /* cffi:end */
 #endif

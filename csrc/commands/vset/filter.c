@@ -1,4 +1,4 @@
-/* filter.c: see filter.h. The parts of an expression stand behind what they need, so a stack of values is enough to find its own. */
+/* filter.c: see filter.h. An expression is compiled to postfix order, and evaluated on a stack. */
 #define _GNU_SOURCE
 #include "commands/vset/filter.h"
 
@@ -17,7 +17,7 @@ typedef enum op {
     OP_NONE,
     OP_VALUE,
     OP_FIELD,
-    OP_LIST, /* of as many values before it as `n` says */
+    OP_LIST, /* a list of the preceding `n` values */
     OP_NOT,
     OP_OR,
     OP_AND,
@@ -40,8 +40,8 @@ typedef struct value {
     enum { IS_NULL, IS_NUMBER, IS_TEXT, IS_ARRAY, IS_LIST } is;
     double number;
     nd_arg text;
-    const uint8_t *array; /* of the attributes */
-    uint32_t first, n;    /* of a list: parts with its values */
+    const uint8_t *array; /* a JSON array in the attributes */
+    uint32_t first, n;    /* for a list: the range of parts with its values */
 } value;
 
 typedef struct part {
@@ -60,7 +60,7 @@ struct vset_filter {
 
 /* ---- reading ---- */
 
-static part *add(vset_filter *f, op op)
+static part *emit_op(vset_filter *f, op op)
 {
     if (f->n == PARTS_MAX)
         f->bad = true;
@@ -78,17 +78,17 @@ static bool is_digit(uint8_t b) { return b >= '0' && b <= '9'; }
 
 static bool is_letter(uint8_t b) { return ((b | 32) >= 'a' && (b | 32) <= 'z') || is_digit(b) || b == '_' || b >= 128; }
 
-static void pass_blanks(vset_filter *f)
+static void skip_blanks(vset_filter *f)
 {
     while (f->p < f->end && (*f->p == ' ' || (*f->p >= '\t' && *f->p <= '\r')))
         f->p++;
 }
 
-/* A word or sign that stands here, and is not the beginning of a longer word. */
-static bool take(vset_filter *f, const char *text)
+/* Consumes this word or operator, unless it only begins a longer word. */
+static bool accept_token(vset_filter *f, const char *text)
 {
     const size_t n = strlen(text);
-    pass_blanks(f);
+    skip_blanks(f);
     if ((size_t)(f->end - f->p) < n || memcmp(f->p, text, n) != 0)
         return false;
     if (is_letter((uint8_t)*text) && f->p + n < f->end && is_letter(f->p[n]))
@@ -118,7 +118,7 @@ static bool to_number(const nd_arg *text, double *out)
     return end == digits + text->len;
 }
 
-/* As many digits, points and exponents as there are. */
+/* Parses a number: the longest run of digits, points and exponents. */
 static void read_number(vset_filter *f, value *out)
 {
     const uint8_t *from = f->p;
@@ -141,38 +141,38 @@ static bool is_number(const vset_filter *f)
     return p < f->end && is_digit(*p);
 }
 
-/* A number, a text or null. */
+/* Parses a number, a text or null. */
 static bool read_literal(vset_filter *f, value *out)
 {
-    pass_blanks(f);
+    skip_blanks(f);
     if (f->p == f->end)
         return false;
     if (*f->p == '"' || *f->p == '\'')
         read_text(f, *f->p++, out);
     else if (is_number(f))
         read_number(f, out);
-    else if (take(f, "null"))
+    else if (accept_token(f, "null"))
         *out = (value){.is = IS_NULL};
     else
         return false;
     return true;
 }
 
-static void read_any(vset_filter *f, uint32_t level);
+static void parse_expression(vset_filter *f, uint32_t level);
 
 static void read_list(vset_filter *f)
 {
     value v;
     uint32_t n = 0;
-    while (!f->bad && !take(f, "]")) {
-        if ((n && !take(f, ",")) || !read_literal(f, &v)) {
+    while (!f->bad && !accept_token(f, "]")) {
+        if ((n && !accept_token(f, ",")) || !read_literal(f, &v)) {
             f->bad = true;
             return;
         }
-        add(f, OP_VALUE)->value = v;
+        emit_op(f, OP_VALUE)->value = v;
         n++;
     }
-    part *list = add(f, OP_LIST);
+    part *list = emit_op(f, OP_LIST);
     list->value = (value){.is = IS_LIST, .first = f->n - 1 - n, .n = n};
 }
 
@@ -184,27 +184,27 @@ static void read_operand(vset_filter *f)
         return;
     }
     if (read_literal(f, &v)) {
-        add(f, OP_VALUE)->value = v;
-    } else if (take(f, "(")) {
-        read_any(f, 0);
-        f->bad |= !take(f, ")");
-    } else if (take(f, "[")) {
+        emit_op(f, OP_VALUE)->value = v;
+    } else if (accept_token(f, "(")) {
+        parse_expression(f, 0);
+        f->bad |= !accept_token(f, ")");
+    } else if (accept_token(f, "[")) {
         read_list(f);
-    } else if (take(f, ".")) {
+    } else if (accept_token(f, ".")) {
         const uint8_t *from = f->p;
         while (f->p < f->end && (is_letter(*f->p) || *f->p == '-'))
             f->p++;
-        add(f, OP_FIELD)->value.text = (nd_arg){from, (uint32_t)(f->p - from)};
-    } else if (take(f, "not") || take(f, "!")) {
+        emit_op(f, OP_FIELD)->value.text = (nd_arg){from, (uint32_t)(f->p - from)};
+    } else if (accept_token(f, "not") || accept_token(f, "!")) {
         read_operand(f);
-        add(f, OP_NOT);
+        emit_op(f, OP_NOT);
     } else {
         f->bad = true;
     }
     f->depth--;
 }
 
-/* The operators, from those that bind least on. Equal ones are done from left to right, but for powers. */
+/* The operators, by rising precedence. All are left-associative except the power. */
 static const struct {
     const char *text;
     uint8_t level, op;
@@ -215,34 +215,34 @@ static const struct {
     {"/", 5, OP_DIVIDE},   {"%", 5, OP_REST},
 };
 
-static void read_any(vset_filter *f, uint32_t level)
+static void parse_expression(vset_filter *f, uint32_t level)
 {
     read_operand(f);
     for (bool more = true; more && !f->bad;) {
         more = false;
         for (uint32_t i = 0; i < sizeof OPERATORS / sizeof *OPERATORS && !more; i++) {
             const uint8_t *from = f->p;
-            if (!take(f, OPERATORS[i].text))
+            if (!accept_token(f, OPERATORS[i].text))
                 continue;
             if (OPERATORS[i].level <= level) {
                 f->p = from;
                 return;
             }
             more = true;
-            read_any(f, OPERATORS[i].level - (OPERATORS[i].op == OP_POWER));
-            add(f, OPERATORS[i].op);
+            parse_expression(f, OPERATORS[i].level - (OPERATORS[i].op == OP_POWER));
+            emit_op(f, OPERATORS[i].op);
         }
     }
 }
 
-vset_filter *vset_filter_read(const nd_arg *text, nd_arg *rest)
+vset_filter *vset_filter_compile(const nd_arg *text, nd_arg *rest)
 {
     vset_filter *f = calloc(1, sizeof *f);
     ND_ASSERT(f);
     f->p = text->ptr;
     f->end = text->ptr + text->len;
-    read_any(f, 0);
-    pass_blanks(f);
+    parse_expression(f, 0);
+    skip_blanks(f);
     if (f->bad || f->p < f->end) {
         *rest = (nd_arg){f->p, (uint32_t)(f->end - f->p)};
         vset_filter_free(f);
@@ -263,20 +263,20 @@ void vset_filter_free(vset_filter *f)
     free(f);
 }
 
-/* ---- asking ---- */
+/* ---- evaluation ---- */
 
-static value from_json(const uint8_t *v)
+static value value_from_json(const uint8_t *v)
 {
     if (json_is_number(v))
         return (value){.is = IS_NUMBER, .number = json_get_number(v).d};
     if (json_is_bool(v))
         return (value){.is = IS_NUMBER, .number = *v == JSON_TRUE};
     if (json_is_string(v))
-        return (value){.is = IS_TEXT, .text = json_string(v)};
+        return (value){.is = IS_TEXT, .text = json_get_string(v)};
     return *v == JSON_ARRAY ? (value){.is = IS_ARRAY, .array = v} : (value){.is = IS_NULL};
 }
 
-static double number_of(const value *v)
+static double coerce_to_number(const value *v)
 {
     double number = 0;
     return v->is == IS_NUMBER ? v->number : v->is == IS_TEXT && to_number(&v->text, &number) ? number : 0;
@@ -293,10 +293,10 @@ static bool is_equal(const value *a, const value *b)
         return a->is == b->is;
     if (a->is == IS_TEXT && b->is == IS_TEXT)
         return a->text.len == b->text.len && memcmp(a->text.ptr, b->text.ptr, a->text.len) == 0;
-    return number_of(a) == number_of(b);
+    return coerce_to_number(a) == coerce_to_number(b);
 }
 
-static bool is_in(const vset_filter *f, const value *a, const value *all)
+static bool eval_in_operator(const vset_filter *f, const value *a, const value *all)
 {
     if (all->is == IS_TEXT)
         return a->is == IS_TEXT &&
@@ -308,16 +308,16 @@ static bool is_in(const vset_filter *f, const value *a, const value *all)
         return false;
     const uint8_t *v = all->array + JSON_HEAD, *end = all->array + json_size(all->array);
     for (; v < end; v += json_size(v)) {
-        const value one = from_json(v);
+        const value one = value_from_json(v);
         if (is_equal(a, &one))
             return true;
     }
     return false;
 }
 
-static double apply(const vset_filter *f, op op, const value *a, const value *b)
+static double apply_operator(const vset_filter *f, op op, const value *a, const value *b)
 {
-    const double x = number_of(a), y = number_of(b);
+    const double x = coerce_to_number(a), y = coerce_to_number(b);
     switch (op) {
     case OP_OR:
         return is_true(a) || is_true(b);
@@ -336,7 +336,7 @@ static double apply(const vset_filter *f, op op, const value *a, const value *b)
     case OP_MORE:
         return x > y;
     case OP_IN:
-        return is_in(f, a, b);
+        return eval_in_operator(f, a, b);
     case OP_ADD:
         return x + y;
     case OP_SUBTRACT:
@@ -352,10 +352,10 @@ static double apply(const vset_filter *f, op op, const value *a, const value *b)
     }
 }
 
-/* The attribute, or NULL: it is missing, or an object, which nothing can be compared with. */
-static const uint8_t *field_of(const vset_filter *f, const nd_arg *name)
+/* Returns the named attribute, or NULL if it is missing or an object, which cannot be compared. */
+static const uint8_t *find_attribute(const vset_filter *f, const nd_arg *name)
 {
-    const uint8_t *found = f->json.len && *f->json.p == JSON_OBJECT ? json_member(f->json.p, name) : NULL;
+    const uint8_t *found = f->json.len && *f->json.p == JSON_OBJECT ? json_find_member(f->json.p, name) : NULL;
     return found && *found != JSON_OBJECT ? found : NULL;
 }
 
@@ -375,15 +375,16 @@ bool vset_filter_passes(vset_filter *f, const nd_arg *attributes)
             n -= p->value.n;
             f->stack[n++] = p->value;
         } else if (p->op == OP_FIELD) {
-            const uint8_t *found = field_of(f, &p->value.text);
+            const uint8_t *found = find_attribute(f, &p->value.text);
             if (!found)
                 return false;
-            f->stack[n++] = from_json(found);
+            f->stack[n++] = value_from_json(found);
         } else if (p->op == OP_NOT) {
             f->stack[n - 1] = (value){.is = IS_NUMBER, .number = !is_true(&f->stack[n - 1])};
         } else {
             n--;
-            f->stack[n - 1] = (value){.is = IS_NUMBER, .number = apply(f, p->op, &f->stack[n - 1], &f->stack[n])};
+            f->stack[n - 1] =
+                (value){.is = IS_NUMBER, .number = apply_operator(f, p->op, &f->stack[n - 1], &f->stack[n])};
         }
     }
     return is_true(&f->stack[0]);

@@ -18,7 +18,7 @@ void cold_fetch_init(nd_engine *e)
     all->number = 1;
 }
 
-void cold_fetch_end(nd_engine *e)
+void cold_fetch_free(nd_engine *e)
 {
     colds *all = e->colds;
     while (all->first) {
@@ -26,7 +26,7 @@ void cold_fetch_end(nd_engine *e)
         free(all->first);
         all->first = next;
     }
-    cold_free(&all->cold.cache);
+    cold_cache_free(&all->cold.cache);
     nd_reply_free(&all->cold.wants);
     nd_reply_free(&all->given);
     nd_reply_free(&all->found);
@@ -34,7 +34,7 @@ void cold_fetch_end(nd_engine *e)
 
 /* ---- waiting commands ---- */
 
-static void add(colds *all, deferred_cmd *k, uint64_t until)
+static void enqueue_command(colds *all, deferred_cmd *k, uint64_t until)
 {
     k->until = until;
     if (all->first)
@@ -44,29 +44,29 @@ static void add(colds *all, deferred_cmd *k, uint64_t until)
     all->last = k;
 }
 
-void cold_fetch_keep(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                     const dest *to)
+void cold_fetch_enqueue(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                        const dest *to)
 {
     deferred_cmd *k = deferred_new(e, row, vshard, argv, argc, to);
     if (k)
-        add(e->colds, k, e->colds->number);
+        enqueue_command(e->colds, k, e->colds->number);
 }
 
 static nd_arg first_key(const deferred_cmd *k)
 {
     nd_arg key = {NULL, 0};
-    nd_arg *argv = args_take(k->args, k->argc);
-    const uint32_t at = nd_cmdrow_key(k->row, argv, k->argc, 0);
+    nd_arg *argv = args_decode(k->args, k->argc);
+    const uint32_t at = nd_cmdrow_nth_key_index(k->row, argv, k->argc, 0);
     if (at)
         key = argv[at]; /* the key's bytes belong to k, so they stay valid after argv is freed */
     free(argv);
     return key;
 }
 
-bool cold_fetch_follows(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                        const dest *to)
+bool cold_fetch_queue_behind_earlier(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                                     uint32_t argc, const dest *to)
 {
-    const uint32_t at = nd_cmdrow_key(row, argv, argc, 0);
+    const uint32_t at = nd_cmdrow_nth_key_index(row, argv, argc, 0);
     const deferred_cmd *before = NULL;
     if (!at || (to->conn & CONN_CALL && to->src == SRC_LOCAL))
         return false;
@@ -77,7 +77,7 @@ bool cold_fetch_follows(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, con
         if (!client || k->vshard != vshard)
             continue;
         const nd_arg key = first_key(k);
-        if (key.ptr && nd_same(&key, &argv[at]))
+        if (key.ptr && nd_bytes_equal(&key, &argv[at]))
             before = k;
     }
     if (!before)
@@ -85,19 +85,19 @@ bool cold_fetch_follows(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, con
     const uint64_t until = before->until;
     deferred_cmd *k = deferred_new(e, row, vshard, argv, argc, to);
     if (k)
-        add(e->colds, k, until);
+        enqueue_command(e->colds, k, until);
     return true;
 }
 
 /* ---- fetching, which Python drives ---- */
 
-void nd_engine_cold_room(nd_engine *e, uint64_t bytes_max, uint32_t used)
+void nd_engine_cold_set_cache_size(nd_engine *e, uint64_t bytes_max, uint32_t used)
 {
     e->colds->cold.cache.bytes_max = bytes_max;
     e->colds->used = used != 0;
 }
 
-uint64_t nd_engine_cold_wants(nd_engine *e, const uint8_t **p, uint64_t *n)
+uint64_t nd_engine_cold_fetch_requests(nd_engine *e, const uint8_t **p, uint64_t *n)
 {
     colds *all = e->colds;
     if (!all->cold.wants.len)
@@ -113,13 +113,13 @@ uint64_t nd_engine_cold_wants(nd_engine *e, const uint8_t **p, uint64_t *n)
 
 int nd_engine_cold_fetched(nd_engine *e, const uint8_t *part, uint32_t n, uint64_t hash)
 {
-    const bool same = cold_hash(part, n) == hash;
+    const bool same = cold_part_checksum(part, n) == hash;
     if (same)
-        cold_put(&e->colds->cold.cache, part, n);
+        cold_cache_put(&e->colds->cold.cache, part, n);
     return same;
 }
 
-void nd_engine_cold_go(nd_engine *e, uint64_t number, const char *error)
+void nd_engine_cold_resume(nd_engine *e, uint64_t number, const char *error)
 {
     colds *all = e->colds;
     deferred_cmd *k = all->first, *next, *ready = NULL, **end = &ready;
@@ -128,7 +128,7 @@ void nd_engine_cold_go(nd_engine *e, uint64_t number, const char *error)
         next = k->next;
         k->next = NULL;
         if (k->until != number) {
-            add(all, k, k->until);
+            enqueue_command(all, k, k->until);
             continue;
         }
         *end = k;
@@ -137,11 +137,11 @@ void nd_engine_cold_go(nd_engine *e, uint64_t number, const char *error)
     for (k = ready; k && !e->fatal; k = next) {
         next = k->next;
         if (!*error) {
-            deferred_go_on(e, k);
+            deferred_resubmit_command(e, k);
             continue;
         }
-        if (!deferred_is_late(e, k))
-            deliver_text(e, &k->to, error);
+        if (!deferred_is_past_deadline(e, k))
+            deliver_error(e, &k->to, error);
         deferred_drop(e, k);
     }
 }
@@ -152,12 +152,12 @@ typedef struct series_keys {
     bytes keys; /* {u32 length, key} */
 } series_keys;
 
-static void note_series(void *ctx, const nd_arg *key, const nd_row *row)
+static void collect_series_key(void *ctx, const nd_arg *key, const nd_row *row)
 {
     series_keys *k = ctx;
     if (!cmd_is_series(row->type))
         return;
-    uint8_t *p = bytes_room(&k->keys, 4 + (size_t)key->len);
+    uint8_t *p = bytes_reserve(&k->keys, 4 + (size_t)key->len);
     put32(p, key->len);
     memcpy(p + 4, key->ptr, key->len);
     k->keys.len += 4 + key->len;
@@ -165,25 +165,28 @@ static void note_series(void *ctx, const nd_arg *key, const nd_row *row)
 
 typedef void series_fn_of(nd_cmd *c, const nd_arg *key, int64_t after_ms, nd_reply *to);
 
-static void add_due(nd_cmd *c, const nd_arg *key, int64_t after_ms, nd_reply *to)
+static void add_parts_to_archive(nd_cmd *c, const nd_arg *key, int64_t after_ms, nd_reply *to)
 {
-    series_due(c, key, after_ms, DUE_BYTES, to);
+    series_parts_to_archive(c, key, after_ms, DUE_BYTES, to);
 }
 
-static void add_objects(nd_cmd *c, const nd_arg *key, int64_t after_ms, nd_reply *to) { series_objects(c, key, to); }
+static void add_archive_object_names(nd_cmd *c, const nd_arg *key, int64_t after_ms, nd_reply *to)
+{
+    series_list_objects(c, key, to);
+}
 
 /* Scans up to SCAN_ROWS rows from *cursor and calls fn for each time series. If fn's output reaches bytes_max, returns
  * 1 and leaves the cursor unchanged, so that the same rows are scanned again. */
-static int scan(nd_engine *e, uint32_t vshard, uint64_t *cursor, int64_t after_ms, series_fn_of *fn, size_t bytes_max)
+static int scan_series(nd_engine *e, uint32_t vshard, uint64_t *cursor, int64_t after_ms, series_fn_of *fn,
+                       size_t bytes_max)
 {
-    const entry_time when = read_moment(e);
+    const entry_time when = time_for_read(e);
     nd_reply *to = &e->colds->found;
     series_keys k = {0};
     uint64_t next = *cursor;
     to->len = 0;
-    const int looked = nd_store_scan(e->store, vshard, &next, SCAN_ROWS, when.now_ms, note_series, &k);
-    if (looked < 0)
-        e->fatal = looked;
+    const int looked = nd_store_scan(e->store, vshard, &next, SCAN_ROWS, when.now_ms, collect_series_key, &k);
+    store_failed(e, looked);
     for (size_t at = 0; at < k.keys.len && to->len < bytes_max && !e->fatal;) {
         const nd_arg key = {k.keys.p + at + 4, get32(k.keys.p + at)};
         nd_cmd c = {.store = e->store,
@@ -193,37 +196,37 @@ static int scan(nd_engine *e, uint32_t vshard, uint64_t *cursor, int64_t after_m
                     .now_ms = when.now_ms,
                     .reply = &e->reply};
         fn(&c, &key, after_ms, to);
-        e->fatal = c.fatal;
+        store_failed(e, c.fatal);
         at += 4 + key.len;
     }
     free(k.keys.p);
     if (to->len < bytes_max)
         *cursor = next;
-    return e->fatal ? e->fatal : to->len >= bytes_max;
+    return e->fatal ? e->fatal : nd_store_is_damaged(e->store, vshard) ? ND_STORE_DAMAGED : to->len >= bytes_max;
 }
 
-static int give(const nd_engine *e, int rc, const uint8_t **p, uint64_t *n)
+static int return_scan_output(const nd_engine *e, int rc, const uint8_t **p, uint64_t *n)
 {
     *p = e->colds->found.buf;
     *n = e->colds->found.len;
     return rc;
 }
 
-int nd_engine_cold_due(nd_engine *e, uint32_t vshard, uint64_t *cursor, int64_t after_ms, const uint8_t **p,
-                       uint64_t *n)
+int nd_engine_cold_parts_to_archive(nd_engine *e, uint32_t vshard, uint64_t *cursor, int64_t after_ms,
+                                    const uint8_t **p, uint64_t *n)
 {
     e->colds->found.len = 0;
-    if (nd_store_count(e->store, vshard) == 0 || !proposes_for(e, vshard)) {
+    if (nd_store_count(e->store, vshard) == 0 || !may_propose_deletes(e, vshard)) {
         *cursor = 0;
-        return give(e, 0, p, n);
+        return return_scan_output(e, 0, p, n);
     }
-    return give(e, scan(e, vshard, cursor, after_ms, add_due, DUE_BYTES), p, n);
+    return return_scan_output(e, scan_series(e, vshard, cursor, after_ms, add_parts_to_archive, DUE_BYTES), p, n);
 }
 
-int nd_engine_cold_objects(nd_engine *e, uint32_t vshard, uint64_t *cursor, const uint8_t **p, uint64_t *n)
+int nd_engine_cold_list_objects(nd_engine *e, uint32_t vshard, uint64_t *cursor, const uint8_t **p, uint64_t *n)
 {
     e->colds->found.len = 0;
-    if (!proposes_for(e, vshard))
-        return give(e, -EAGAIN, p, n);
-    return give(e, scan(e, vshard, cursor, 0, add_objects, SIZE_MAX), p, n);
+    if (!may_propose_deletes(e, vshard))
+        return return_scan_output(e, -EAGAIN, p, n);
+    return return_scan_output(e, scan_series(e, vshard, cursor, 0, add_archive_object_names, SIZE_MAX), p, n);
 }

@@ -12,7 +12,7 @@
 #include "search/record.h"
 
 #define KEY_HEADER 6
-#define OUT_BYTES 262144 /* most bytes of records per nd_engine_feed_take; a single row may exceed this */
+#define OUT_BYTES 262144 /* most bytes of records per nd_engine_feed_next_records; a single row may exceed this */
 #define SCAN_ROWS 256
 #define SCAN_WANTED 1 /* scan flag: some index needs the vShard's rows */
 #define SCAN_ANEW 2   /* scan flag: first drop the vShard's documents from all indexes */
@@ -40,7 +40,7 @@ struct feed_prefix {
 
 /* ---- index declarations ---- */
 
-static void forget(followed *f)
+static void free_declaration(followed *f)
 {
     for (uint32_t i = 0; f->paths && i < f->fields_n; i++)
         if (f->paths[i])
@@ -56,7 +56,7 @@ void feed_free(nd_engine *e)
     for (feed *d = e->feed; d < e->feed + ND_FEEDS; d++) {
         for (uint32_t i = 0; i < ND_FEED_INDEXES_MAX; i++)
             if (d->indexes[i])
-                forget(d->indexes[i]);
+                free_declaration(d->indexes[i]);
         free(d->waiting.p);
         free(d->taking.p);
         free(d->out.p);
@@ -65,7 +65,7 @@ void feed_free(nd_engine *e)
     }
 }
 
-static void *some(size_t n, size_t size)
+static void *calloc_or_abort(size_t n, size_t size)
 {
     void *p = calloc(n + 1, size);
     ND_ASSERT(p);
@@ -73,17 +73,17 @@ static void *some(size_t n, size_t size)
 }
 
 /* Parses an index declaration (see nd_engine_feed_open). Returns NULL if a JSON path is invalid. */
-static followed *parse(const uint8_t *p, uint64_t n)
+static followed *parse_declaration(const uint8_t *p, uint64_t n)
 {
-    followed *f = some(1, sizeof *f);
+    followed *f = calloc_or_abort(1, sizeof *f);
     f->type = p[0] & (uint8_t)~(ND_FEED_PRINTED | ND_FEED_EMPTY);
     f->empty = p[0] & ND_FEED_EMPTY;
     f->printed = p[0] & ND_FEED_PRINTED;
     f->fields_n = p[1];
     f->prefixes_n = get16(p + 2);
-    f->fields = some(f->fields_n + f->prefixes_n, sizeof *f->fields);
+    f->fields = calloc_or_abort(f->fields_n + f->prefixes_n, sizeof *f->fields);
     f->prefixes = f->fields + f->fields_n;
-    f->text = some(n, 1);
+    f->text = calloc_or_abort(n, 1);
     memcpy(f->text, p, n);
     size_t at = 4;
     for (uint32_t i = 0; i < f->fields_n + f->prefixes_n; i++) {
@@ -93,19 +93,19 @@ static followed *parse(const uint8_t *p, uint64_t n)
     }
     if (f->type != ND_TYPE_JSON)
         return f;
-    f->paths = some(f->fields_n, sizeof *f->paths);
+    f->paths = calloc_or_abort(f->fields_n, sizeof *f->paths);
     for (uint32_t i = 0; i < f->fields_n; i++) {
         char error[JSON_ERROR_CHARS];
         f->paths[i] = json_path_new(&f->fields[i], error);
         if (!f->paths[i]) {
-            forget(f);
+            free_declaration(f);
             return NULL;
         }
     }
     return f;
 }
 
-static void want_scan(feed *d, uint32_t vshard, uint8_t how)
+static void schedule_scan(feed *d, uint32_t vshard, uint8_t how)
 {
     d->unscanned += d->scans[vshard] == 0;
     d->scans[vshard] |= how;
@@ -113,10 +113,10 @@ static void want_scan(feed *d, uint32_t vshard, uint8_t how)
 
 int nd_feed_is_valid(const uint8_t *p, uint64_t n)
 {
-    followed *f = parse(p, n);
+    followed *f = parse_declaration(p, n);
     if (!f)
         return 0;
-    forget(f);
+    free_declaration(f);
     return 1;
 }
 
@@ -124,11 +124,11 @@ int nd_engine_feed_open(nd_engine *e, uint32_t of, uint32_t place, const uint8_t
 {
     feed *d = &e->feed[of];
     ND_ASSERT(of < ND_FEEDS && place < ND_FEED_INDEXES_MAX);
-    followed *f = n >= 4 ? parse(p, n) : NULL;
+    followed *f = n >= 4 ? parse_declaration(p, n) : NULL;
     if (n && !f)
         return -EINVAL;
     if (d->indexes[place]) {
-        forget(d->indexes[place]);
+        free_declaration(d->indexes[place]);
         d->indexes_n--;
     }
     d->indexes[place] = f;
@@ -146,7 +146,7 @@ int nd_engine_feed_open(nd_engine *e, uint32_t of, uint32_t place, const uint8_t
     d->cursor = 0; /* restart the current vShard's scan, so that it covers this index too */
     for (uint32_t v = e->vshard_first; v <= e->vshard_last; v++) {
         f->scans[v] = 1;
-        want_scan(d, v, SCAN_WANTED);
+        schedule_scan(d, v, SCAN_WANTED);
     }
     f->unscanned = e->vshard_last - e->vshard_first + 1;
     return 0;
@@ -154,17 +154,17 @@ int nd_engine_feed_open(nd_engine *e, uint32_t of, uint32_t place, const uint8_t
 
 /* ---- which indexes cover a key ---- */
 
-static bool is_hidden(const nd_arg *text)
+static bool has_graph_key_prefix(const nd_arg *text)
 {
-    return nd_key_is_own(text->ptr, text->len) && text->len > ND_OWN_PREFIX_BYTES &&
+    return nd_key_is_reserved(text->ptr, text->len) && text->len > ND_OWN_PREFIX_BYTES &&
            text->ptr[ND_OWN_PREFIX_BYTES] == ND_DB_HIDDEN_MARK;
 }
 
 /* Whether the change feed ignores the key. Internal keys (those with the reserved prefix) are ignored, except that the
  * search feed follows the keys that store graphs. */
-static bool is_out_of_reach(const feed *d, const nd_arg *key)
+static bool is_ignored_key(const feed *d, const nd_arg *key)
 {
-    return nd_key_is_own(key->ptr, key->len) && !(d->sees_graphs && nd_db_of(key) == ND_DB_HIDDEN);
+    return nd_key_is_reserved(key->ptr, key->len) && !(d->sees_graphs && nd_db_of_key(key) == ND_DB_HIDDEN);
 }
 
 static bool begins_with(const nd_arg *text, const nd_arg *prefix)
@@ -185,7 +185,7 @@ static int compare_prefixes(const void *a, const void *b)
 
 /* Follows `parent` links from entry i of the prefix table, and returns the first entry that is a prefix of `text`, or
  * NO_PREFIX. */
-static uint32_t first_match(const feed *d, uint32_t i, const nd_arg *text)
+static uint32_t first_matching_prefix(const feed *d, uint32_t i, const nd_arg *text)
 {
     while (i != NO_PREFIX && !begins_with(text, &d->prefixes[i].text))
         i = d->prefixes[i].parent;
@@ -199,7 +199,7 @@ static void sort_prefixes(feed *d)
     uint32_t n = 0;
     for (uint32_t i = 0; i < ND_FEED_INDEXES_MAX; i++)
         n += d->indexes[i] ? d->indexes[i]->prefixes_n : 0;
-    d->prefixes = some(n, sizeof *d->prefixes);
+    d->prefixes = calloc_or_abort(n, sizeof *d->prefixes);
     n = 0;
     for (uint32_t i = 0; i < ND_FEED_INDEXES_MAX; i++)
         for (uint32_t k = 0; d->indexes[i] && k < d->indexes[i]->prefixes_n; k++)
@@ -208,7 +208,8 @@ static void sort_prefixes(feed *d)
     d->prefixes_n = 0;
     for (uint32_t i = 0; i < n; i++) {
         feed_prefix entry = d->prefixes[i];
-        uint32_t same = entry.parent = first_match(d, d->prefixes_n ? d->prefixes_n - 1 : NO_PREFIX, &entry.text);
+        uint32_t same = entry.parent =
+            first_matching_prefix(d, d->prefixes_n ? d->prefixes_n - 1 : NO_PREFIX, &entry.text);
         while (same != NO_PREFIX && d->prefixes[same].place != entry.place)
             same = d->prefixes[same].parent;
         if (same == NO_PREFIX)
@@ -218,9 +219,9 @@ static void sort_prefixes(feed *d)
 
 /* Filters a matching entry i of the prefix table: returns NO_PREFIX if the key is an internal key that stores graph
  * data and the prefix is meant for ordinary keys, and otherwise i. */
-static uint32_t covering(const feed *d, uint32_t i, const nd_arg *key)
+static uint32_t filter_graph_key_match(const feed *d, uint32_t i, const nd_arg *key)
 {
-    return i != NO_PREFIX && is_hidden(key) && !is_hidden(&d->prefixes[i].text) ? NO_PREFIX : i;
+    return i != NO_PREFIX && has_graph_key_prefix(key) && !has_graph_key_prefix(&d->prefixes[i].text) ? NO_PREFIX : i;
 }
 
 /* Returns the position of the key's longest prefix in the sorted table, or NO_PREFIX. Every prefix of the key is
@@ -237,26 +238,26 @@ static uint32_t longest_prefix(feed *d, const nd_arg *key)
         else
             high = middle;
     }
-    return covering(d, first_match(d, low ? low - 1 : NO_PREFIX, key), key);
+    return filter_graph_key_match(d, first_matching_prefix(d, low ? low - 1 : NO_PREFIX, key), key);
 }
 
 /* ---- queueing changed keys ---- */
 
 /* Hashes a key with SipHash. The hash's secret is made of memory addresses, which clients cannot know, so they cannot
  * force collisions. */
-static uint64_t place_of(const feed *d, const uint8_t *key, uint32_t len)
+static uint64_t keyed_hash(const feed *d, const uint8_t *key, uint32_t len)
 {
-    return nd_sip13(&(nd_sip){(uintptr_t)d, (uintptr_t)&place_of}, key, len);
+    return nd_sip13(&(nd_sip){(uintptr_t)d, (uintptr_t)&keyed_hash}, key, len);
 }
 
 static void grow_table(feed *d)
 {
     d->mask = d->mask ? d->mask * 2 + 1 : 1023;
     free(d->table);
-    d->table = some(d->mask, sizeof *d->table);
+    d->table = calloc_or_abort(d->mask, sizeof *d->table);
     for (size_t at = 0; at < d->waiting.len;) {
         const uint32_t len = get32(d->waiting.p + at + 2);
-        uint64_t h = place_of(d, d->waiting.p + at + KEY_HEADER, len);
+        uint64_t h = keyed_hash(d, d->waiting.p + at + KEY_HEADER, len);
         while (d->table[h & d->mask])
             h++;
         d->table[h & d->mask] = (uint32_t)at + 1;
@@ -264,28 +265,28 @@ static void grow_table(feed *d)
     }
 }
 
-static void tell_vshard(feed *d, uint32_t vshard);
+static void rescan_vshard(feed *d, uint32_t vshard);
 
 /* Queues a changed key if an index covers it. A key that is already in the queue is not added again, since its row is
  * only read later. */
-static void note_key(feed *d, uint32_t vshard, const nd_arg *key)
+static void queue_changed_key(feed *d, uint32_t vshard, const nd_arg *key)
 {
-    if (longest_prefix(d, key) == NO_PREFIX || is_out_of_reach(d, key))
+    if (longest_prefix(d, key) == NO_PREFIX || is_ignored_key(d, key))
         return;
     if (2 * d->waiting_n >= d->mask)
         grow_table(d);
-    uint64_t h = place_of(d, key->ptr, key->len);
+    uint64_t h = keyed_hash(d, key->ptr, key->len);
     for (uint32_t at; (at = d->table[h & d->mask]) != 0; h++) {
         const uint8_t *p = d->waiting.p + at - 1;
         if (get32(p + 2) == key->len && memcmp(p + KEY_HEADER, key->ptr, key->len) == 0)
             return;
     }
     if (d->waiting_n == FEED_WAITING_MAX || d->waiting.len > UINT32_MAX / 2) {
-        tell_vshard(d, vshard);
+        rescan_vshard(d, vshard);
         return;
     }
     d->table[h & d->mask] = (uint32_t)d->waiting.len + 1;
-    uint8_t *p = bytes_room(&d->waiting, KEY_HEADER + key->len);
+    uint8_t *p = bytes_reserve(&d->waiting, KEY_HEADER + key->len);
     put16(p, (uint16_t)vshard);
     put32(p + 2, key->len);
     memcpy(p + KEY_HEADER, key->ptr, key->len);
@@ -294,17 +295,17 @@ static void note_key(feed *d, uint32_t vshard, const nd_arg *key)
     d->noted++;
 }
 
-void feed_key(nd_engine *e, uint32_t vshard, const nd_arg *key)
+void feed_on_key_change(nd_engine *e, uint32_t vshard, const nd_arg *key)
 {
     for (uint32_t i = 0; i < ND_FEEDS; i++)
         if (e->feed[i].indexes_n)
-            note_key(&e->feed[i], vshard, key);
+            queue_changed_key(&e->feed[i], vshard, key);
 }
 
 /* Appends a record that drops the vShard's documents from all indexes. */
-static void tell_anew(feed *d, uint32_t vshard)
+static void append_vshard_reset(feed *d, uint32_t vshard)
 {
-    uint8_t *p = bytes_room(&d->out, RECORD_HEADER);
+    uint8_t *p = bytes_reserve(&d->out, RECORD_HEADER);
     memset(p, 0, RECORD_HEADER);
     put32(p, RECORD_HEADER);
     put16(p + 4, RECORD_ALL);
@@ -312,11 +313,11 @@ static void tell_anew(feed *d, uint32_t vshard)
     d->out.len += RECORD_HEADER;
 }
 
-static void tell_vshard(feed *d, uint32_t vshard)
+static void rescan_vshard(feed *d, uint32_t vshard)
 {
     if (!d->indexes_n)
         return;
-    want_scan(d, vshard, SCAN_WANTED | SCAN_ANEW);
+    schedule_scan(d, vshard, SCAN_WANTED | SCAN_ANEW);
     for (uint32_t i = 0; i < ND_FEED_INDEXES_MAX; i++) {
         followed *f = d->indexes[i];
         if (!f)
@@ -328,17 +329,17 @@ static void tell_vshard(feed *d, uint32_t vshard)
         d->cursor = 0;
 }
 
-void feed_vshard(nd_engine *e, uint32_t vshard)
+void feed_on_vshard_change(nd_engine *e, uint32_t vshard)
 {
     for (uint32_t i = 0; i < ND_FEEDS; i++)
-        tell_vshard(&e->feed[i], vshard);
+        rescan_vshard(&e->feed[i], vshard);
 }
 
 /* ---- reading rows ---- */
 
 static void add_field(bytes *out, uint32_t number, uint8_t kind, const void *value, uint32_t len)
 {
-    uint8_t *p = bytes_room(out, RECORD_FIELD_HEADER + (size_t)len);
+    uint8_t *p = bytes_reserve(out, RECORD_FIELD_HEADER + (size_t)len);
     p[0] = (uint8_t)number;
     p[1] = kind;
     put16(p + 2, 0);
@@ -359,7 +360,7 @@ static int read_hash(nd_engine *e, bytes *out, const followed *f, uint32_t vshar
     *expire_ms = h.expire_ms;
     const size_t begun = out->len;
     for (uint32_t i = 0; i < f->fields_n; i++)
-        if (nd_coll_find(&h, ND_TREE_MAIN, &f->fields[i], &at) && hash_shows(&h, now_ms, &at.elem))
+        if (nd_coll_find(&h, ND_TREE_MAIN, &f->fields[i], &at) && hash_field_is_live(&h, now_ms, &at.elem))
             add_field(out, i, RECORD_TEXT, at.elem.val.ptr, at.elem.val.len);
     if (f->empty && out->len == begun)
         add_field(out, 0, RECORD_NONE, NULL, 0);
@@ -370,7 +371,7 @@ static int read_hash(nd_engine *e, bytes *out, const followed *f, uint32_t vshar
 static void add_json(bytes *out, uint32_t number, const uint8_t *v)
 {
     if (json_is_string(v)) {
-        const nd_arg text = json_string(v);
+        const nd_arg text = json_get_string(v);
         add_field(out, number, RECORD_TEXT, text.ptr, text.len);
     } else if (json_is_number(v)) {
         const double d = json_get_number(v).d;
@@ -385,11 +386,11 @@ static void add_json(bytes *out, uint32_t number, const uint8_t *v)
         for (; p < end; p += json_size(p)) {
             if (json_is_number(p) && out->len > begun && out->p[begun + 1] == RECORD_NUMBERS) {
                 const double d = json_get_number(p).d;
-                memcpy(bytes_room(out, sizeof d), &d, sizeof d);
+                memcpy(bytes_reserve(out, sizeof d), &d, sizeof d);
                 out->len += sizeof d;
                 put32(out->p + begun + 4, get32(out->p + begun + 4) + (uint32_t)sizeof d);
             } else if (json_is_string(p)) {
-                const nd_arg text = json_string(p);
+                const nd_arg text = json_get_string(p);
                 const size_t field = out->len;
                 add_field(out, number, RECORD_TEXT, text.ptr, text.len);
                 out->p[field + 2] = 1;
@@ -404,7 +405,7 @@ static void add_json(bytes *out, uint32_t number, const uint8_t *v)
 }
 
 /* Appends a JSON value as text: a string unquoted, anything else serialized. A null is omitted. */
-static void add_printed(bytes *out, uint32_t number, const uint8_t *v)
+static void add_json_as_text(bytes *out, uint32_t number, const uint8_t *v)
 {
     if (json_is_string(v)) {
         add_json(out, number, v);
@@ -429,7 +430,7 @@ static int read_json(nd_engine *e, bytes *out, const followed *f, uint32_t vshar
         json_found values = {0};
         if (json_find(f->paths[i], row.val, &values))
             for (uint32_t k = 0; k < values.n; k++)
-                (f->printed ? add_printed : add_json)(out, i, row.val + values.at[k]);
+                (f->printed ? add_json_as_text : add_json)(out, i, row.val + values.at[k]);
         json_found_free(&values);
     }
     if (f->empty && out->len == begun)
@@ -438,20 +439,19 @@ static int read_json(nd_engine *e, bytes *out, const followed *f, uint32_t vshar
 }
 
 /* Appends a feed record with the key's current indexed fields, for the index at position `place`. */
-static void tell(nd_engine *e, feed *d, uint32_t place, uint32_t vshard, const nd_arg *key, int64_t now_ms)
+static void append_record(nd_engine *e, feed *d, uint32_t place, uint32_t vshard, const nd_arg *key, int64_t now_ms)
 {
     const followed *f = d->indexes[place];
     const size_t begun = d->out.len;
     int64_t expire_ms = 0;
-    uint8_t *p = bytes_room(&d->out, RECORD_HEADER + (size_t)key->len);
+    uint8_t *p = bytes_reserve(&d->out, RECORD_HEADER + (size_t)key->len);
     put16(p + 4, (uint16_t)place);
     put16(p + 6, (uint16_t)vshard);
     put32(p + 16, key->len);
     memcpy(p + RECORD_HEADER, key->ptr, key->len);
     d->out.len += RECORD_HEADER + key->len;
     const int rc = (f->type == ND_TYPE_JSON ? read_json : read_hash)(e, &d->out, f, vshard, key, now_ms, &expire_ms);
-    if (rc < 0)
-        e->fatal = rc;
+    store_failed(e, rc);
     p = d->out.p + begun;
     put32(p, (uint32_t)(d->out.len - begun));
     memcpy(p + 8, &expire_ms, 8);
@@ -464,26 +464,26 @@ typedef struct found_keys {
     bytes keys; /* {u32 length, key} */
 } found_keys;
 
-static void note_row(void *ctx, const nd_arg *key, const nd_row *row)
+static void collect_indexed_key(void *ctx, const nd_arg *key, const nd_row *row)
 {
     found_keys *k = ctx;
     const uint8_t type = row->type == ND_TYPE_TIMED ? ND_TYPE_HASH : row->type;
     bool wanted = false;
     for (uint32_t i = longest_prefix(k->feed, key); i != NO_PREFIX && !wanted;
-         i = covering(k->feed, k->feed->prefixes[i].parent, key)) {
+         i = filter_graph_key_match(k->feed, k->feed->prefixes[i].parent, key)) {
         const followed *f = k->feed->indexes[k->feed->prefixes[i].place];
         wanted = f->type == type && f->scans[k->feed->scanning];
     }
-    if (!wanted || is_out_of_reach(k->feed, key))
+    if (!wanted || is_ignored_key(k->feed, key))
         return;
-    uint8_t *p = bytes_room(&k->keys, 4 + (size_t)key->len);
+    uint8_t *p = bytes_reserve(&k->keys, 4 + (size_t)key->len);
     put32(p, key->len);
     memcpy(p + 4, key->ptr, key->len);
     k->keys.len += 4 + key->len;
 }
 
 /* Returns the next vShard with a pending scan, or ND_VSHARDS if there is none. */
-static uint32_t next_scan(const feed *d)
+static uint32_t next_vshard_to_scan(const feed *d)
 {
     uint32_t next = d->unscanned ? 0 : ND_VSHARDS;
     while (next < ND_VSHARDS && !d->scans[next])
@@ -496,7 +496,7 @@ static void begin_scan(feed *d, uint32_t vshard)
     d->scanning = vshard;
     d->cursor = 0;
     if (d->scans[vshard] & SCAN_ANEW)
-        tell_anew(d, vshard);
+        append_vshard_reset(d, vshard);
 }
 
 static void end_scan(feed *d)
@@ -514,30 +514,31 @@ static void end_scan(feed *d)
 }
 
 /* Scans the next rows of a vShard. Returns the number of rows visited, at least 1, or 0 if no scan is pending. */
-static uint32_t scan(nd_engine *e, feed *d, int64_t now_ms)
+static uint32_t scan_next_rows(nd_engine *e, feed *d, int64_t now_ms)
 {
     found_keys k = {.feed = d};
     if (d->cursor == 0) {
-        const uint32_t next = next_scan(d);
+        const uint32_t next = next_vshard_to_scan(d);
         if (next == ND_VSHARDS)
             return 0;
         begin_scan(d, next);
     }
     /* Skip a vShard that is still being copied from a mirror's source cluster, because its collections may be
      * incomplete. The vShard is scanned again when the copy is complete. */
-    const bool loading = nd_store_fence(e->store, d->scanning) == ND_FENCE_LOADING;
+    const bool loading = nd_store_fence_state(e->store, d->scanning) == ND_FENCE_LOADING;
     if (loading)
         d->cursor = 0;
-    const int looked = loading ? 0 : nd_store_scan(e->store, d->scanning, &d->cursor, SCAN_ROWS, now_ms, note_row, &k);
-    if (looked < 0)
-        e->fatal = looked;
+    const int looked =
+        loading ? 0 : nd_store_scan(e->store, d->scanning, &d->cursor, SCAN_ROWS, now_ms, collect_indexed_key, &k);
+    store_failed(e, looked);
     for (size_t at = 0; at < k.keys.len;) {
         const nd_arg key = {k.keys.p + at + 4, get32(k.keys.p + at)};
-        for (uint32_t i = longest_prefix(d, &key); i != NO_PREFIX; i = covering(d, d->prefixes[i].parent, &key)) {
+        for (uint32_t i = longest_prefix(d, &key); i != NO_PREFIX;
+             i = filter_graph_key_match(d, d->prefixes[i].parent, &key)) {
             const size_t begun = d->out.len;
             if (!d->indexes[d->prefixes[i].place]->scans[d->scanning])
                 continue;
-            tell(e, d, d->prefixes[i].place, d->scanning, &key, now_ms);
+            append_record(e, d, d->prefixes[i].place, d->scanning, &key, now_ms);
             put16(d->out.p + begun + 6, (uint16_t)(d->scanning | RECORD_SCANNED));
         }
         at += 4 + key.len;
@@ -550,19 +551,19 @@ static uint32_t scan(nd_engine *e, feed *d, int64_t now_ms)
 
 /* ---- handing records to Python ---- */
 
-int nd_engine_feed_leads(nd_engine *e, const uint8_t vshards[128])
+int nd_engine_feed_leads_vshards(nd_engine *e, const uint8_t vshards[128])
 {
     for (uint32_t v = 0; v < ND_VSHARDS; v++) {
         if (!(vshards[v / 8] >> v % 8 & 1))
             continue;
-        const group *g = shared_group(e, v);
-        if (v < e->vshard_first || v > e->vshard_last || (g && !is_leased(g)))
+        const group *g = replicated_group_of(e, v);
+        if (v < e->vshard_first || v > e->vshard_last || (g && !holds_leader_lease(g)))
             return 0;
     }
     return 1;
 }
 
-void nd_engine_feed_hold(nd_engine *e, uint32_t of, bool held)
+void nd_engine_feed_pause_writes(nd_engine *e, uint32_t of, bool held)
 {
     e->feed[of].held = held;
     e->feed_full = false;
@@ -570,14 +571,14 @@ void nd_engine_feed_hold(nd_engine *e, uint32_t of, bool held)
         e->feed_full |= e->feed[i].held;
 }
 
-uint64_t nd_engine_feed_noted(const nd_engine *e, uint32_t of) { return e->feed[of].noted; }
+uint64_t nd_engine_feed_change_count(const nd_engine *e, uint32_t of) { return e->feed[of].noted; }
 
-uint32_t nd_engine_feed_left(const nd_engine *e, uint32_t of, uint32_t place)
+uint32_t nd_engine_feed_vshards_left(const nd_engine *e, uint32_t of, uint32_t place)
 {
     return e->feed[of].indexes[place] ? e->feed[of].indexes[place]->unscanned : 0;
 }
 
-bool nd_engine_feed_filled(const nd_engine *e, uint32_t of, uint32_t place, const uint8_t vshards[128])
+bool nd_engine_feed_is_backfilled(const nd_engine *e, uint32_t of, uint32_t place, const uint8_t vshards[128])
 {
     const followed *f = e->feed[of].indexes[place];
     for (uint32_t v = 0; f && f->unscanned && v < ND_VSHARDS; v++)
@@ -586,11 +587,11 @@ bool nd_engine_feed_filled(const nd_engine *e, uint32_t of, uint32_t place, cons
     return true;
 }
 
-uint32_t nd_engine_feed_unscanned(const nd_engine *e, uint32_t of) { return e->feed[of].unscanned; }
+uint32_t nd_engine_feed_unscanned_count(const nd_engine *e, uint32_t of) { return e->feed[of].unscanned; }
 
 /* Swaps the two buffers of changed keys once the one being read, `taking`, is used up. Returns false if no changed key
  * is left. */
-static bool turn_over(feed *d)
+static bool swap_buffers(feed *d)
 {
     if (d->taking_at < d->taking.len)
         return true;
@@ -604,21 +605,23 @@ static bool turn_over(feed *d)
     return d->taking.len > 0;
 }
 
-uint64_t nd_engine_feed_take(nd_engine *e, uint32_t of, uint32_t rows, int64_t now_ms, const uint8_t **p, uint64_t *n)
+uint64_t nd_engine_feed_next_records(nd_engine *e, uint32_t of, uint32_t rows, int64_t now_ms, const uint8_t **p,
+                                     uint64_t *n)
 {
     feed *d = &e->feed[of];
     d->out.len = 0;
-    while (rows && d->out.len < OUT_BYTES && !e->fatal && turn_over(d)) {
+    while (rows && d->out.len < OUT_BYTES && !e->fatal && swap_buffers(d)) {
         const uint8_t *q = d->taking.p + d->taking_at;
         const nd_arg key = {q + KEY_HEADER, get32(q + 2)};
-        for (uint32_t i = longest_prefix(d, &key); i != NO_PREFIX; i = covering(d, d->prefixes[i].parent, &key))
-            tell(e, d, d->prefixes[i].place, get16(q), &key, now_ms);
+        for (uint32_t i = longest_prefix(d, &key); i != NO_PREFIX;
+             i = filter_graph_key_match(d, d->prefixes[i].parent, &key))
+            append_record(e, d, d->prefixes[i].place, get16(q), &key, now_ms);
         d->taking_at += KEY_HEADER + key.len;
         d->taken++;
         rows--;
     }
     for (uint32_t looked = 1; rows && looked && d->out.len < OUT_BYTES && !e->fatal;) {
-        looked = scan(e, d, now_ms);
+        looked = scan_next_rows(e, d, now_ms);
         rows -= looked < rows ? looked : rows;
     }
     *p = d->out.p;

@@ -23,20 +23,23 @@
  * prefixes, each as {u16 length, bytes}. n = 0 removes the index. Returns -EINVAL if a field's JSON path is invalid. */
 int nd_engine_feed_open(nd_engine *e, uint32_t of, uint32_t place, const uint8_t *p, uint64_t n);
 int nd_feed_is_valid(const uint8_t *p, uint64_t n); /* whether nd_engine_feed_open would accept the declaration */
-uint64_t nd_engine_feed_noted(const nd_engine *e, uint32_t of); /* returns the number of key changes ever queued */
+uint64_t nd_engine_feed_change_count(const nd_engine *e,
+                                     uint32_t of); /* returns the number of key changes ever queued */
 /* Returns in *p and *n the change records for about `rows` more rows, valid until the next call. *n is 0 if there is
  * nothing to send. The result is the total number of queued key changes that have been returned so far. */
-uint64_t nd_engine_feed_take(nd_engine *e, uint32_t of, uint32_t rows, int64_t now_ms, const uint8_t **p, uint64_t *n);
+uint64_t nd_engine_feed_next_records(nd_engine *e, uint32_t of, uint32_t rows, int64_t now_ms, const uint8_t **p,
+                                     uint64_t *n);
 /* Pauses or resumes the worker's writes, as backpressure while the feed's sidecar process is too far behind. */
-void nd_engine_feed_hold(nd_engine *e, uint32_t of, bool held);
+void nd_engine_feed_pause_writes(nd_engine *e, uint32_t of, bool held);
 /* Whether this worker leads all vShards in the 1024-bit set, with a lease. If so, no other node can have acknowledged a
  * write that this worker's change feeds have not seen. */
-int nd_engine_feed_leads(nd_engine *e, const uint8_t vshards[128]);
+int nd_engine_feed_leads_vshards(nd_engine *e, const uint8_t vshards[128]);
 /* Returns the number of vShards still to be scanned to fill the index at position `place` of the feed `of`. */
-uint32_t nd_engine_feed_left(const nd_engine *e, uint32_t of, uint32_t place);
-uint32_t nd_engine_feed_unscanned(const nd_engine *e, uint32_t of); /* vShards still to be scanned for any index */
+uint32_t nd_engine_feed_vshards_left(const nd_engine *e, uint32_t of, uint32_t place);
+uint32_t nd_engine_feed_unscanned_count(const nd_engine *e,
+                                        uint32_t of); /* vShards still to be scanned for any index */
 /* Whether all vShards in the 1024-bit set have been scanned to fill the index at position `place`. */
-bool nd_engine_feed_filled(const nd_engine *e, uint32_t of, uint32_t place, const uint8_t vshards[128]);
+bool nd_engine_feed_is_backfilled(const nd_engine *e, uint32_t of, uint32_t place, const uint8_t vshards[128]);
 /* cffi:end */
 
 #define FEED_WAITING_MAX 1048576 /* most changed keys in the queue; beyond that, the key's vShard is rescanned */
@@ -64,14 +67,14 @@ typedef struct feed {
     bool sees_graphs; /* the feed's indexes may cover the internal keys that store graphs */
 } feed;
 
-static inline bool feed_follows(const nd_engine *e)
+static inline bool feed_is_active(const nd_engine *e)
 {
     for (uint32_t i = 0; i < ND_FEEDS; i++)
         if (e->feed[i].indexes_n)
             return true;
     return false;
 }
-void feed_key(nd_engine *e, uint32_t vshard, const nd_arg *key);
-void feed_vshard(nd_engine *e, uint32_t vshard);
+void feed_on_key_change(nd_engine *e, uint32_t vshard, const nd_arg *key);
+void feed_on_vshard_change(nd_engine *e, uint32_t vshard);
 void feed_free(nd_engine *e);
 #endif

@@ -17,17 +17,17 @@
 #define BYTES 0xc6
 #define NIL 0xc0
 
-static void put_head(uint8_t *p, uint8_t form, uint32_t n)
+static void put_msgpack_header(uint8_t *p, uint8_t form, uint32_t n)
 {
     p[0] = form;
     for (uint32_t i = 0; i < 4; i++)
         p[1 + i] = (uint8_t)(n >> (24 - 8 * i));
 }
 
-static void add(bytes *out, uint8_t form, uint32_t n, const uint8_t *value, uint32_t len)
+static void add_msgpack_value(bytes *out, uint8_t form, uint32_t n, const uint8_t *value, uint32_t len)
 {
-    uint8_t *p = bytes_room(out, HEAD_BYTES + (size_t)len);
-    put_head(p, form, n);
+    uint8_t *p = bytes_reserve(out, HEAD_BYTES + (size_t)len);
+    put_msgpack_header(p, form, n);
     if (len)
         memcpy(p + HEAD_BYTES, value, len);
     out->len += HEAD_BYTES + len;
@@ -35,12 +35,12 @@ static void add(bytes *out, uint8_t form, uint32_t n, const uint8_t *value, uint
 
 static void add_nil(bytes *out)
 {
-    *bytes_room(out, 1) = NIL;
+    *bytes_reserve(out, 1) = NIL;
     out->len++;
 }
 
 /* Parses the number in the RESP line at p, and sets *next to the following line. */
-static int64_t number_at(const uint8_t *p, const uint8_t **next)
+static int64_t parse_resp_number(const uint8_t *p, const uint8_t **next)
 {
     int64_t n = 0;
     const bool minus = p[1] == '-';
@@ -54,7 +54,7 @@ static int64_t number_at(const uint8_t *p, const uint8_t **next)
 static void add_error(bytes *out, const uint8_t *p, const uint8_t *end)
 {
     const uint32_t len = (uint32_t)(end - p) - 3;
-    add(out, TEXT, len, p + 1, len);
+    add_msgpack_value(out, TEXT, len, p + 1, len);
 }
 
 /* Converts a RESP2 reply to MessagePack. The reply is an array of strings and nils, a nil, or an error. An error that
@@ -67,24 +67,24 @@ static void add_document(bytes *out, const nd_reply *r)
         add_error(out, p, end);
         return;
     }
-    const int64_t n = number_at(p, &p);
+    const int64_t n = parse_resp_number(p, &p);
     if (n < 0) {
         add_nil(out);
         return;
     }
-    add(out, ARRAY, (uint32_t)n, NULL, 0);
+    add_msgpack_value(out, ARRAY, (uint32_t)n, NULL, 0);
     while (p < end) {
         if (*p == '-') {
             out->len = before;
             add_error(out, p, end);
             return;
         }
-        const int64_t len = number_at(p, &p);
+        const int64_t len = parse_resp_number(p, &p);
         if (len < 0) {
             add_nil(out);
             continue;
         }
-        add(out, BYTES, (uint32_t)len, p, (uint32_t)len);
+        add_msgpack_value(out, BYTES, (uint32_t)len, p, (uint32_t)len);
         p += len + 2;
     }
 }
@@ -96,8 +96,8 @@ static nd_arg next_arg(const uint8_t *p, uint64_t *at)
     return arg;
 }
 
-uint32_t nd_engine_documents(nd_engine *e, const uint8_t *keys, uint64_t keys_len, const uint8_t *names,
-                             uint64_t names_len, const uint8_t **p, uint64_t *len)
+uint32_t nd_engine_read_documents(nd_engine *e, const uint8_t *keys, uint64_t keys_len, const uint8_t *names,
+                                  uint64_t names_len, const uint8_t **p, uint64_t *len)
 {
     bytes *out = &e->feed[ND_FEED_SEARCH].out;
     uint32_t argc = 2, n = 0;
@@ -113,17 +113,17 @@ uint32_t nd_engine_documents(nd_engine *e, const uint8_t *keys, uint64_t keys_le
     nd_reply_init(&reply);
     reply.resp = 2;
     out->len = 0;
-    add(out, ARRAY, 0, NULL, 0);
+    add_msgpack_value(out, ARRAY, 0, NULL, 0);
     for (uint64_t at = 0; at < keys_len && out->len < ANSWER_BYTES; n++) {
         argv[1] = next_arg(keys, &at);
         const uint32_t vshard = nd_vshard_of_key(&argv[1]);
         reply.len = 0;
         if (vshard < e->vshard_first || vshard > e->vshard_last ||
-            !run_leased(e, shared_group(e, vshard), row, vshard, argv, argc, &reply))
+            !run_read_under_lease(e, replicated_group_of(e, vshard), row, vshard, argv, argc, &reply))
             break;
         add_document(out, &reply);
     }
-    put_head(out->p, ARRAY, n);
+    put_msgpack_header(out->p, ARRAY, n);
     nd_reply_free(&reply);
     free(argv);
     *p = out->p;

@@ -10,7 +10,7 @@
  * per document: an array of its values, nil if it no longer exists, or an error string. Returns the number of documents
  * read. Stops early when the result grows large, or at a key whose group this worker does not lead; so it returns 0 if
  * this worker does not lead the first key's group. */
-uint32_t nd_engine_documents(nd_engine *e, const uint8_t *keys, uint64_t keys_len, const uint8_t *names,
-                             uint64_t names_len, const uint8_t **p, uint64_t *len);
+uint32_t nd_engine_read_documents(nd_engine *e, const uint8_t *keys, uint64_t keys_len, const uint8_t *names,
+                                  uint64_t names_len, const uint8_t **p, uint64_t *len);
 /* cffi:end */
 #endif

@@ -45,47 +45,49 @@ struct vset_asked {
 
 /* ---- sets that are copied to the vector process ---- */
 
-static followed_set *find(const vector_sets *all, uint32_t vshard, const nd_arg *key)
+static followed_set *find_tracked_set(const vector_sets *all, uint32_t vshard, const nd_arg *key)
 {
     followed_set *s = vshard < ND_VSHARDS ? all->in_vshard[vshard] : NULL;
-    while (s && !nd_same(&s->key, key))
+    while (s && !nd_bytes_equal(&s->key, key))
         s = s->next;
     return s;
 }
 
 /* Opens the vector set under the key and returns its number of members, or 0 if there is no set or it is small enough
  * to be stored without pages. With now_ms 0, an expired set is found too. */
-static uint64_t open_set(nd_engine *e, uint32_t vshard, const nd_arg *key, int64_t now_ms, nd_coll *h)
+static uint64_t open_paged_vector_set(nd_engine *e, uint32_t vshard, const nd_arg *key, int64_t now_ms, nd_coll *h)
 {
+    if (nd_store_is_damaged(e->store, vshard))
+        return 0;
     const int found = nd_coll_open(h, e->store, vshard, key, ND_TYPE_VECTORS, now_ms, (nd_origin){0}, &e->fatal);
     return found == 1 && h->paged ? nd_coll_count(h) : 0;
 }
 
-static bool is_open(const followed_set *s) { return s->state == COPYING || s->state == COPIED; }
+static bool has_open_copy(const followed_set *s) { return s->state == COPYING || s->state == COPIED; }
 
-static bool is_uncopied(const followed_set *s) { return s->state == WANTED || s->state == COPYING; }
+static bool is_copy_incomplete(const followed_set *s) { return s->state == WANTED || s->state == COPYING; }
 
-static void tell(vector_sets *all, const followed_set *s, vset_message_kind kind, uint64_t number, size_t len)
+static void send_message(vector_sets *all, const followed_set *s, vset_message_kind kind, uint64_t number, size_t len)
 {
     vset_message_add(&all->out, kind, s->copy, number, len);
     all->due = true;
 }
 
-static void become(nd_engine *e, followed_set *s, state next)
+static void change_copy_state(nd_engine *e, followed_set *s, state next)
 {
     vector_sets *all = e->vector_sets;
-    if (is_open(s) && (next == WANTED || next == RESTING))
-        tell(all, s, VSET_CLOSE, 0, 0);
-    all->uncopied -= is_uncopied(s);
+    if (has_open_copy(s) && (next == WANTED || next == RESTING))
+        send_message(all, s, VSET_CLOSE, 0, 0);
+    all->uncopied -= is_copy_incomplete(s);
     e->m->vector_sets -= s->state == COPIED;
     s->state = next;
-    all->uncopied += is_uncopied(s);
+    all->uncopied += is_copy_incomplete(s);
     e->m->vector_sets += s->state == COPIED;
     all->due |= next == WANTED;
     s->rest_until_us = e->now_us + REST_US;
 }
 
-static void follow(nd_engine *e, uint32_t vshard, const nd_arg *key)
+static void track_set(nd_engine *e, uint32_t vshard, const nd_arg *key)
 {
     vector_sets *all = e->vector_sets;
     if (all->n == SETS_MAX)
@@ -100,14 +102,14 @@ static void follow(nd_engine *e, uint32_t vshard, const nd_arg *key)
     memcpy(s->key_bytes, key->ptr, key->len);
     all->in_vshard[vshard] = s;
     all->n++;
-    become(e, s, WANTED);
+    change_copy_state(e, s, WANTED);
 }
 
-static void forget(nd_engine *e, followed_set *s)
+static void untrack_set(nd_engine *e, followed_set *s)
 {
     vector_sets *all = e->vector_sets;
     followed_set **at = &all->in_vshard[s->vshard];
-    become(e, s, RESTING);
+    change_copy_state(e, s, RESTING);
     while (*at != s)
         at = &(*at)->next;
     *at = s->next;
@@ -115,53 +117,54 @@ static void forget(nd_engine *e, followed_set *s)
     free(s);
 }
 
-static bool is_same(const followed_set *s, const nd_coll *h)
+static bool is_same_set(const followed_set *s, const nd_coll *h)
 {
     return s->pages.stamp == h->pages.stamp && s->pages.number == h->pages.number && s->pages.seed == h->pages.seed;
 }
 
 /* Stops tracking a set that is gone or has become small, and restarts the copy of a set that was replaced. */
-static void check(nd_engine *e, followed_set *s, bool replaced)
+static void revalidate_set(nd_engine *e, followed_set *s, bool replaced)
 {
     nd_coll h;
     s->changed = ++e->vector_sets->clock;
-    if (2 * open_set(e, s->vshard, &s->key, 0, &h) < e->vector_sets->members_min)
-        forget(e, s);
-    else if (is_open(s) && (replaced || !is_same(s, &h)))
-        become(e, s, WANTED);
+    if (2 * open_paged_vector_set(e, s->vshard, &s->key, 0, &h) < e->vector_sets->members_min)
+        untrack_set(e, s);
+    else if (has_open_copy(s) && (replaced || !is_same_set(s, &h)))
+        change_copy_state(e, s, WANTED);
 }
 
 /* ---- changes ---- */
 
-static void tell_member(vector_sets *all, const followed_set *s, const nd_elem *member)
+static void send_member(vector_sets *all, const followed_set *s, const nd_elem *member)
 {
-    tell(all, s, VSET_PUT, member->key.len, (size_t)member->val.len + member->key.len);
+    send_message(all, s, VSET_PUT, member->key.len, (size_t)member->val.len + member->key.len);
     nd_reply_raw(&all->out, member->val.ptr, member->val.len);
     nd_reply_raw(&all->out, member->key.ptr, member->key.len);
 }
 
 void vector_sets_key_changed(nd_engine *e, uint32_t vshard, const nd_arg *key)
 {
-    followed_set *s = find(e->vector_sets, vshard, key);
+    followed_set *s = find_tracked_set(e->vector_sets, vshard, key);
     if (s)
-        check(e, s, false);
+        revalidate_set(e, s, false);
 }
 
-void vector_sets_written(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
+void vector_sets_on_write_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                                  uint32_t argc)
 {
     vector_sets *all = e->vector_sets;
-    followed_set *s = argc > 2 ? find(all, vshard, &argv[1]) : NULL;
-    const nd_arg *name = s && is_open(s) ? vset_written_member(row, argv, argc) : NULL;
+    followed_set *s = argc > 2 ? find_tracked_set(all, vshard, &argv[1]) : NULL;
+    const nd_arg *name = s && has_open_copy(s) ? vset_member_arg_of_write(row, argv, argc) : NULL;
     nd_coll h;
     nd_place p;
     if (!name)
         return;
     if (all->out.len > OUT_BYTES_MAX) { /* the vector process lags: restart the copy rather than delay writes */
-        become(e, s, WANTED);
-    } else if (open_set(e, vshard, &s->key, 0, &h) && nd_coll_find(&h, ND_TREE_MAIN, name, &p)) {
-        tell_member(all, s, &p.elem);
+        change_copy_state(e, s, WANTED);
+    } else if (open_paged_vector_set(e, vshard, &s->key, 0, &h) && nd_coll_find(&h, ND_TREE_MAIN, name, &p)) {
+        send_member(all, s, &p.elem);
     } else {
-        tell(all, s, VSET_REMOVE, 0, name->len);
+        send_message(all, s, VSET_REMOVE, 0, name->len);
         nd_reply_raw(&all->out, name->ptr, name->len);
     }
 }
@@ -170,7 +173,7 @@ void vector_sets_vshard_changed(nd_engine *e, uint32_t vshard, bool replaced)
 {
     for (followed_set *s = vshard < ND_VSHARDS ? e->vector_sets->in_vshard[vshard] : NULL, *next; s; s = next) {
         next = s->next;
-        check(e, s, replaced);
+        revalidate_set(e, s, replaced);
     }
 }
 
@@ -184,37 +187,37 @@ typedef struct copying {
 static void copy_member(void *ctx, const nd_elem *member)
 {
     const copying *c = ctx;
-    tell_member(c->all, c->set, member);
+    send_member(c->all, c->set, member);
 }
 
 static void begin_copy(nd_engine *e, followed_set *s)
 {
     vector_sets *all = e->vector_sets;
-    nd_coll h;
-    const uint64_t members = open_set(e, s->vshard, &s->key, 0, &h);
+    nd_coll h = {0};
+    const uint64_t members = open_paged_vector_set(e, s->vshard, &s->key, 0, &h);
     s->copy = ++all->clock;
     s->pages = h.pages;
     s->cursor = 0;
-    become(e, s, COPYING);
-    tell(all, s, VSET_OPEN, members, s->key.len);
+    change_copy_state(e, s, COPYING);
+    send_message(all, s, VSET_OPEN, members, s->key.len);
     nd_reply_raw(&all->out, s->key.ptr, s->key.len);
 }
 
-static void copy_some(nd_engine *e, followed_set *s)
+static void copy_next_members(nd_engine *e, followed_set *s)
 {
     nd_coll h;
-    if (!open_set(e, s->vshard, &s->key, 0, &h)) {
-        forget(e, s);
+    if (!open_paged_vector_set(e, s->vshard, &s->key, 0, &h)) {
+        untrack_set(e, s);
         return;
     }
     nd_coll_scan(&h, ND_TREE_MAIN, &s->cursor, COPIED_AT_ONCE, copy_member, &(copying){e->vector_sets, s});
     if (s->cursor == 0) {
-        become(e, s, COPIED);
-        tell(e->vector_sets, s, VSET_COPIED, 0, 0);
+        change_copy_state(e, s, COPIED);
+        send_message(e->vector_sets, s, VSET_COPIED, 0, 0);
     }
 }
 
-bool nd_engine_vsets_take(nd_engine *e, const uint8_t **p, uint64_t *n)
+bool nd_engine_vsets_next_messages(nd_engine *e, const uint8_t **p, uint64_t *n)
 {
     vector_sets *all = e->vector_sets;
     followed_set *next = NULL;
@@ -227,7 +230,7 @@ bool nd_engine_vsets_take(nd_engine *e, const uint8_t **p, uint64_t *n)
             next = !next && s->state == COPYING ? s : next;
         }
     if (next)
-        copy_some(e, next);
+        copy_next_members(e, next);
     *p = all->out.buf;
     *n = all->out.len;
     all->out.len = 0;
@@ -237,87 +240,87 @@ bool nd_engine_vsets_take(nd_engine *e, const uint8_t **p, uint64_t *n)
 
 /* ---- queries ---- */
 
-static const followed_set *answering(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32_t argc, int64_t now_ms,
-                                     uint64_t *members)
+static const followed_set *find_queryable_copy(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                                               int64_t now_ms, uint64_t *members)
 {
     const vector_sets *all = e->vector_sets;
     nd_coll h;
-    if (!all->members_min || nd_store_fence(e->store, vshard) == ND_FENCE_LOADING)
+    if (!all->members_min || nd_store_fence_state(e->store, vshard) == ND_FENCE_LOADING)
         return NULL;
-    *members = open_set(e, vshard, &argv[1], now_ms, &h);
+    *members = open_paged_vector_set(e, vshard, &argv[1], now_ms, &h);
     if (*members < all->members_min || !vsim_may_approximate(argv, argc))
         return NULL;
-    followed_set *s = find(all, vshard, &argv[1]);
+    followed_set *s = find_tracked_set(all, vshard, &argv[1]);
     if (!s)
-        follow(e, vshard, &argv[1]);
-    else if (s->state == RESTING ? e->now_us >= s->rest_until_us : is_open(s) && !is_same(s, &h))
-        become(e, s, WANTED);
+        track_set(e, vshard, &argv[1]);
+    else if (s->state == RESTING ? e->now_us >= s->rest_until_us : has_open_copy(s) && !is_same_set(s, &h))
+        change_copy_state(e, s, WANTED);
     return s && s->state == COPIED ? s : NULL;
 }
 
 bool vector_sets_can_answer(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32_t argc, int64_t now_ms)
 {
-    return answering(e, vshard, argv, argc, now_ms, &(uint64_t){0}) != NULL;
+    return find_queryable_copy(e, vshard, argv, argc, now_ms, &(uint64_t){0}) != NULL;
 }
 
-bool vector_sets_ask(nd_engine *e, const group *g, uint32_t vshard, const nd_arg *argv, uint32_t argc, int64_t now_ms,
-                     const dest *to)
+bool vector_sets_query(nd_engine *e, const group *g, uint32_t vshard, const nd_arg *argv, uint32_t argc, int64_t now_ms,
+                       const dest *to)
 {
     vector_sets *all = e->vector_sets;
     uint64_t members = 0;
-    const followed_set *s = answering(e, vshard, argv, argc, now_ms, &members);
-    if (!s || (g && !is_leased(g)))
+    const followed_set *s = find_queryable_copy(e, vshard, argv, argc, now_ms, &members);
+    if (!s || (g && !holds_leader_lease(g)))
         return false;
     deferred_cmd *k = deferred_new(e, e->vsim_row, vshard, argv, argc, to);
     if (!k)
         return true;
     if (e->evictor->uses)
-        evict_used(e, k->row, argv, argc);
+        evict_record_command_access(e, k->row, argv, argc);
     vset_asked *asked = malloc(sizeof *asked);
     ND_ASSERT(asked);
     *asked = (vset_asked){.command = k, .clock = all->clock, .asked_ns = nd_clock_ns(CLOCK_MONOTONIC)};
     *(all->first ? &all->last->next : &all->first) = asked;
     all->last = asked;
-    tell(all, s, VSET_ASK, members, sizeof(vset_question) + k->n);
-    nd_reply_raw(&all->out, &(vset_question){reply_max(e), argc, to->resp}, sizeof(vset_question));
+    send_message(all, s, VSET_ASK, members, sizeof(vset_query) + k->n);
+    nd_reply_raw(&all->out, &(vset_query){max_reply_size(e), argc, to->resp}, sizeof(vset_query));
     nd_reply_raw(&all->out, k->args, k->n);
     return true;
 }
 
 /* Runs a query in the worker, as a fallback for the vector process. Replies with TRYAGAIN instead after until_us, or if
  * the set has changed since the query was sent, because a query must not see its client's later writes. */
-static void answer_here(nd_engine *e, const vset_asked *asked, const nd_arg *argv, uint64_t until_us)
+static void run_query_in_worker(nd_engine *e, const vset_asked *asked, const nd_arg *argv, uint64_t until_us)
 {
     const deferred_cmd *k = asked->command;
-    const followed_set *s = find(e->vector_sets, k->vshard, &argv[1]);
+    const followed_set *s = find_tracked_set(e->vector_sets, k->vshard, &argv[1]);
     if (!s || s->changed > asked->clock || nd_clock_us() > until_us) {
-        deliver_text(e, &k->to, LOST);
+        deliver_error(e, &k->to, LOST);
         return;
     }
     e->reply.len = 0;
     e->reply.resp = k->to.resp;
-    run_leased(e, NULL, k->row, k->vshard, argv, k->argc, &e->reply);
-    deliver(e, &k->to, e->reply.buf, e->reply.len);
+    run_read_under_lease(e, NULL, k->row, k->vshard, argv, k->argc, &e->reply);
+    deliver_reply(e, &k->to, e->reply.buf, e->reply.len);
 }
 
 /* Completes the oldest pending query with the vector process's reply. If `reply` is NULL, the worker tries to run the
  * query itself, unless until_us has passed. */
-static void finish(nd_engine *e, const nd_arg *reply, uint64_t until_us)
+static void complete_oldest_query(nd_engine *e, const nd_arg *reply, uint64_t until_us)
 {
     vset_asked *asked = e->vector_sets->first;
     ND_ASSERT(asked);
     e->vector_sets->first = asked->next;
     deferred_cmd *k = asked->command;
-    nd_arg *argv = args_take(k->args, k->argc);
+    nd_arg *argv = args_decode(k->args, k->argc);
     e->clients->served = &k->to;
     if (reply) {
-        count_time(e, k->row, argv, k->argc, nd_clock_ns(CLOCK_MONOTONIC) - asked->asked_ns);
+        record_command_time(e, k->row, argv, k->argc, nd_clock_ns(CLOCK_MONOTONIC) - asked->asked_ns);
         e->m->by_command[k->row->number].runs++;
         e->m->keyspace_hits++;
         e->m->vector_set_queries++;
-        deliver(e, &k->to, reply->ptr, reply->len);
+        deliver_reply(e, &k->to, reply->ptr, reply->len);
     } else {
-        answer_here(e, asked, argv, until_us);
+        run_query_in_worker(e, asked, argv, until_us);
     }
     e->clients->served = NULL;
     free(argv);
@@ -325,75 +328,75 @@ static void finish(nd_engine *e, const nd_arg *reply, uint64_t until_us)
     free(asked);
 }
 
-static void give_up(nd_engine *e, uint64_t copy)
+static void suspend_copy(nd_engine *e, uint64_t copy)
 {
     for (uint32_t v = 0; v < ND_VSHARDS; v++)
         for (followed_set *s = e->vector_sets->in_vshard[v]; s; s = s->next)
-            if (is_open(s) && s->copy == copy) {
-                become(e, s, RESTING);
+            if (has_open_copy(s) && s->copy == copy) {
+                change_copy_state(e, s, RESTING);
                 e->m->vector_set_refusals++;
             }
 }
 
-void nd_engine_vsets_answers(nd_engine *e, const uint8_t *p, uint64_t n, uint64_t now_us)
+void nd_engine_vsets_handle_replies(nd_engine *e, const uint8_t *p, uint64_t n, uint64_t now_us)
 {
     e->now_us = now_us;
     for (uint64_t at = 0; at < n;) {
         vset_message said;
         const nd_arg body = vset_message_next(p, n, &at, &said);
         if (said.kind == VSET_GIVE_UP)
-            give_up(e, said.copy);
+            suspend_copy(e, said.copy);
         else
-            finish(e, said.kind == VSET_ANSWER ? &body : NULL, now_us + FALLBACK_US);
+            complete_oldest_query(e, said.kind == VSET_ANSWER ? &body : NULL, now_us + FALLBACK_US);
     }
 }
 
-void nd_engine_vsets_lost(nd_engine *e, uint64_t now_us)
+void nd_engine_vsets_process_died(nd_engine *e, uint64_t now_us)
 {
     vector_sets *all = e->vector_sets;
     e->now_us = now_us;
     for (uint32_t v = 0; v < ND_VSHARDS; v++)
         for (followed_set *s = all->in_vshard[v]; s; s = s->next)
-            if (is_open(s))
-                become(e, s, WANTED);
+            if (has_open_copy(s))
+                change_copy_state(e, s, WANTED);
     nd_reply_free(&all->out);
     while (all->first)
-        finish(e, NULL, now_us + FALLBACK_US);
+        complete_oldest_query(e, NULL, now_us + FALLBACK_US);
 }
 
 /* ---- settings, status and cleanup ---- */
 
-void nd_engine_vsets_min(nd_engine *e, uint64_t members) { e->vector_sets->members_min = members; }
+void nd_engine_vsets_set_min_members(nd_engine *e, uint64_t members) { e->vector_sets->members_min = members; }
 
-bool nd_engine_vsets_follow(nd_engine *e, const uint8_t *key, uint32_t len)
+bool nd_engine_vsets_start_copy(nd_engine *e, const uint8_t *key, uint32_t len)
 {
     const vector_sets *all = e->vector_sets;
     const nd_arg name = {key, len};
     const uint32_t vshard = nd_vshard_of_key(&name);
     nd_coll h;
-    if (all->members_min && vshard >= e->vshard_first && vshard <= e->vshard_last && !find(all, vshard, &name) &&
-        open_set(e, vshard, &name, 0, &h) >= all->members_min)
-        follow(e, vshard, &name);
-    return find(all, vshard, &name) != NULL;
+    if (all->members_min && vshard >= e->vshard_first && vshard <= e->vshard_last &&
+        !find_tracked_set(all, vshard, &name) && open_paged_vector_set(e, vshard, &name, 0, &h) >= all->members_min)
+        track_set(e, vshard, &name);
+    return find_tracked_set(all, vshard, &name) != NULL;
 }
 
-bool nd_engine_vsets_due(nd_engine *e)
+bool nd_engine_vsets_has_output(nd_engine *e)
 {
     const bool due = e->vector_sets->due;
     e->vector_sets->due = false;
     return due;
 }
 
-uint32_t nd_engine_vsets_followed(const nd_engine *e) { return e->vector_sets->n; }
+uint32_t nd_engine_vsets_tracked_count(const nd_engine *e) { return e->vector_sets->n; }
 
-bool nd_engine_vsets_waiting(const nd_engine *e) { return e->vector_sets->first != NULL; }
+bool nd_engine_vsets_has_pending_queries(const nd_engine *e) { return e->vector_sets->first != NULL; }
 
 void vector_sets_free(nd_engine *e)
 {
     vector_sets *all = e->vector_sets;
     for (uint32_t v = 0; v < ND_VSHARDS; v++)
         while (all->in_vshard[v])
-            forget(e, all->in_vshard[v]);
+            untrack_set(e, all->in_vshard[v]);
     for (vset_asked *next; all->first; all->first = next) {
         next = all->first->next;
         free(all->first->command);

@@ -31,7 +31,7 @@ script_call *call_copy(const script_call *call)
     return own;
 }
 
-void call_release(script_call *call)
+void call_release_references(script_call *call)
 {
     nd_script_unref(call->script);
     if (call->user)
@@ -40,7 +40,7 @@ void call_release(script_call *call)
 
 void call_free(script_call *call)
 {
-    call_release(call);
+    call_release_references(call);
     free(call);
 }
 
@@ -58,7 +58,7 @@ uint32_t call_encode(nd_engine *e, const script_call *call, uint8_t head[CALL_HE
     head[5] = call->flags | (call->lists.len ? CALL_LISTS : 0);
     put16(head + 6, 0);
     put32(head + 8, 0);
-    s->argv[0] = row_name(s->call_row);
+    s->argv[0] = command_name_arg(s->call_row);
     s->argv[1] = (nd_arg){head, CALL_HEAD_BYTES};
     s->argv[2] = call->user ? call->user->form : (nd_arg){(const uint8_t *)"", 0};
     s->argv[3] = call->script ? call->script->text : (nd_arg){(const uint8_t *)"", 0};
@@ -71,12 +71,16 @@ uint32_t call_encode(nd_engine *e, const script_call *call, uint8_t head[CALL_HE
 }
 
 /* Returns how many extra arguments end an encoded script call: undeclared keys and prefetched KEYS results. */
-static uint32_t behind(const nd_arg *argv) { return get16(argv[1].ptr + 6) + ((argv[1].ptr[5] & CALL_LISTS) != 0); }
+static uint32_t count_extra_arguments(const nd_arg *argv)
+{
+    return get16(argv[1].ptr + 6) + ((argv[1].ptr[5] & CALL_LISTS) != 0);
+}
 
-bool call_is_whole(const nd_arg *argv, uint32_t argc)
+bool call_is_well_formed(const nd_arg *argv, uint32_t argc)
 {
     return argc >= CALL_FIXED && argv[1].len == CALL_HEAD_BYTES &&
-           (uint64_t)get32(argv[1].ptr) + behind(argv) <= argc - CALL_FIXED && argv[1].ptr[4] < ND_DATABASES;
+           (uint64_t)get32(argv[1].ptr) + count_extra_arguments(argv) <= argc - CALL_FIXED &&
+           argv[1].ptr[4] < ND_DATABASES;
 }
 
 const char *call_decode(nd_engine *e, const nd_arg *argv, uint32_t argc, script_call *call)
@@ -94,7 +98,7 @@ const char *call_decode(nd_engine *e, const nd_arg *argv, uint32_t argc, script_
                           .db = argv[1].ptr[4],
                           .flags = argv[1].ptr[5] & ~CALL_LISTS,
                           .keys_n = get32(argv[1].ptr),
-                          .argc = argc - CALL_FIXED - behind(argv),
+                          .argc = argc - CALL_FIXED - count_extra_arguments(argv),
                           .argv = argv + CALL_FIXED};
     if (argv[1].ptr[5] & CALL_LISTS)
         call->lists = call->argv[call->argc];

@@ -4,86 +4,52 @@
 
 #include "base/clock.h"
 #include "base/slot.h"
+#include "channels/notify.h"
 #include "channels/pubsub.h"
 #include "clients/clients.h"
+#include "commands/cmd_staging.h"
 #include "commands/txn_records.h"
 #include "groups/apply.h"
 #include "groups/scripts/key_cache.h"
+#include "groups/scripts/large_results.h"
 #include "groups/scripts/speculate.h"
+#include "groups/txn/batches.h"
+#include "groups/txn/locks.h"
 
-#define WORDS (2 * ND_VSHARDS / 64) /* 64-bit words in a bitmap of the vShards and (hashed) clients of a script */
-#define JOBS_MAX 256
-#define GUESSES 64 /* after a script has used an undeclared key, this many of its calls get a dry run to predict keys */
+/* After a script has used an undeclared key, this many of its calls get a dry run to predict their keys. */
+#define DRY_RUNS 64
 /* CPU time limit for the scripts that run in one transaction. The remaining scripts go into the next. */
 #define RUN_NS 10000000u
+#define SHARED_ROUNDS_MAX \
+    16 /* after so many runs with misses, the scripts before the next miss commit without the rest */
+#define UNCERTAIN_ROUNDS_MAX 8 /* runs that fetch pages although a key is missing, in order to find more keys at once */
+#define PROGRESS_BYTES 65536   /* a reply with this many bytes of pages restarts the deadline */
+#define FETCHED_BYTES_MAX (1ull << 30)
 
-typedef struct script_job {
-    struct script_job *next;
-    script_call *call; /* the script to run; NULL if the job is a MULTI/EXEC with scripts, in `ask` */
-    txn_ask ask;       /* the transaction, if any; its buffers are allocated directly after this struct */
-    dest to;
-    uint64_t began_ms;
-    size_t size;
-    uint64_t marks[WORDS]; /* bitmap of the job's vShards and client; jobs that share a bit run in order */
-    bytes found;           /* an undeclared key that the script is known to need */
-    bytes answer;
-    bool alone; /* must not share a transaction with other scripts */
-} script_job;
+static const char READS_TOO_MUCH[] =
+    "ERR this reads more than 1 GiB of keys in several vShards: give them a common {tag}";
 
 struct distributed_batch {
-    uint64_t marks[WORDS];    /* conflict bitmap: the vShards and clients of all scripts in this batch */
-    script_job *first, *left; /* list of scripts; `left` is the first that did not run for lack of time (RUN_NS) */
-    list keys;                /* the keys that the scripts need, as indexes into the key cache */
-    uint32_t asked;           /* how many of `keys` have been added to the lock requests */
+    txn_batch *batch;        /* the batch whose members are the scripts */
+    list keys;               /* the keys that the scripts need, as indexes into the key cache */
+    uint32_t keys_requested; /* how many of `keys` have been added to the lock requests */
+    bool used_unknown_keys;  /* under the locks, a job has used keys that were not known before */
     bytes effects;
+    list large;   /* those of `keys` whose values must be staged */
+    bool staging; /* the values in `large` are being staged, and the commit waits only for them */
+    /* A run that is repeated after a miss (txn/partial.h) gets the same times and random numbers: */
+    uint64_t seed, time_us;
+    int64_t now_ms;
+    uint64_t fetching; /* the count of the transaction number under which pages are being fetched, or 0 */
+    uint32_t rounds, uncertain_rounds; /* counts of runs that lacked pages, and of those that also lacked a key */
+    const batch_member *missed;        /* the first script of the latest run that had a miss */
+    const batch_member *end;           /* this script and the later ones are left to the next batch */
 };
 
 /* ---- queued scripts (jobs) ---- */
 
-static void mark(uint64_t marks[WORDS], uint32_t i) { marks[i / 64] |= 1ull << (i % 64); }
-
-static bool meet(const uint64_t a[WORDS], const uint64_t b[WORDS])
-{
-    uint64_t both = 0;
-    for (uint32_t i = 0; i < WORDS; i++)
-        both |= a[i] & b[i];
-    return both != 0;
-}
-
-static void join(uint64_t to[WORDS], const uint64_t from[WORDS])
-{
-    for (uint32_t i = 0; i < WORDS; i++)
-        to[i] |= from[i];
-}
-
-static void free_job(nd_engine *e, script_job *job)
-{
-    e->gathered_bytes -= job->size;
-    if (job->call)
-        call_free(job->call);
-    free(job->found.p);
-    free(job->answer.p);
-    free(job);
-}
-
-static void free_jobs(nd_engine *e, script_job *jobs)
-{
-    while (jobs) {
-        script_job *next = jobs->next;
-        free_job(e, jobs);
-        jobs = next;
-    }
-}
-
-static void end_job(nd_engine *e, script_job *job, const uint8_t *p, size_t n)
-{
-    deliver(e, &job->to, p, n);
-    e->pending--;
-    free_job(e, job);
-}
-
 /* Calls fn for each key that the job declares or is known to need. */
-static void each_key(nd_engine *e, const script_job *job, void (*fn)(void *ctx, const nd_arg *key), void *ctx)
+static void for_each_job_key(nd_engine *e, const batch_member *job, void (*fn)(void *ctx, const nd_arg *key), void *ctx)
 {
     command c;
     for (uint32_t i = 0; job->call && i < job->call->keys_n; i++)
@@ -93,95 +59,72 @@ static void each_key(nd_engine *e, const script_job *job, void (*fn)(void *ctx, 
     for (size_t at = 0; next_command(e, &job->ask, &at, &c);) {
         for (uint32_t i = 0; is_script(&c) && i < get32(c.argv[1].ptr); i++)
             fn(ctx, &c.argv[CALL_FIXED + i]);
-        for (uint32_t n = 0, k; !is_script(&c) && (k = nd_cmdrow_key(c.row, c.argv, c.argc, n)) != 0; n++)
+        for (uint32_t n = 0, k; !is_script(&c) && (k = nd_cmdrow_nth_key_index(c.row, c.argv, c.argc, n)) != 0; n++)
             fn(ctx, &c.argv[k]);
     }
 }
 
-static void mark_key(void *marks, const nd_arg *key) { mark(marks, nd_vshard_of_key(key)); }
-static void want_key(void *key_cache, const nd_arg *key) { key_cache_want(key_cache, key); }
+static void add_key_vshard_to_set(void *bits, const nd_arg *key) { bit_set(bits, nd_vshard_of_key(key)); }
+static void add_required_key(void *key_cache, const nd_arg *key) { key_cache_require_key(key_cache, key); }
 
-/* Appends the job to the coordinator's queue. */
-static void enqueue(nd_engine *e, script_job *job, const dest *to)
+static void enqueue_job(nd_engine *e, batch_member *job)
 {
-    script_job **at = &e->coordinator->jobs;
-    while (*at)
-        at = &(*at)->next;
-    *at = job;
-    job->to = *to;
-    job->began_ms = dist_txn_now(e);
-    e->gathered_bytes += job->size;
-    e->pending++;
-    e->coordinator->due = true;
-    each_key(e, job, mark_key, job->marks);
+    job->is_script = true;
+    if (e->now_us && e->script->speculation.slow_turn_us == e->now_us) { /* the turn's time may be long past */
+        job->began_ms = dist_txn_now(e) + SLOW_STEP_MS;
+        job->renewed_ms = dist_txn_now(e);
+    }
+    for_each_job_key(e, job, add_key_vshard_to_set, job->vshards.bits);
+    txn_batches_add(e, job);
 }
 
-void distributed_submit_all(nd_engine *e, const txn_ask *ask, const dest *to)
+void distributed_submit_transaction(nd_engine *e, const txn_request *ask, const dest *to)
 {
-    script_job *job = calloc(1, sizeof *job + ask->commands.len + ask->watches.len);
-    ND_ASSERT(job);
-    uint8_t *p = (uint8_t *)(job + 1);
-    memcpy(p, ask->commands.ptr, ask->commands.len);
-    if (ask->watches.len)
-        memcpy(p + ask->commands.len, ask->watches.ptr, ask->watches.len);
-    job->ask = *ask;
-    job->ask.commands.ptr = p;
-    job->ask.watches.ptr = p + ask->commands.len;
-    job->size = ask->commands.len + ask->watches.len;
+    batch_member *job = batch_member_new(e, ask, NULL, to);
     job->alone = ask->watches.len != 0;
-    enqueue(e, job, to);
+    enqueue_job(e, job);
 }
 
-void distributed_submit(nd_engine *e, const nd_arg *argv, uint32_t argc, const dest *to)
+void distributed_submit_script(nd_engine *e, const nd_arg *argv, uint32_t argc, const dest *to)
 {
     script_call call;
     const char *error = call_decode(e, argv, argc, &call);
     if (error) {
-        deliver_text(e, to, error);
+        deliver_error(e, to, error);
         return;
     }
-    script_job *job = calloc(1, sizeof *job);
-    ND_ASSERT(job);
-    job->call = call_copy(&call);
-    call_release(&call);
-    job->size = log_bytes(call.argv, call.argc) + call.lists.len;
+    batch_member *job = batch_member_new(e, &(txn_request){0}, &call, to);
+    call_release_references(&call);
     if (get16(argv[1].ptr + 6)) {
         const nd_arg *found = &argv[argc - 1];
         bytes_add(&job->found, found->ptr, found->len);
     }
-    if (get32(argv[1].ptr + 8)) {
-        const uint64_t line = nd_mix64((uint64_t)to->src << 32 | get32(argv[1].ptr + 8));
-        mark(job->marks, ND_VSHARDS + (uint32_t)(line % ND_VSHARDS));
-    }
-    enqueue(e, job, to);
-}
-
-void distributed_free_all(nd_engine *e)
-{
-    free_jobs(e, e->coordinator->jobs);
-    e->coordinator->jobs = NULL;
+    if (get32(argv[1].ptr + 8))
+        job->pipeline = nd_mix64((uint64_t)to->src << 32 | get32(argv[1].ptr + 8));
+    enqueue_job(e, job);
 }
 
 /* ---- starting a batch: scripts that run as one transaction ---- */
 
 /* Adds reads to the participants' lock requests, to fetch the keys that the scripts need and that have not been
  * requested yet. Marks these participants as `awaited`. */
-static void ask_for_more(nd_engine *e, dist_txn *s)
+static void request_more_keys(nd_engine *e, dist_txn *s)
 {
     distributed_batch *j = s->scripts;
-    uint16_t *places = places_of(e, s);
-    for (; j->asked < j->keys.n; j->asked++) {
-        const key_copy *c = &e->coordinator->key_cache.v[j->keys.v[j->asked]];
+    uint16_t *places = participant_index_table(e, s);
+    for (; j->keys_requested < j->keys.n; j->keys_requested++) {
+        const key_copy *c = &e->coordinator->key_cache.v[j->keys.v[j->keys_requested]];
         participant *p = participant_of(s, places, c->vshard);
-        key_cache_ask(e, c, &p->reads);
+        key_cache_encode_fetch(e, c, &p->reads);
+        lock_keys_add(&p->keys, &c->name, true);
         p->awaited = true;
-        mark(j->marks, c->vshard);
+        bit_set(j->batch->uses.vshards.bits, c->vshard);
     }
 }
 
 /* Returns the counter of how many more calls of this script get a dry run to predict their keys. Scripts whose hashes
  * collide share a counter. */
-static uint8_t *guesses_left(nd_engine *e, const script_job *job)
+static uint8_t *dry_runs_left(nd_engine *e, const batch_member *job)
 {
     const uint8_t *sha = job->call->script->sha;
     return &e->coordinator->guesses[(sha[0] | sha[1] << 8) % HABITS];
@@ -190,111 +133,90 @@ static uint8_t *guesses_left(nd_engine *e, const script_job *job)
 static void run_jobs(nd_engine *e, distributed_batch *j);
 
 /* Predicts the keys that the scripts need by running them on the cached copies, before anything is locked. */
-static void guess_keys(nd_engine *e, distributed_batch *j)
+static void predict_keys(nd_engine *e, distributed_batch *j)
 {
     key_cache *cs = &e->coordinator->key_cache;
     bool more = false;
-    key_cache_begin(e, cs, &j->keys, true, (int64_t)(e->stamp >> 16));
-    for (const script_job *job = j->first; job; job = job->next) {
-        each_key(e, job, want_key, cs);
-        more |= !job->call || *guesses_left(e, job);
-        if (job->call && *guesses_left(e, job))
-            --*guesses_left(e, job);
+    key_cache_begin_script_run(e, cs, &j->keys, 0, (int64_t)(e->stamp >> 16));
+    for (const batch_member *job = j->batch->first; job; job = job->next) {
+        for_each_job_key(e, job, add_required_key, cs);
+        more |= job->call ? *dry_runs_left(e, job) != 0 : transaction_may_use_unnamed_keys(e, &job->ask);
+        if (job->call && *dry_runs_left(e, job))
+            --*dry_runs_left(e, job);
     }
     if (more)
         run_jobs(e, j);
-    key_cache_end(e, cs, false);
+    key_cache_end_script_run(e, cs, false);
 }
 
-static void begin(nd_engine *e, script_job *jobs)
+/* Whether the clients' commands among these touch only the keys that they name. */
+static bool use_only_named_keys(nd_engine *e, const txn_request *commands)
 {
-    dist_txn *s = dist_txn_begin(e, &(txn_ask){.single = true}, true, &(dest){0});
-    s->to = (dest){.conn = CONN_CALL | s->id,
-                   .gen = e->life,
-                   .seq = call_seq(0, ASK_SCRIPTS, 0),
-                   .src = SRC_LOCAL,
-                   .resp = jobs->to.resp}; /* RESP version, for the null reply if a watched key has changed */
+    command c;
+    for (size_t at = 0; next_command(e, commands, &at, &c);) {
+        const bool runs_on_rows =
+            nd_cmdrow_has_keys(c.row) && !(c.row->flags & ND_CMD_INTERNAL) && !needs_workspace(&c);
+        if (is_script(&c) || c.row->flags & ND_CMD_PATTERNS || (runs_on_rows && !touches_only_named_keys(c.row)))
+            return false;
+    }
+    return true;
+}
+
+/* Whether all jobs are expected to use only the keys that are known before they run. */
+static bool may_lock_by_key(nd_engine *e, const txn_batch *b)
+{
+    for (const batch_member *job = b->first; job; job = job->next)
+        if (job->call ? job->found.p || *dry_runs_left(e, job) : !use_only_named_keys(e, &job->ask))
+            return false;
+    return e->level >= LEVEL_BATCHES;
+}
+
+void distributed_begin_script_batch(nd_engine *e, dist_txn *s)
+{
     s->kind = KIND_SCRIPTS;
     bytes_add(&s->reply, (const uint8_t *)"+", 1);
-    s->began_ms = jobs->began_ms;
     s->scripts = calloc(1, sizeof *s->scripts);
     ND_ASSERT(s->scripts);
-    s->scripts->first = jobs;
-    for (const script_job *job = jobs; job; job = job->next)
-        join(s->scripts->marks, job->marks);
-    guess_keys(e, s->scripts);
-    ask_for_more(e, s);
-    participants_add_watches(s, places_of(e, s), &jobs->ask);
+    s->scripts->batch = s->batch;
+    s->by_key = may_lock_by_key(e, s->batch);
+    s->scripts->seed = random_seed_for_read(e);
+    for (const batch_member *job = s->batch->first; job; job = job->next) {
+        command c;
+        for (size_t at = 0; next_command(e, &job->ask, &at, &c);)
+            s->needs_space |= !is_script(&c) && (c.row->flags & ND_CMD_DENYOOM);
+    }
+    predict_keys(e, s->scripts);
+    request_more_keys(e, s);
+    participants_add_watches(s, participant_index_table(e, s), &s->batch->first->ask);
     if (s->n == 0) /* no script names a key */
         participant_new(s, ND_COORDINATOR_VSHARD);
-    dist_txn_sequence(e, s);
 }
 
-/* Dequeues a batch of scripts to run as one transaction: the first script, and each later one that shares a vShard or
- * client with the batch so far. No script overtakes an earlier one that it conflicts with. */
-static script_job *take_together(script_job **first, const uint64_t busy[WORDS])
+bool distributed_trim_key_cache(nd_engine *e)
 {
-    script_job *jobs = *first, **end = &jobs->next, **at;
-    uint64_t shared[WORDS], later[WORDS];
-    uint32_t n = 1;
-    memcpy(shared, jobs->marks, sizeof shared);
-    memcpy(later, busy, sizeof later);
-    *first = jobs->next;
-    jobs->next = NULL;
-    for (at = first; *at && n < JOBS_MAX && !jobs->alone;) {
-        script_job *job = *at;
-        if (job->alone || meet(later, job->marks) || !meet(shared, job->marks)) {
-            join(later, job->marks);
-            at = &job->next;
-            continue;
+    coordinator *all = e->coordinator;
+    if (!key_cache_is_large(&all->key_cache))
+        return true;
+    bool needed = false, slow = false;
+    for (uint32_t i = 0; i < all->cap; i++) {
+        const dist_txn *s = all->v[i];
+        if (s && s->scripts && !s->answered && s->phase != PHASE_APPLYING && !s->scripts->staging) {
+            needed = true;
+            slow |= s->batch->slow_until_ms != 0;
         }
-        join(shared, job->marks);
-        *at = job->next;
-        job->next = NULL;
-        *end = job;
-        end = &job->next;
-        n++;
     }
-    return jobs;
-}
-
-void distributed_look(nd_engine *e)
-{
-    uint64_t busy[WORDS] = {0};
-    bool any = false;
-    for (uint32_t i = 0; e->coordinator->jobs && i < e->coordinator->cap; i++) {
-        const dist_txn *s = e->coordinator->v[i];
-        if (!s || s->kind != KIND_SCRIPTS || s->answered)
-            continue;
-        /* A committed batch blocks later scripts only if some of its scripts ran out of time and must go first. */
-        if (s->phase == PHASE_APPLYING && !s->scripts->left)
-            continue;
-        any = true;
-        join(busy, s->scripts->marks);
-    }
-    if (key_cache_is_large(&e->coordinator->key_cache) && any)
-        return; /* scripts under way still need the cache, so it cannot be freed yet */
-    if (key_cache_is_large(&e->coordinator->key_cache))
-        key_cache_free(&e->coordinator->key_cache);
-    for (script_job **at = &e->coordinator->jobs; *at;) {
-        if (meet(busy, (*at)->marks)) {
-            join(busy, (*at)->marks);
-            at = &(*at)->next;
-            continue;
-        }
-        script_job *jobs = take_together(at, busy);
-        for (const script_job *job = jobs; job; job = job->next)
-            join(busy, job->marks);
-        begin(e, jobs);
-    }
+    if (needed) /* other scripts do not wait for one that fetches much */
+        return slow && nd_store_bytes(all->key_cache.workspace.store) < FETCHED_BYTES_MAX;
+    key_cache_free(&all->key_cache);
+    return true;
 }
 
 void distributed_free(nd_engine *e, distributed_batch *j)
 {
     if (!j)
         return;
-    free_jobs(e, j->first);
     free(j->keys.v);
+    free(j->large.v);
     free(j->effects.p);
     free(j);
     e->coordinator->due = true;
@@ -302,92 +224,132 @@ void distributed_free(nd_engine *e, distributed_batch *j)
 
 /* ---- running a batch of scripts ---- */
 
+/* Rebuilds a participant's reads with the current versions of the copies, and marks it as `awaited`. */
+static void rebuild_participant_reads(nd_engine *e, const distributed_batch *j, participant *p)
+{
+    p->reads.len = 0;
+    p->awaited = true;
+    for (uint32_t i = 0; i < j->keys_requested; i++) {
+        const key_copy *c = &e->coordinator->key_cache.v[j->keys.v[i]];
+        if (c->vshard == p->vshard)
+            key_cache_encode_fetch(e, c, &p->reads);
+    }
+}
+
 /* Refreshes the cached values from the participants' replies to the lock requests. Marks a participant as `awaited` if
  * its reply predates the request for some keys, and so lacks them. Returns NULL, or the error that prevents loading a
  * value. */
-static const char *take_copies(nd_engine *e, dist_txn *s, int64_t *now_ms)
+static const char *load_lock_replies(nd_engine *e, dist_txn *s)
 {
-    const distributed_batch *j = s->scripts;
+    distributed_batch *j = s->scripts;
     key_cache *cs = &e->coordinator->key_cache;
-    const uint16_t *places = places_of(e, s);
+    const uint16_t *places = participant_index_table(e, s);
     const char *error = NULL;
-    *now_ms = (int64_t)(e->stamp >> 16);
+    j->now_ms = (int64_t)(e->stamp >> 16);
+    j->time_us = 0;
+    j->uncertain_rounds = 0;
     for (uint32_t i = 0; i < s->n; i++) {
         participant *p = &s->parts[i];
-        p->at = p->commands.len = 0;
+        p->at = 0;
         p->awaited = false;
-        *now_ms = p->now_ms > *now_ms ? p->now_ms : *now_ms;
+        j->now_ms = p->now_ms > j->now_ms ? p->now_ms : j->now_ms;
     }
-    for (uint32_t i = 0; i < j->asked && !error; i++) {
+    for (uint32_t i = 0; i < j->keys_requested && !error; i++) {
         key_copy *c = &cs->v[j->keys.v[i]];
         participant *p = &s->parts[places[c->vshard] - 1u];
         p->awaited |= p->at >= p->results.len;
         if (p->awaited)
             continue;
         const nd_arg answer = next_result(p);
-        if (c->version != p->version)
-            error = key_cache_take(e, cs, c, p->version, &answer, s->error);
+        if (answer.len == 0 && !c->version) /* the copy was given up after the request had named its version */
+            rebuild_participant_reads(e, j, p);
+        else if (answer.len && c->version != p->version)
+            error = key_cache_load_reply(e, cs, c, s->tx.count, p->version, &answer, s->error);
     }
     return error;
 }
 
-static void run_job(nd_engine *e, distributed_batch *j, script_job *job)
+static void run_job(nd_engine *e, distributed_batch *j, batch_member *job)
 {
     const speculation *t = &e->script->speculation;
     key_cache *cs = &e->coordinator->key_cache;
-    const size_t before = nd_store_try(cs->workspace.store);
+    const size_t before = nd_store_savepoint(cs->workspace.store);
     const uint32_t known = j->keys.n, failing = cs->failing_effects;
+    cs->workspace.seed = nd_mix64(j->seed + cs->scripts);
     const bool ran = speculate_on_key_cache(e, job->call, &job->ask, cs, &job->to);
-    if (job->call && j->keys.n > known)
-        *guesses_left(e, job) = GUESSES;
-    job->answer.len = 0;
-    bytes_add(&job->answer, t->answer.buf, t->answer.len);
-    if (ran)
+    if (!j->missed && cs->workspace.partials.missed)
+        j->missed = job;
+    const bool uses_unknown_keys =
+        j->keys.n > known || (ran && !use_only_named_keys(e, &(txn_request){.commands = bytes_view(&t->effects)}));
+    j->used_unknown_keys |= uses_unknown_keys && !cs->dry_run;
+    if (job->call && uses_unknown_keys)
+        *dry_runs_left(e, job) = DRY_RUNS;
+    job->reply.len = 0;
+    bytes_add(&job->reply, t->answer.buf, t->answer.len);
+    if (ran) {
         bytes_add(&j->effects, t->effects.p, t->effects.len);
-    else
+    } else {
         cs->failing_effects = failing;
-    int rc = ran ? 0 : nd_store_take_back(cs->workspace.store, before);
-    e->fatal = rc < 0 && !e->fatal ? rc : e->fatal;
+        key_cache_undo_script(e, cs, before);
+    }
 }
 
 static void run_jobs(nd_engine *e, distributed_batch *j)
 {
     const uint64_t began_ns = nd_clock_ns(CLOCK_THREAD_CPUTIME_ID);
     j->effects.len = 0;
-    j->left = NULL;
+    j->missed = NULL;
+    j->batch->left = NULL;
     e->script->speculation.called.n = 0;
-    for (script_job *job = j->first; job && !e->fatal && !j->left; job = job->next)
-        if (job != j->first && nd_clock_ns(CLOCK_THREAD_CPUTIME_ID) - began_ns > RUN_NS)
-            j->left = job;
+    for (batch_member *job = j->batch->first; job && !e->fatal && !j->batch->left; job = job->next)
+        if (job != j->batch->first && (job == j->end || nd_clock_ns(CLOCK_THREAD_CPUTIME_ID) - began_ns > RUN_NS))
+            j->batch->left = job;
         else
             run_job(e, j, job);
 }
 
+/* Appends either the scripts' recorded keyspace events or their other effects to the participants' commands. */
+static void distribute_effects(nd_engine *e, dist_txn *s, const uint16_t *places, bool events)
+{
+    const txn_request effects = {.commands = bytes_view(&s->scripts->effects)};
+    command c;
+    for (size_t at = 0; next_command(e, &effects, &at, &c);)
+        if (c.vshard != ND_VSHARD_NONE && (c.row == e->notify->event_row) == events)
+            log_encode(&s->parts[places[c.vshard] - 1u].commands, c.row->id, (uint16_t)c.vshard, c.argv, c.argc);
+}
+
 /* Appends the scripts' writes, in order, to the commands of their participants, and adds the commit record's size to
  * *size. Returns NULL, or the error that prevents logging the writes. */
-static const char *take_effects(nd_engine *e, dist_txn *s, size_t *size)
+static const char *build_participant_writes(nd_engine *e, dist_txn *s, size_t *size)
 {
-    const distributed_batch *j = s->scripts;
+    size_t logged = 0;
+    distributed_batch *j = s->scripts;
     key_cache *cs = &e->coordinator->key_cache;
-    const uint16_t *places = places_of(e, s);
-    command c;
+    const uint16_t *places = participant_index_table(e, s);
     char text[24];
     const int n = snprintf(text, sizeof text, "%lld", (long long)cs->workspace.now_ms);
-    const nd_arg now[2] = {row_name(e->time_row), {(const uint8_t *)text, (uint32_t)n}};
-    for (uint32_t i = 0; i < s->n; i++)
+    const nd_arg now[2] = {command_name_arg(e->time_row), {(const uint8_t *)text, (uint32_t)n}};
+    for (uint32_t i = 0; i < s->n; i++) {
+        s->parts[i].commands.len = 0;
         log_encode(&s->parts[i].commands, e->time_row->id, s->parts[i].vshard, now, 2);
+    }
     const size_t empty = s->parts[0].commands.len;
-    const txn_ask effects = {.commands = bytes_view(&j->effects)};
-    for (size_t at = 0; next_command(e, &effects, &at, &c);)
-        if (c.vshard != ND_VSHARD_NONE)
-            log_encode(&s->parts[places[c.vshard] - 1u].commands, c.row->id, (uint16_t)c.vshard, c.argv, c.argc);
+    distribute_effects(e, s, places, false);
+    j->large.n = 0;
     for (uint32_t i = 0; i < j->keys.n; i++) {
         const key_copy *k = &cs->v[j->keys.v[i]];
         bytes *writes = &s->parts[places[k->vshard] - 1u].commands;
-        const char *error = k->whole ? key_cache_write(e, cs, k, writes, s->error) : NULL;
-        if (error)
+        const bool large = k->logs_value && large_results_must_stage(e, s, k, &logged);
+        const char *error = k->logs_value && !large ? key_cache_write_back(e, cs, k, writes, s->error) : NULL;
+        if (large || (workspace_is_size_error(error) && e->level >= STAGING_LEVEL)) { /* a dump can exceed its pages */
+            s->error[0] = 0;
+            list_push(&j->large, j->keys.v[i]);
+            *size += INSTALL_BYTES + k->name.len;
+        } else if (error) {
             return error;
+        }
     }
+    distribute_effects(e, s, places, true);
     for (uint32_t i = 0; i < s->n; i++) {
         if (s->parts[i].commands.len == empty)
             s->parts[i].commands.len = 0;
@@ -398,130 +360,219 @@ static const char *take_effects(nd_engine *e, dist_txn *s, size_t *size)
     return *size > TXN_BYTES_MAX ? DIST_TXN_TOO_LARGE : NULL;
 }
 
-static void widen(nd_engine *e, dist_txn *s)
+static void request_more_locks(nd_engine *e, dist_txn *s)
 {
     uint16_t vshards[ND_VSHARDS], again[ND_VSHARDS];
     uint32_t again_n = 0;
     const uint32_t had = s->n;
-    ask_for_more(e, s);
+    request_more_keys(e, s);
     for (uint32_t i = 0; i < had; i++)
         if (s->parts[i].awaited)
             again[again_n++] = (uint16_t)i;
     for (uint32_t i = had; i < s->n; i++)
         vshards[i - had] = s->parts[i].vshard;
-    nd_sequencer_widen(e->coordinator->sequencer, s->id, again, again_n, vshards, s->n - had);
+    nd_sequencer_request_more_locks(e->coordinator->sequencer, s->id, again, again_n, vshards, s->n - had);
+    if (s->by_key && s->scripts->used_unknown_keys) { /* writes to the new keys may have passed the locks */
+        s->by_key = false;
+        nd_sequencer_restart_txn(e->coordinator->sequencer, s->id);
+    }
 }
 
-void distributed_judge(nd_engine *e, dist_txn *s)
+static bool awaits_locks(const dist_txn *s)
+{
+    for (uint32_t i = 0; i < s->n; i++)
+        if (s->parts[i].awaited)
+            return true;
+    return false;
+}
+
+static void fail_batch(nd_engine *e, dist_txn *s, const char *error)
+{
+    dist_txn_fail(e, s, error);
+    nd_sequencer_commit_or_abort(e->coordinator->sequencer, s->id, false);
+}
+
+/* ---- fetching pages of large collections ---- */
+
+void distributed_on_pages_reply(nd_engine *e, dist_txn *s, participant *p, const nd_arg *reply)
+{
+    if (s->answered || s->scripts->fetching != s->tx.count)
+        return;
+    e->coordinator->due = true;
+    if (reply->len >= PROGRESS_BYTES)
+        txn_batch_renew_deadline(e, s, reply->len >= STAGING_CHUNK_BYTES);
+    if (reply->len && reply->ptr[0] != '-')
+        partials_store_reply(&e->coordinator->key_cache.workspace.partials, reply);
+    else if (reply->len < 3 || result_is_retryable(reply->ptr, reply->len))
+        p->awaited = true;
+    else
+        snprintf(s->error, sizeof s->error, "%.*s", (int)reply->len - 3, (const char *)reply->ptr + 1);
+}
+
+static void request_pages(nd_engine *e, dist_txn *s, partial *copy)
+{
+    const pages_head head = {.tx = s->tx, .now_ms = s->scripts->now_ms};
+    nd_arg argv[PAGES_ARGS];
+    bytes buffer = {0};
+    partial_build_page_request(&e->coordinator->key_cache.workspace.partials, copy, head, &buffer, argv);
+    copy->request_ms = dist_txn_now(e);
+    participants_send_request(e, s, ASK_PAGES, participant_index_table(e, s)[copy->vshard] - 1u,
+                              e->coordinator->pages_row, copy->vshard, argv, PAGES_ARGS);
+    free(buffer.p);
+}
+
+/* Requests the wanted pages, and returns true once all have arrived. If an owner does not send them, its lock is
+ * requested again, so that the sequencer deals with the failure. */
+static bool fetch_pages(nd_engine *e, dist_txn *s)
+{
+    distributed_batch *j = s->scripts;
+    uint64_t fetched = 0;
+    bool complete = true;
+    for (uint32_t i = 0; i < j->keys.n; i++) {
+        partial *copy = e->coordinator->key_cache.v[j->keys.v[i]].partial;
+        fetched += copy ? copy->fetched : 0;
+        if (!copy || !copy->wanted.len)
+            continue;
+        complete = false;
+        if (!copy->ticket)
+            request_pages(e, s, copy);
+        else if (dist_txn_now(e) - copy->request_ms >
+                 (s->batch->slow_until_ms ? 3 * e->cfg.deadline_ms : e->cfg.deadline_ms / 4))
+            s->parts[participant_index_table(e, s)[copy->vshard] - 1u].awaited = true;
+    }
+    const char *error = s->error[0] ? s->error : large_results_refusal(s->batch->first->large, fetched);
+    if (error || fetched > FETCHED_BYTES_MAX) {
+        fail_batch(e, s, error ? error : READS_TOO_MUCH);
+    } else if (dist_txn_now(e) >= dist_txn_deadline(e, s->began_ms)) {
+        fail_batch(e, s, e->texts[ND_TEXT_TRYAGAIN]);
+    } else if (awaits_locks(s)) {
+        j->fetching = 0;
+        request_more_locks(e, s);
+    } else {
+        return complete;
+    }
+    return false;
+}
+
+/* After a run that lacked pages or keys, decides whether to fetch pages before any further keys are locked. */
+static bool plan_page_fetch(nd_engine *e, dist_txn *s)
 {
     distributed_batch *j = s->scripts;
     key_cache *cs = &e->coordinator->key_cache;
-    int64_t now_ms;
+    partials *copies = &cs->workspace.partials;
+    bool wanted = false;
+    if (!copies->missed || (!copies->miss_is_certain && j->uncertain_rounds++ >= UNCERTAIN_ROUNDS_MAX))
+        return false;
+    for (uint32_t i = 0; i < j->keys_requested; i++) {
+        partial *copy = cs->v[j->keys.v[i]].partial;
+        if (copy && copy->wanted.len) {
+            partial_plan_fetch(copies, copy);
+            wanted = true;
+        }
+    }
+    if (!wanted && !copies->miss_is_certain)
+        return false;
+    if (++j->rounds > SHARED_ROUNDS_MAX && j->missed)
+        j->end = j->missed == j->batch->first ? j->missed->next : j->missed;
+    j->keys.n = j->keys_requested; /* the names of new keys may come from made-up replies */
+    j->used_unknown_keys = false;
+    j->fetching = s->tx.count;
+    e->coordinator->due = true;
+    return true;
+}
+
+/* ---- deciding a batch ---- */
+
+static void apply_staging_step(nd_engine *e, dist_txn *s, enum large_step step)
+{
+    s->scripts->staging = step == LARGE_STAGES;
+    txn_batch_renew_deadline(e, s, false);
+    if (step == LARGE_REPEATS)
+        s->batch->left = s->batch->first;
+    if (step == LARGE_COMMITS)
+        nd_sequencer_commit_or_abort(e->coordinator->sequencer, s->id, true);
+    else if (step != LARGE_STAGES)
+        fail_batch(e, s, s->error);
+}
+
+/* Ends a run that has large results. It may yet fail, so the cache can keep neither the old values nor the new. */
+static void begin_staging(nd_engine *e, dist_txn *s)
+{
+    const distributed_batch *j = s->scripts;
+    key_cache *cs = &e->coordinator->key_cache;
+    const enum large_step step = large_results_begin_transfers(e, s, &j->large);
+    key_cache_end_script_run(e, cs, false);
+    for (uint32_t i = 0; i < j->keys.n; i++)
+        cs->v[j->keys.v[i]].version = 0;
+    if (step == LARGE_STAGES)
+        speculate_update_commandstats(e);
+    apply_staging_step(e, s, step);
+}
+
+static void run_under_locks(nd_engine *e, dist_txn *s)
+{
+    distributed_batch *j = s->scripts;
+    key_cache *cs = &e->coordinator->key_cache;
     size_t size = 0;
-    const char *error = take_copies(e, s, &now_ms);
-    bool lacks = false;
-    for (uint32_t i = 0; i < s->n; i++)
-        lacks |= s->parts[i].awaited;
-    if (!error && !lacks) {
-        key_cache_begin(e, cs, &j->keys, false, now_ms);
-        run_jobs(e, j);
-        lacks = cs->blind != 0;
-        s->failing_writes = cs->failing_effects;
-        error = lacks ? NULL : take_effects(e, s, &size);
-        key_cache_end(e, cs, !lacks && !error);
-        if (!lacks && !error)
-            speculate_count_calls(e);
-    }
-    if (error) {
-        dist_txn_tell(e, s, error);
-    } else if (lacks) {
-        widen(e, s);
+    j->fetching = 0;
+    key_cache_begin_script_run(e, cs, &j->keys, s->tx.count, j->now_ms);
+    cs->time_us = j->time_us;
+    run_jobs(e, j);
+    j->time_us = cs->time_us;
+    s->failing_writes = cs->failing_effects;
+    const bool lacks_keys = cs->calls_after_miss != 0 || (s->by_key && j->used_unknown_keys);
+    const char *error = lacks_keys ? NULL : build_participant_writes(e, s, &size);
+    const bool is_void =
+        lacks_keys || cs->workspace.partials.missed; /* build_participant_writes may also find pages absent */
+    if (!is_void && !error && j->large.n) {
+        begin_staging(e, s);
         return;
-    } else if (size == 0) {
-        dist_txn_tell_reply(e, s);
     }
-    nd_sequencer_judge(e->coordinator->sequencer, s->id, size > 0 && !s->answered);
+    key_cache_end_script_run(e, cs, !is_void && !error);
+    if (is_void) {
+        s->error[0] = 0;
+        if (!plan_page_fetch(e, s))
+            request_more_locks(e, s);
+    } else if (error) {
+        fail_batch(e, s, error);
+    } else {
+        speculate_update_commandstats(e);
+        if (size == 0)
+            dist_txn_send_reply(e, s);
+        nd_sequencer_commit_or_abort(e->coordinator->sequencer, s->id, size > 0);
+    }
+}
+
+void distributed_run_script_batch(nd_engine *e, dist_txn *s)
+{
+    if (s->scripts->staging) {
+        apply_staging_step(e, s, large_results_finish_staging(e, s));
+        return;
+    }
+    if (s->scripts->fetching == s->tx.count) {
+        if (fetch_pages(e, s))
+            run_under_locks(e, s);
+        return;
+    }
+    const char *error = load_lock_replies(e, s);
+    if (error)
+        fail_batch(e, s, error);
+    else if (awaits_locks(s))
+        request_more_locks(e, s);
+    else
+        run_under_locks(e, s);
 }
 
 /* ---- finishing a batch of scripts ---- */
 
-/* Puts the scripts back at the front of the queue, to start over; each in its own transaction if `alone` is set. */
-static void put_back(nd_engine *e, script_job *jobs, bool alone)
+void distributed_publish_messages(nd_engine *e, const distributed_batch *j)
 {
-    script_job **end = &jobs;
-    for (; *end; end = &(*end)->next)
-        (*end)->alone |= alone;
-    *end = e->coordinator->jobs;
-    e->coordinator->jobs = jobs;
-}
-
-/* Publishes the scripts' pub/sub messages. Called after all their writes are applied. */
-static void publish(nd_engine *e, const distributed_batch *j)
-{
-    const txn_ask effects = {.commands = bytes_view(&j->effects)};
-    nd_reply heard;
+    const txn_request effects = {.commands = bytes_view(&j->effects)};
+    nd_reply unused_reply;
     command c;
-    nd_reply_init(&heard);
+    nd_reply_init(&unused_reply);
     for (size_t at = 0; next_command(e, &effects, &at, &c);)
         if (c.vshard == ND_VSHARD_NONE)
-            pubsub_run(e, c.row, c.argv, c.argc, &heard);
-    nd_reply_free(&heard);
-}
-
-void distributed_told(nd_engine *e, dist_txn *s, const uint8_t *p, size_t n)
-{
-    distributed_batch *j = s->scripts;
-    const bool failed = n == 0 || p[0] != '+';
-    script_job *job = j->first, *left = j->left;
-    j->first = j->left = NULL;
-    e->coordinator->due = true;
-    if (failed && job->next && s->phase != PHASE_APPLYING) { /* nothing was committed */
-        put_back(e, job, true);
-        return;
-    }
-    while (job != left) {
-        script_job *next = job->next;
-        if (failed)
-            end_job(e, job, p, n);
-        else
-            end_job(e, job, job->answer.p, job->answer.len);
-        job = next;
-    }
-    if (left)
-        put_back(e, left, false);
-    if (!failed)
-        publish(e, j);
-}
-
-void distributed_resign(nd_engine *e, dist_txn *s)
-{
-    distributed_batch *j = s->scripts;
-    script_job *job = j->first, *left = dist_txn_may_commit(s) ? j->left : job;
-    j->first = j->left = NULL;
-    while (job != left) {
-        script_job *next = job->next;
-        e->reply.len = 0;
-        nd_reply_error(&e->reply, e->texts[ND_TEXT_UNKNOWN]);
-        end_job(e, job, e->reply.buf, e->reply.len);
-        job = next;
-    }
-    if (left)
-        put_back(e, left, false);
-}
-
-void distributed_hand_on(nd_engine *e)
-{
-    script_job *job = e->coordinator->jobs;
-    e->coordinator->jobs = NULL;
-    while (job) {
-        script_job *next = job->next;
-        const nd_arg found = bytes_view(&job->found);
-        e->pending--;
-        if (job->call)
-            coordinator_script(e, job->call, job->found.p ? &found : NULL, &job->to);
-        else
-            coordinator_submit(e, &job->ask, true, &job->to);
-        free_job(e, job);
-        job = next;
-    }
+            pubsub_run_connectionless_command(e, c.row, c.argv, c.argc, &unused_reply);
+    nd_reply_free(&unused_reply);
 }

@@ -3,10 +3,11 @@
  * A script's commands run on copies of the values, in a scratch store (workspace.h). For a write on one vShard, the log
  * gets the same command with the same time, which changes the real value exactly as it changed the copy. A command that
  * needs several vShards at once, or chooses at random, cannot be replayed, so the keys that it changed are written back
- * whole.
+ * whole, unless it has another form for the log (multikey.h, replay.h).
  *
  * A copy outlives its script. Each vShard has a version that counts the writes which copies do not reflect
- * (txn/locks.h). A copy with the current version is still valid, and its value is not sent again.
+ * (txn/locks.h). A copy with the current version is still valid, and its value is not sent again. This does not
+ * hold for the partial copy of a large collection (txn/partial.h), which each transaction loads anew.
  *
  * If a script touches a key that is not locked or has no copy, the key is recorded and the script continues with
  * what the cache has. That run only serves to discover the keys that the script needs.
@@ -19,9 +20,11 @@
 typedef struct key_copy {
     nd_arg name; /* the key's name, allocated and freed by the cache */
     uint16_t vshard;
-    bool whole;       /* log the key's final value instead of the commands that changed it */
+    bool logs_value;  /* log the key's final value instead of the commands that changed it */
     uint32_t run;     /* number of the last script run (key_cache.runs) that needed this key */
-    uint64_t version; /* the vShard's version when the copy was valid; 0 if there is no copy */
+    uint64_t version; /* the vShard's version when the copy was valid; 0 if there is no complete copy */
+    partial *partial; /* the partial copy that was loaded under this name, or NULL */
+    uint32_t script;  /* the value of key_cache.scripts when `logs_value` was set */
 } key_copy;
 
 typedef struct key_cache {
@@ -29,41 +32,47 @@ typedef struct key_cache {
     nd_reach reach;
     key_copy *v;
     uint32_t n, cap;
-    uint32_t *places, places_cap; /* hash table by key name: index into v, + 1 */
+    uint32_t *buckets, buckets_cap; /* hash table by key name: index into v, + 1 */
     uint32_t runs;
     borrowed_keys command_keys; /* the keys of the command being executed */
-    /* State of the current run of scripts, from key_cache_begin to key_cache_end: */
-    list *keys;               /* the keys that the running scripts need, as indexes into v */
-    bool guesses;             /* this is a dry run to predict keys: it has no locks and accepts stale copies */
-    uint32_t blind;           /* commands run since the scripts first used an uncached key; 0 if they have not */
-    uint32_t failing_effects; /* logged writes that changed a value but replied with an error, as replay will too */
+    /* State of the current run of scripts, from key_cache_begin_script_run to key_cache_end_script_run: */
+    list *keys;                /* the keys that the running scripts need, as indexes into v */
+    bool dry_run;              /* this is a dry run to predict keys: it has no locks and accepts stale copies */
+    uint32_t calls_after_miss; /* commands run since the scripts first used an uncached key; 0 if they have not */
+    uint32_t failing_effects;  /* logged writes that changed a value but replied with an error, as replay will too */
+    uint32_t scripts, evals;   /* how many scripts or transactions, and how many runs of the interpreter, have begun */
+    uint64_t time_us;          /* TIME gives this plus `evals`; 0 until a script needs it */
 } key_cache;
 
 /* Whether commands on cached values may use keys that they do not name, as SORT patterns and time series compaction
  * rules do. True once all nodes run a version that can fetch such keys (nd.borrow). */
-bool key_cache_find_keys(const nd_engine *e);
+bool key_cache_allows_unnamed_keys(const nd_engine *e);
 void key_cache_free(key_cache *cs);
 /* Whether the cache exceeds its limits. If so, call key_cache_free once no script needs it. */
 bool key_cache_is_large(const key_cache *cs);
 
-/* Begins a run of scripts that need `keys`. Any other key that they touch is added to that list. */
-void key_cache_begin(const nd_engine *e, key_cache *cs, list *keys, bool guesses, int64_t now_ms);
-void key_cache_want(key_cache *cs, const nd_arg *name);
-void key_cache_end(nd_engine *e, key_cache *cs, bool stays); /* undoes the scripts' changes unless `stays` */
+/* Begins a run of scripts that need `keys`. Any other key that they touch is added to that list. `holder` is the
+ * count of the transaction number under which the keys are locked, or 0 for a dry run. */
+void key_cache_begin_script_run(nd_engine *e, key_cache *cs, list *keys, uint64_t holder, int64_t now_ms);
+/* Undoes the latest script. `mark` is the scratch store's savepoint from before it. */
+void key_cache_undo_script(nd_engine *e, key_cache *cs, size_t mark);
+void key_cache_require_key(key_cache *cs, const nd_arg *name);
+void key_cache_end_script_run(nd_engine *e, key_cache *cs,
+                              bool keep_changes); /* undoes the scripts' changes unless `keep_changes` */
 
-/* key_cache_ask appends the read that fetches the key from its vShard, encoded as in a log entry. key_cache_take
- * loads the reply into the cache, and returns NULL or an error. */
-void key_cache_ask(const nd_engine *e, const key_copy *c, bytes *reads);
-const char *key_cache_take(nd_engine *e, key_cache *cs, key_copy *c, uint64_t version, const nd_arg *answer,
-                           char error[WORKSPACE_ERROR_BYTES]);
+/* key_cache_encode_fetch appends the read that fetches the key from its vShard, encoded as in a log entry.
+ * key_cache_load_reply loads the reply into the cache, and returns NULL or an error. */
+void key_cache_encode_fetch(const nd_engine *e, const key_copy *c, bytes *reads);
+const char *key_cache_load_reply(nd_engine *e, key_cache *cs, key_copy *c, uint64_t holder, uint64_t version,
+                                 const nd_arg *answer, char error[WORKSPACE_ERROR_BYTES]);
 
-/* key_cache_call runs a redis.call command that has keys on the cached values. key_cache_run runs the part of such a
+/* key_cache_run_redis_call runs a redis.call command that has keys on the cached values. key_cache_run_command_part runs the part of such a
  * command that concerns one vShard. Writes are recorded for the log in speculation.effects. */
-nd_called key_cache_call(nd_engine *e, key_cache *cs, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                         nd_reply *reply);
-void key_cache_run(nd_engine *e, key_cache *cs, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
-                   uint32_t argc, nd_reply *reply);
+nd_called key_cache_run_redis_call(nd_engine *e, key_cache *cs, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                                   nd_reply *reply);
+void key_cache_run_command_part(nd_engine *e, key_cache *cs, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                                uint32_t argc, nd_reply *reply);
 /* Appends the command that sets the real key to its cached value. Returns NULL, or an error for the client. */
-const char *key_cache_write(nd_engine *e, key_cache *cs, const key_copy *c, bytes *writes,
-                            char error[WORKSPACE_ERROR_BYTES]);
+const char *key_cache_write_back(nd_engine *e, key_cache *cs, const key_copy *c, bytes *writes,
+                                 char error[WORKSPACE_ERROR_BYTES]);
 #endif

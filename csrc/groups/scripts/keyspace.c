@@ -25,7 +25,7 @@ static const char NOT_LISTED[] =
 
 /* ---- key lists: pairs of a request and its reply, each after a u32 length; the last reply may be pending ---- */
 
-static bool next_part(const nd_arg *lists, size_t *at, nd_arg *part)
+static bool next_list_field(const nd_arg *lists, size_t *at, nd_arg *part)
 {
     const size_t left = lists->len - *at;
     if (left < 4 || get32(lists->ptr + *at) > left - 4)
@@ -35,38 +35,38 @@ static bool next_part(const nd_arg *lists, size_t *at, nd_arg *part)
     return true;
 }
 
-static void add_part(bytes *lists, const void *p, size_t n)
+static void append_list_field(bytes *lists, const void *p, size_t n)
 {
-    put32(bytes_room(lists, 4), (uint32_t)n);
+    put32(bytes_reserve(lists, 4), (uint32_t)n);
     lists->len += 4;
     bytes_add(lists, p, n);
 }
 
 /* Whether the last KEYS or DBSIZE request in `lists` still lacks its reply. If so, sets *of to that request. */
-static bool last_waits(const nd_arg *lists, nd_arg *of)
+static bool find_pending_request(const nd_arg *lists, nd_arg *request)
 {
     nd_arg reply;
-    for (size_t at = 0; next_part(lists, &at, of);)
-        if (!next_part(lists, &at, &reply))
+    for (size_t at = 0; next_list_field(lists, &at, request);)
+        if (!next_list_field(lists, &at, &reply))
             return true;
     return false;
 }
 
-static bool has_room(const conn *c)
+static bool has_room_for_key_listing(const conn *c)
 {
     const nd_arg lists = bytes_view(&c->lists);
     uint32_t parts = 0;
     nd_arg part;
-    for (size_t at = 0; next_part(&lists, &at, &part);)
+    for (size_t at = 0; next_list_field(&lists, &at, &part);)
         parts++;
     return parts < 2 * LISTS_MAX;
 }
 
-static bool find_list(const nd_arg *lists, const bytes *of, nd_arg *reply)
+static bool find_key_listing(const nd_arg *lists, const bytes *request, nd_arg *reply)
 {
     nd_arg one;
-    for (size_t at = 0; next_part(lists, &at, &one) && next_part(lists, &at, reply);)
-        if (one.len == of->len && memcmp(one.ptr, of->p, of->len) == 0)
+    for (size_t at = 0; next_list_field(lists, &at, &one) && next_list_field(lists, &at, reply);)
+        if (one.len == request->len && memcmp(one.ptr, request->p, request->len) == 0)
             return true;
     return false;
 }
@@ -74,17 +74,17 @@ static bool find_list(const nd_arg *lists, const bytes *of, nd_arg *reply)
 /* ---- a script's KEYS, SCAN and DBSIZE commands ---- */
 
 /* Parses the options of SCAN, and extracts MATCH and TYPE. Returns NULL, or the error for invalid options. */
-static const char *read_options(const nd_arg *argv, uint32_t argc, nd_arg *pattern, nd_arg *type)
+static const char *parse_scan_options(const nd_arg *argv, uint32_t argc, nd_arg *pattern, nd_arg *type)
 {
     for (uint32_t i = 2; i < argc; i += 2) {
         int64_t count = 1;
         if (i + 1 == argc)
             return "ERR syntax error";
-        if (cmd_word(&argv[i], "match"))
+        if (cmd_is_word(&argv[i], "match"))
             *pattern = argv[i + 1];
-        else if (cmd_word(&argv[i], "type"))
+        else if (cmd_is_word(&argv[i], "type"))
             *type = argv[i + 1];
-        else if (!cmd_word(&argv[i], "count"))
+        else if (!cmd_is_word(&argv[i], "count"))
             return "ERR syntax error";
         else if (!nd_parse_i64(argv[i + 1].ptr, argv[i + 1].len, &count))
             return "ERR value is not an integer or out of range";
@@ -94,125 +94,128 @@ static const char *read_options(const nd_arg *argv, uint32_t argc, nd_arg *patte
     return NULL;
 }
 
-/* Encodes into `of` the request that prefetches the result of this KEYS, SCAN or DBSIZE. Returns NULL, or the command's
- * error. */
-static const char *name_list(speculation *t, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, bytes *of)
+/* Encodes the request that prefetches the result of this KEYS, SCAN or DBSIZE. Returns NULL, or the command's error. */
+static const char *encode_list_request(speculation *t, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                                       bytes *request)
 {
     const nd_arg all = {(const uint8_t *)"*", 1};
     nd_arg pattern = argc > 1 ? argv[1] : all, type = {0};
     uint64_t cursor;
-    bytes_add(of, &t->db, 1);
-    if (row->name[0] == 'r') { /* the number keeps the draws apart, and the handler ignores it */
-        t->draws++;
-        add_part(of, "randomkey", 9);
-        add_part(of, &t->draws, sizeof t->draws);
+    bytes_add(request, &t->db, 1);
+    if (row->name[0] == 'r') { /* RANDOMKEY: a serial number makes each request distinct */
+        t->randomkey_calls++;
+        append_list_field(request, "randomkey", 9);
+        append_list_field(request, &t->randomkey_calls, sizeof t->randomkey_calls);
         return NULL;
     }
     if (row->name[0] == 'd') {
-        add_part(of, "dbsize", 6);
+        append_list_field(request, "dbsize", 6);
         return NULL;
     }
     if (row->name[0] == 's') {
         if (!nd_parse_u64(argv[1].ptr, argv[1].len, &cursor))
             return "ERR invalid cursor";
         pattern = all;
-        const char *wrong = read_options(argv, argc, &pattern, &type);
-        if (wrong)
-            return wrong;
+        const char *problem = parse_scan_options(argv, argc, &pattern, &type);
+        if (problem)
+            return problem;
     }
-    add_part(of, "keys", 4);
-    add_part(of, pattern.ptr, pattern.len);
+    append_list_field(request, "keys", 4);
+    append_list_field(request, pattern.ptr, pattern.len);
     if (type.ptr) {
-        add_part(of, "type", 4);
-        add_part(of, type.ptr, type.len);
+        append_list_field(request, "type", 4);
+        append_list_field(request, type.ptr, type.len);
     }
     return NULL;
 }
 
 /* Whether the command is a SCAN with a nonzero cursor. In a script it finds nothing, as cursor 0 returns all keys. */
-static bool goes_on(const nd_cmdrow *row, const nd_arg *cursor)
+static bool is_scan_continuation(const nd_cmdrow *row, const nd_arg *cursor)
 {
     return row->name[0] == 's' && !(cursor->len == 1 && cursor->ptr[0] == '0');
 }
 
-/* Rolls the script back, so that the client's worker can run the KEYS or DBSIZE request `of` and restart the script. */
-static void abort_for_list(nd_engine *e, const bytes *of)
+/* Rolls the script back, so that the client's worker can run the KEYS or DBSIZE request and restart the script. */
+static void abort_for_key_listing(nd_engine *e, const bytes *request)
 {
     bytes reply = {0};
     bytes_add(&reply, NEEDS_LIST, sizeof NEEDS_LIST - 1);
-    const bool fits = reply.len + 2 * of->len <= sizeof e->script->speculation.aborted;
-    for (size_t i = 0; fits && i < of->len; i++)
-        bytes_add(&reply, (uint8_t[]){'a' + (of->p[i] >> 4), 'a' + (of->p[i] & 15)}, 2);
+    const bool fits = reply.len + 2 * request->len <= sizeof e->script->speculation.abort_error;
+    for (size_t i = 0; fits && i < request->len; i++)
+        bytes_add(&reply, (uint8_t[]){'a' + (request->p[i] >> 4), 'a' + (request->p[i] & 15)}, 2);
     bytes_add(&reply, "\r\n", 2);
     const nd_arg view = bytes_view(&reply);
     speculate_abort(e, &view);
     free(reply.p);
 }
 
-nd_called keyspace_call(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply,
-                        char error[ND_CALL_ERROR_BYTES])
+nd_called keyspace_reply_from_prefetch(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                                       nd_reply *reply, char error[ND_CALL_ERROR_BYTES])
 {
     speculation *t = &e->script->speculation;
     nd_called done = ND_CALL_DONE;
     nd_arg list = {(const uint8_t *)"*0\r\n", 4};
-    bytes of = {0};
-    const char *wrong = name_list(t, row, argv, argc, &of);
-    if (wrong) {
-        nd_reply_error(reply, wrong);
-    } else if (goes_on(row, &argv[argc > 1]) || find_list(&t->call->lists, &of, &list)) {
+    bytes request = {0};
+    const char *problem = encode_list_request(t, row, argv, argc, &request);
+    if (problem) {
+        nd_reply_error(reply, problem);
+    } else if (is_scan_continuation(row, &argv[argc > 1]) || find_key_listing(&t->call->lists, &request, &list)) {
         if (row->name[0] == 's' && list.ptr[0] != '-') {
             nd_reply_array(reply, 2);
             nd_reply_bulk(reply, "0", 1);
         }
-        if (list.ptr[0] == '_' || (list.ptr[0] == '$' && list.ptr[1] == '-')) /* in the script's protocol */
+        if (list.ptr[0] == '_' ||
+            (list.ptr[0] == '$' && list.ptr[1] == '-')) /* encode nil in the script's RESP version */
             nd_reply_nil(reply);
         else
             nd_reply_raw(reply, list.ptr, list.len);
+        reply->refused = list.ptr[0] == '-'; /* encode_list_request has accepted the arguments */
     } else if (t->call->flags & CALL_UNLISTED) {
-        abort_for_list(e, &of);
-    } else if (t->wanted) {
-        bytes_add(t->wanted, of.p, of.len);
+        abort_for_key_listing(e, &request);
+    } else if (t->wanted_list) {
+        bytes_add(t->wanted_list, request.p, request.len);
         t->end = SPECULATE_APART;
         done = ND_CALL_ENDS;
     } else {
         snprintf(error, ND_CALL_ERROR_BYTES, "%s", NOT_LISTED);
+        reply->refused = true;
         done = ND_CALL_REFUSED;
     }
-    free(of.p);
+    free(request.p);
     return done;
 }
 
 /* ---- fetching key lists before the script runs ---- */
 
 /* Does a dry run of the script, to find the first KEYS, SCAN or DBSIZE result that has not been fetched yet. */
-static void find_wanted(nd_engine *e, const script_call *call, const dest *to, bytes *wanted)
+static void find_missing_key_listing(nd_engine *e, const script_call *call, const dest *to, bytes *wanted)
 {
     speculation *t = &e->script->speculation;
     key_cache cs = {0};
     list keys = {0};
     const dest *served = e->clients->served;
-    key_cache_begin(e, &cs, &keys, true, (int64_t)(e->stamp >> 16));
-    t->wanted = wanted;
-    speculate_on_key_cache(e, call, &(txn_ask){0}, &cs, to);
-    t->wanted = NULL;
-    key_cache_end(e, &cs, false);
+    key_cache_begin_script_run(e, &cs, &keys, 0, (int64_t)(e->stamp >> 16));
+    t->wanted_list = wanted;
+    speculate_on_key_cache(e, call, &(txn_request){0}, &cs, to);
+    t->wanted_list = NULL;
+    key_cache_end_script_run(e, &cs, false);
     key_cache_free(&cs);
     free(keys.v);
     e->clients->served = served;
 }
 
-static bool needs_lists(const nd_engine *e, const script_call *call)
+static bool needs_key_listings(const nd_engine *e, const script_call *call)
 {
     return call->script->lists && (e->cfg.workers > 1 || e->shared_n);
 }
 
 /* A script cannot be restarted if pipelined commands could overtake it, or if MONITOR or client tracking would see it
  * twice. */
-bool keyspace_may_restart(const nd_engine *e, const conn *c, const script_call *call)
+bool keyspace_may_restart_script(const nd_engine *e, const conn *c, const script_call *call)
 {
     const bool is_alone = c->head == c->tail && !c->piped && !c->quiet && !c->tracker;
-    return needs_lists(e, call) && is_alone && !c->lists_final && has_room(c) && !monitor_looks(e) &&
-           e->level >= LEVEL_UNLISTED_SCRIPTS;
+    return needs_key_listings(e, call) && is_alone && !c->lists_final && has_room_for_key_listing(c) &&
+           !monitor_is_active(e) && e->level >= LEVEL_UNLISTED_SCRIPTS;
 }
 
 bool keyspace_take_request(conn *c, const uint8_t *reply, size_t n)
@@ -220,33 +223,33 @@ bool keyspace_take_request(conn *c, const uint8_t *reply, size_t n)
     const size_t start = sizeof NEEDS_LIST - 1;
     if (n < start + 2 || memcmp(reply, NEEDS_LIST, start) != 0)
         return false;
-    bytes of = {0};
+    bytes request = {0};
     for (size_t at = start; at + 2 <= n - 2; at += 2)
-        bytes_add(&of, &(uint8_t){(uint8_t)((reply[at] & 31) * 16 + (reply[at + 1] & 31) - 17)}, 1);
-    if (of.len)
-        add_part(&c->lists, of.p, of.len);
+        bytes_add(&request, &(uint8_t){(uint8_t)((reply[at] & 31) * 16 + (reply[at + 1] & 31) - 17)}, 1);
+    if (request.len)
+        append_list_field(&c->lists, request.p, request.len);
     /* Give up restarting the script if the error had no room for its KEYS request, and a dry run has already looked for
      * the request. */
-    c->lists_final = of.len == 0 && c->asked;
-    free(of.p);
+    c->lists_final = request.len == 0 && c->asked;
+    free(request.p);
     return true;
 }
 
-bool keyspace_lacks(nd_engine *e, conn *c, script_call *call, const dest *to)
+bool keyspace_needs_prefetch(nd_engine *e, conn *c, script_call *call, const dest *to)
 {
     bytes wanted = {0};
     nd_arg pending;
     if (!c->asked)
         keyspace_free(c);
-    if (!needs_lists(e, call))
+    if (!needs_key_listings(e, call))
         return false;
     call->lists = bytes_view(&c->lists);
-    if (last_waits(&call->lists, &pending))
+    if (find_pending_request(&call->lists, &pending))
         return true;
-    if (has_room(c))
-        find_wanted(e, call, to, &wanted);
+    if (has_room_for_key_listing(c))
+        find_missing_key_listing(e, call, to, &wanted);
     if (wanted.len)
-        add_part(&c->lists, wanted.p, wanted.len);
+        append_list_field(&c->lists, wanted.p, wanted.len);
     free(wanted.p);
     return wanted.len != 0;
 }
@@ -258,24 +261,24 @@ void keyspace_free(conn *c)
     c->lists_final = false;
 }
 
-const uint8_t *nd_engine_list_wanted(nd_engine *e, uint32_t idx, uint32_t gen, uint64_t *n)
+const uint8_t *nd_engine_pending_keyspace_request(nd_engine *e, uint32_t idx, uint32_t gen, uint64_t *n)
 {
     const conn *c = conn_find(e, idx, gen);
     const nd_arg lists = c ? bytes_view(&c->lists) : (nd_arg){0};
-    nd_arg of;
-    if (!last_waits(&lists, &of))
+    nd_arg request;
+    if (!find_pending_request(&lists, &request))
         return NULL;
-    *n = of.len;
-    return of.ptr;
+    *n = request.len;
+    return request.ptr;
 }
 
-void nd_engine_list_give(nd_engine *e, uint32_t idx, uint32_t gen, const uint8_t *reply, uint64_t n)
+void nd_engine_answer_keyspace_request(nd_engine *e, uint32_t idx, uint32_t gen, const uint8_t *reply, uint64_t n)
 {
     conn *c = conn_find(e, idx, gen);
     if (!c)
         return;
     if (c->lists.len + n <= LISTS_BYTES_MAX)
-        add_part(&c->lists, reply, n);
+        append_list_field(&c->lists, reply, n);
     else
-        add_part(&c->lists, TOO_MANY, sizeof TOO_MANY - 1);
+        append_list_field(&c->lists, TOO_MANY, sizeof TOO_MANY - 1);
 }

@@ -17,26 +17,26 @@
 
 /* cffi:begin */
 /* Returns the KEYS or DBSIZE request whose result the connection's script waits for, or NULL if there is none. The
- * request is valid until nd_engine_list_give. Format: u8 database, then the command's arguments, each after a u32
- * length. SCAN is rewritten as KEYS with a pattern and an optional TYPE. */
-const uint8_t *nd_engine_list_wanted(nd_engine *e, uint32_t conn, uint32_t gen, uint64_t *n);
-void nd_engine_list_give(nd_engine *e, uint32_t conn, uint32_t gen, const uint8_t *reply, uint64_t n);
+ * request is valid until nd_engine_answer_keyspace_request. Format: u8 database, then the command's arguments, each
+ * after a u32 length. SCAN is rewritten as KEYS with a pattern and an optional TYPE. */
+const uint8_t *nd_engine_pending_keyspace_request(nd_engine *e, uint32_t conn, uint32_t gen, uint64_t *n);
+void nd_engine_answer_keyspace_request(nd_engine *e, uint32_t conn, uint32_t gen, const uint8_t *reply, uint64_t n);
 /* cffi:end */
 
 /* Cluster feature level from which a script can be rolled back and restarted to prefetch a KEYS or SCAN result. */
 #define LEVEL_UNLISTED_SCRIPTS 9
 
 /* Whether the script mentions KEYS, SCAN or DBSIZE, and can be restarted if such a result was not prefetched. */
-bool keyspace_may_restart(const nd_engine *e, const conn *c, const script_call *call);
+bool keyspace_may_restart_script(const nd_engine *e, const conn *c, const script_call *call);
 /* Returns true if the reply says that the script was rolled back because a KEYS, SCAN or DBSIZE result was not
  * prefetched. Records in the connection which result to fetch. */
 bool keyspace_take_request(conn *c, const uint8_t *reply, size_t n);
 /* Attaches the KEYS, SCAN and DBSIZE results fetched so far to the call. Returns true if the script needs another
  * result, which the worker's Python code must fetch. */
-bool keyspace_lacks(nd_engine *e, conn *c, script_call *call, const dest *to);
+bool keyspace_needs_prefetch(nd_engine *e, conn *c, script_call *call, const dest *to);
 void keyspace_free(conn *c);
 
 /* Answers a script's KEYS, SCAN or DBSIZE from the prefetched results. Used by multikey.c. */
-nd_called keyspace_call(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply,
-                        char error[ND_CALL_ERROR_BYTES]);
+nd_called keyspace_reply_from_prefetch(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                                       nd_reply *reply, char error[ND_CALL_ERROR_BYTES]);
 #endif

@@ -1,10 +1,13 @@
 /* multikey.c: see multikey.h. */
 #include "base/num.h"
 #include "base/slot.h"
+#include "commands/cmd_staging.h"
 #include "engine/entry.h"
 #include "groups/apply.h"
 #include "groups/scripts/keyspace.h"
 #include "groups/scripts/multikey.h"
+#include "groups/scripts/replay.h"
+#include "groups/txn/coordinator.h"
 #include "groups/txn/txn.h"
 #include "groups/txn/workspace.h"
 
@@ -12,12 +15,13 @@
 #include <strings.h>
 
 #define ARGS_MAX 8
+#define LOCAL_FACTOR 32 /* a command that copies so many times [clients] stage_bytes runs at the coordinator */
 #define SCAN_STEP "8192"
 
-static nd_arg text(const char *s) { return (nd_arg){(const uint8_t *)s, (uint32_t)strlen(s)}; }
+static nd_arg string_arg(const char *s) { return (nd_arg){(const uint8_t *)s, (uint32_t)strlen(s)}; }
 
 /* Runs one step of a multi-key command, overwriting `reply`. Returns false on an error reply or a store failure. */
-static bool part(nd_engine *e, uint32_t vshard, nd_reply *reply, const nd_arg *argv, uint32_t argc)
+static bool run_command_step(nd_engine *e, uint32_t vshard, nd_reply *reply, const nd_arg *argv, uint32_t argc)
 {
     const nd_cmdrow *row = nd_cmdtab_find(e->tab, argv, argc);
     ND_ASSERT(row && nd_cmdrow_arity_fits(row, argc));
@@ -26,18 +30,18 @@ static bool part(nd_engine *e, uint32_t vshard, nd_reply *reply, const nd_arg *a
     return !e->fatal && reply->len && reply->buf[0] != '-';
 }
 
-static bool part_of_key(nd_engine *e, nd_reply *reply, const char *name, const nd_arg *key, const nd_arg *value)
+static bool run_step_on_key(nd_engine *e, nd_reply *reply, const char *name, const nd_arg *key, const nd_arg *value)
 {
-    nd_arg argv[3] = {text(name), *key};
+    nd_arg argv[3] = {string_arg(name), *key};
     if (value)
         argv[2] = *value;
-    return part(e, nd_vshard_of_key(key), reply, argv, value ? 3 : 2);
+    return run_command_step(e, nd_vshard_of_key(key), reply, argv, value ? 3 : 2);
 }
 
-static bool is_zero(const nd_reply *r) { return r->len >= 2 && r->buf[0] == ':' && r->buf[1] == '0'; }
+static bool is_zero_reply(const nd_reply *r) { return r->len >= 2 && r->buf[0] == ':' && r->buf[1] == '0'; }
 
 /* Returns the contents of a bulk string reply. `ptr` is NULL for nil or any other type of reply. */
-static nd_arg value_of(const nd_reply *r)
+static nd_arg bulk_contents(const nd_reply *r)
 {
     const uint8_t *eol = memchr(r->buf, '\n', r->len);
     if (r->buf[0] != '$' || r->buf[1] == '-')
@@ -51,19 +55,20 @@ static nd_arg value_of(const nd_reply *r)
 static void move_element(nd_engine *e, const nd_arg *from, const nd_arg *to, bool from_left, bool to_left,
                          nd_reply *reply)
 {
-    const nd_arg place = text(from_left ? "0" : "-1");
-    if (!part_of_key(e, reply, "lindex", from, &place))
+    const nd_arg place = string_arg(from_left ? "0" : "-1");
+    if (!run_step_on_key(e, reply, "lindex", from, &place))
         return;
-    const nd_arg element = value_of(reply);
+    const nd_arg element = bulk_contents(reply);
     if (!element.ptr)
         return;
     nd_reply step;
     nd_reply_init(&step);
     step.resp = reply->resp;
-    if (!part_of_key(e, &step, to_left ? "lpush" : "rpush", to, &element)) {
+    if (!run_step_on_key(e, &step, to_left ? "lpush" : "rpush", to, &element)) {
         reply->len = 0;
         nd_reply_raw(reply, step.buf, step.len);
-    } else if (!part_of_key(e, &step, from_left ? "lpop" : "rpop", from, NULL)) {
+        reply->refused = step.refused;
+    } else if (!run_step_on_key(e, &step, from_left ? "lpop" : "rpop", from, NULL)) {
         speculate_abort(e, &(nd_arg){step.buf, (uint32_t)step.len});
     }
     nd_reply_free(&step);
@@ -71,11 +76,16 @@ static void move_element(nd_engine *e, const nd_arg *from, const nd_arg *to, boo
 
 static void move_member(nd_engine *e, const nd_arg *from, const nd_arg *to, const nd_arg *member, nd_reply *reply)
 {
-    if (!part_of_key(e, reply, "scard", from, NULL) || is_zero(reply))
+    if (nd_bytes_equal(from, to)) { /* removing the last member would drop the key's expiry */
+        run_step_on_key(e, reply, "sismember", from, member);
         return;
-    if (!part_of_key(e, reply, "scard", to, NULL) || !part_of_key(e, reply, "srem", from, member) || is_zero(reply))
+    }
+    if (!run_step_on_key(e, reply, "scard", from, NULL) || is_zero_reply(reply))
         return;
-    if (!part_of_key(e, reply, "sadd", to, member)) {
+    if (!run_step_on_key(e, reply, "scard", to, NULL) || !run_step_on_key(e, reply, "srem", from, member) ||
+        is_zero_reply(reply))
+        return;
+    if (!run_step_on_key(e, reply, "sadd", to, member)) {
         speculate_abort(e, &(nd_arg){reply->buf, (uint32_t)reply->len});
         return;
     }
@@ -84,7 +94,7 @@ static void move_member(nd_engine *e, const nd_arg *from, const nd_arg *to, cons
 }
 
 /* Parses a LEFT or RIGHT argument. Returns 1 for left, 0 for right, and -1 for anything else. */
-static int side(const nd_arg *arg)
+static int parse_list_side(const nd_arg *arg)
 {
     if (arg->len == 4 && strncasecmp((const char *)arg->ptr, "left", 4) == 0)
         return 1;
@@ -102,29 +112,45 @@ static bool is_pop(const nd_cmdrow *row)
 
 /* Runs a multi-key pop, such as LMPOP, on the first of its keys that exists. That key replaces all other keys in the
  * arguments, so that the command stays within one vShard. */
-static void pop_first(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
+static void pop_from_first_existing(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                                    nd_reply *reply)
 {
     nd_arg *same = malloc(argc * sizeof *same), key = {0};
     bool found = false;
     ND_ASSERT(same);
     memcpy(same, argv, argc * sizeof *same);
-    for (uint32_t n = 0, k; !found && !e->fatal && (k = nd_cmdrow_key(row, argv, argc, n)) != 0; n++) {
+    for (uint32_t n = 0, k; !found && !e->fatal && (k = nd_cmdrow_nth_key_index(row, argv, argc, n)) != 0; n++) {
         key = argv[k];
-        found = part_of_key(e, reply, "exists", &key, NULL) && !is_zero(reply);
+        found =
+            !run_step_on_key(e, reply, "exists", &key, NULL) || !is_zero_reply(reply); /* the pop repeats an error */
     }
-    for (uint32_t n = 0, k; (k = nd_cmdrow_key(row, argv, argc, n)) != 0; n++)
+    for (uint32_t n = 0, k; (k = nd_cmdrow_nth_key_index(row, argv, argc, n)) != 0; n++)
         same[k] = key;
-    part(e, nd_vshard_of_key(&key), reply, same, argc);
+    run_command_step(e, nd_vshard_of_key(&key), reply, same, argc);
     free(same);
 }
 
-bool multikey_by_key(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
+/* Runs the command on empty keys to check its arguments. Returns false, and leaves the error in `reply`, if one is wrong. */
+static bool has_valid_arguments(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
+{
+    workspace *w = workspace_acquire(e, speculate_now_ms(e));
+    workspace_run(e, w, row, argv, argc, reply);
+    workspace_release(e, w);
+    const bool valid = reply->len == 0 || reply->buf[0] != '-';
+    if (valid)
+        reply->len = 0;
+    return valid;
+}
+
+bool multikey_run_as_steps(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
 {
     const char *name = row->name;
+    if ((row->flags & ND_CMD_BLOCKS) && !row->key_streams && !has_valid_arguments(e, row, argv, argc, reply))
+        return true;
     if (strcmp(name, "rpoplpush") == 0 || strcmp(name, "brpoplpush") == 0) {
         move_element(e, &argv[1], &argv[2], false, true, reply);
     } else if (strcmp(name, "lmove") == 0 || strcmp(name, "blmove") == 0) {
-        int from = side(&argv[3]), to = side(&argv[4]);
+        int from = parse_list_side(&argv[3]), to = parse_list_side(&argv[4]);
         if (from < 0 || to < 0)
             nd_reply_error(reply, "ERR syntax error");
         else
@@ -132,7 +158,7 @@ bool multikey_by_key(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uin
     } else if (strcmp(name, "smove") == 0) {
         move_member(e, &argv[1], &argv[2], &argv[3], reply);
     } else if (is_pop(row)) {
-        pop_first(e, row, argv, argc, reply);
+        pop_from_first_existing(e, row, argv, argc, reply);
     } else {
         return false;
     }
@@ -143,17 +169,17 @@ bool multikey_by_key(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uin
 
 /* Runs the commands in `encoded` as commands of the script. Appends each reply to `replies`, prefixed by its u32
  * length. Must not use e->argv, which may hold the script's own arguments. */
-static void run_encoded(nd_engine *e, const bytes *encoded, nd_reply *replies)
+static void run_encoded_commands(nd_engine *e, const bytes *encoded, nd_reply *replies)
 {
     for (size_t at = 0; at < encoded->len && !e->fatal;) {
         const uint8_t *p = encoded->p + at;
         const uint32_t argc = get32(p + 4);
         const size_t begun = replies->len;
-        nd_arg *argv = args_take(p + COMMAND_HEADER, argc);
+        nd_arg *argv = args_decode(p + COMMAND_HEADER, argc);
         nd_reply_raw(replies, &(uint32_t){0}, 4);
         txn_run_command(e, nd_cmdtab_by_id(e->tab, get16(p)), get16(p + 2), argv, argc, replies);
         put32(replies->buf + begun, (uint32_t)(replies->len - begun - 4));
-        at += log_bytes(argv, argc);
+        at += logged_command_size(argv, argc);
         free(argv);
     }
 }
@@ -163,13 +189,13 @@ static const char *load_keys(nd_engine *e, workspace *w, borrowed_keys *keys, nd
     const char *problem = NULL;
     bytes reads = {0};
     for (uint32_t i = 0; i < keys->n; i++)
-        workspace_request(e, &keys->v[i], &reads);
-    run_encoded(e, &reads, values);
+        workspace_request_value(e, &keys->v[i], &reads);
+    run_encoded_commands(e, &reads, values);
     free(reads.p);
     size_t at = 0;
     for (uint32_t i = 0; i < keys->n && !problem && !e->fatal; i++) {
         const nd_arg value = {values->buf + at + 4, get32(values->buf + at)};
-        problem = workspace_load(e, w, &keys->v[i], &value, error);
+        problem = workspace_load_fetched_value(e, w, &keys->v[i], &value, error);
         at += 4 + value.len;
     }
     return problem;
@@ -178,7 +204,7 @@ static const char *load_keys(nd_engine *e, workspace *w, borrowed_keys *keys, nd
 static void write_keys(nd_engine *e, const bytes *writes, nd_reply *replies)
 {
     replies->len = 0;
-    run_encoded(e, writes, replies);
+    run_encoded_commands(e, writes, replies);
     for (size_t at = 0; at < replies->len; at += 4 + get32(replies->buf + at)) {
         const nd_arg one = {replies->buf + at + 4, get32(replies->buf + at)};
         if (one.len && one.ptr[0] == '-')
@@ -187,60 +213,74 @@ static void write_keys(nd_engine *e, const bytes *writes, nd_reply *replies)
 }
 
 /* Runs a write on copies of its keys in the scratch store, and then writes the changed keys to the real rows. If a key
- * cannot be loaded or encoded for writing back, the script is aborted. */
+ * cannot be loaded or encoded for writing back, the script is aborted. Values that are too large for that make it a
+ * distributed script, which can stage them (large_results.h). */
 static void run_in_workspace(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
 {
     char error[WORKSPACE_ERROR_BYTES];
     borrowed_keys keys = {0};
-    bytes writes = {0};
+    const command c = {.row = row, .argv = argv, .argc = argc};
+    const bool rewritten = replay_can_rewrite_command(e, row);
+    bytes writes = {0}, events = {0};
     nd_reply values;
-    borrowed_add(e, &keys, row, argv, argc);
+    borrowed_add_command_keys(e, &keys, row, argv, argc);
     borrowed_drop_duplicates(&keys);
     nd_reply_init(&values);
     values.resp = 2;
     workspace *w = workspace_acquire(e, speculate_now_ms(e));
+    const bool stages = e->level >= STAGING_LEVEL;
+    w->partials.allowance = stages ? (int64_t)e->coordinator->stage_bytes * LOCAL_FACTOR : INT64_MAX;
     const char *problem = load_keys(e, w, &keys, &values, error);
-    const bool changed = !problem && !e->fatal && workspace_run(e, w, row, argv, argc, reply);
-    for (uint32_t i = 0; i < keys.n && changed && !problem; i++)
+    const bool changed = !problem && !e->fatal && workspace_run_recorded(e, w, &c, reply, rewritten ? NULL : &events);
+    const nd_arg result = {reply->buf, (uint32_t)reply->len};
+    if (changed && rewritten)
+        replay_encode_deterministic_writes(e, &c, &result, &writes);
+    for (uint32_t i = 0; i < keys.n && changed && !rewritten && !problem; i++)
         if (keys.v[i].written)
             problem = workspace_write_back(e, w, &keys.v[i], &writes, error);
+    const bool too_large = w->partials.allowance < 0 || workspace_is_size_error(problem) ||
+                           e->script->speculation.effects.len + writes.len > TXN_BYTES_MAX;
     workspace_release(e, w);
-    if (problem) {
-        speculate_refuse(e, problem);
+    if (stages && too_large) {
+        speculate_restart_as_distributed(e, &keys.v[0].name);
+    } else if (problem) {
+        speculate_abort_with_refusal(e, problem);
     } else {
         write_keys(e, &writes, &values);
+        write_keys(e, &events, &values);
     }
     nd_reply_free(&values);
     free(writes.p);
+    free(events.p);
     free(keys.v);
 }
 
-void multikey_call(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
+void multikey_run_across_vshards(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
 {
     if (!(row->flags & ND_CMD_WRITE))
         txn_run_command(e, row, ND_VSHARD_ANY, argv, argc, reply);
-    else if (!multikey_by_key(e, row, argv, argc, reply))
+    else if (!multikey_run_as_steps(e, row, argv, argc, reply))
         run_in_workspace(e, row, argv, argc, reply);
 }
 
 /* ---- commands about all keys: KEYS, SCAN, DBSIZE and RANDOMKEY ---- */
 
-bool multikey_is_about_all(const nd_cmdrow *row)
+bool multikey_is_keyspace_command(const nd_cmdrow *row)
 {
     return strcmp(row->name, "keys") == 0 || strcmp(row->name, "scan") == 0 || strcmp(row->name, "dbsize") == 0 ||
            strcmp(row->name, "randomkey") == 0;
 }
 
-static void count_keys(nd_engine *e, nd_reply *reply)
+static void reply_key_count(nd_engine *e, nd_reply *reply)
 {
     uint64_t rows = 0, expiring;
     for (uint32_t v = e->vshard_first; v <= e->vshard_last; v++)
-        rows += nd_store_db_count(e->store, v, e->script->speculation.db, &expiring);
+        rows += nd_store_db_key_count(e->store, v, e->script->speculation.db, &expiring);
     nd_reply_int(reply, (int64_t)rows);
 }
 
 /* Draws a key of each group, and replies with one of them, weighted by the groups' numbers of keys. */
-static void draw_key(nd_engine *e, nd_reply *reply)
+static void reply_random_key(nd_engine *e, nd_reply *reply)
 {
     char db[8];
     uint64_t total = 0;
@@ -250,7 +290,8 @@ static void draw_key(nd_engine *e, nd_reply *reply)
     snprintf(db, sizeof db, "%u", e->script->speculation.db);
     nd_reply_nil(reply);
     for (uint32_t i = 0; i < e->groups_n; i++) {
-        if (!part(e, e->groups[i].first, &drawn, (const nd_arg[]){text("nd.randomkey"), text(db)}, 2)) {
+        if (!run_command_step(e, e->groups[i].first, &drawn,
+                              (const nd_arg[]){string_arg("nd.randomkey"), string_arg(db)}, 2)) {
             reply->len = 0;
             if (drawn.len)
                 nd_reply_raw(reply, drawn.buf, drawn.len);
@@ -259,11 +300,11 @@ static void draw_key(nd_engine *e, nd_reply *reply)
         char *end;
         const uint64_t rows = strtoull((const char *)drawn.buf + strlen("*2\r\n:"), &end, 10);
         const size_t at = (size_t)((uint8_t *)end + 2 - drawn.buf);
-        const nd_arg key = value_of(&(nd_reply){.buf = drawn.buf + at, .len = drawn.len - at});
+        const nd_arg key = bulk_contents(&(nd_reply){.buf = drawn.buf + at, .len = drawn.len - at});
         if (!key.ptr)
             continue;
         total += rows;
-        if (read_seed(e) % total < rows) {
+        if (random_seed_for_read(e) % total < rows) {
             reply->len = 0;
             nd_reply_bulk(reply, key.ptr, key.len);
         }
@@ -278,36 +319,36 @@ typedef struct listing { /* the keys found so far, encoded in RESP */
 
 /* Runs one step of the internal scan command (nd.scan), which replies with the next cursor and an array of keys, and
  * adds the keys to `l`. Returns false on an error, whose reply is left in `piece`. */
-static bool list_some(nd_engine *e, listing *l, const nd_arg *options, uint32_t n, nd_reply *piece)
+static bool scan_one_step(nd_engine *e, listing *l, const nd_arg *options, uint32_t n, nd_reply *piece)
 {
     char db[8], from[24];
-    nd_arg argv[ARGS_MAX + 4] = {text("nd.scan")};
+    nd_arg argv[ARGS_MAX + 4] = {string_arg("nd.scan")};
     uint32_t argc = 2;
     snprintf(from, sizeof from, "%llu", (unsigned long long)l->cursor);
     snprintf(db, sizeof db, "%u", e->script->speculation.db);
-    argv[1] = text(from);
+    argv[1] = string_arg(from);
     for (uint32_t i = 0; i < n; i++)
         argv[argc++] = options[i];
-    argv[argc++] = text("nd.db");
-    argv[argc++] = text(db);
-    if (!part(e, (uint32_t)(l->cursor & (ND_VSHARDS - 1)), piece, argv, argc))
+    argv[argc++] = string_arg("nd.db");
+    argv[argc++] = string_arg(db);
+    if (!run_command_step(e, (uint32_t)(l->cursor & (ND_VSHARDS - 1)), piece, argv, argc))
         return false;
-    nd_arg next = value_of(&(nd_reply){.buf = piece->buf + 4, .len = piece->len - 4});
+    nd_arg next = bulk_contents(&(nd_reply){.buf = piece->buf + 4, .len = piece->len - 4});
     const uint8_t *end = piece->buf + piece->len, *count = next.ptr + next.len + 2;
     const uint8_t *keys = (const uint8_t *)memchr(count, '\n', (size_t)(end - count)) + 1;
     const size_t size = (size_t)(end - keys);
     l->cursor = strtoull((const char *)next.ptr, NULL, 10);
     l->n += strtoull((const char *)count + 1, NULL, 10);
     if (size)
-        memcpy(bytes_room(&l->found, size), keys, size);
+        memcpy(bytes_reserve(&l->found, size), keys, size);
     l->found.len += size;
     return true;
 }
 
 /* Scans until it has at least `wanted` keys, the scan ends or the reply limit is reached. Replies with the keys,
- * preceded by the next cursor if `tells` is set. */
-static void list_keys(nd_engine *e, uint64_t cursor, const nd_arg *options, uint32_t n, uint64_t wanted, bool tells,
-                      nd_reply *reply)
+ * preceded by the next cursor if `with_cursor` is set. */
+static void list_keys(nd_engine *e, uint64_t cursor, const nd_arg *options, uint32_t n, uint64_t wanted,
+                      bool with_cursor, nd_reply *reply)
 {
     listing l = {.cursor = cursor};
     nd_reply piece;
@@ -315,13 +356,14 @@ static void list_keys(nd_engine *e, uint64_t cursor, const nd_arg *options, uint
     nd_reply_init(&piece);
     piece.resp = 2;
     do
-        good = list_some(e, &l, options, n, &piece);
-    while (good && l.cursor != 0 && l.n < wanted && l.found.len < reply_max(e));
+        good = scan_one_step(e, &l, options, n, &piece);
+    while (good && l.cursor != 0 && l.n < wanted && l.found.len < max_reply_size(e));
     if (!good) {
         nd_reply_raw(reply, piece.buf, piece.len);
+        reply->refused = piece.refused;
     } else {
         char next[24];
-        if (tells) {
+        if (with_cursor) {
             nd_reply_array(reply, 2);
             nd_reply_bulk(reply, next, (size_t)snprintf(next, sizeof next, "%llu", (unsigned long long)l.cursor));
         }
@@ -334,7 +376,7 @@ static void list_keys(nd_engine *e, uint64_t cursor, const nd_arg *options, uint
 }
 
 /* Returns the value of SCAN's COUNT option, or the default of 10. */
-static uint64_t count_of(const nd_arg *options, uint32_t n)
+static uint64_t parse_scan_count(const nd_arg *options, uint32_t n)
 {
     uint64_t count = 10;
     for (uint32_t i = 0; i + 1 < n; i += 2)
@@ -343,27 +385,27 @@ static uint64_t count_of(const nd_arg *options, uint32_t n)
     return count;
 }
 
-nd_called multikey_all_keys(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply,
-                            char error[ND_CALL_ERROR_BYTES])
+nd_called multikey_run_keyspace_command(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                                        nd_reply *reply, char error[ND_CALL_ERROR_BYTES])
 {
     uint64_t cursor = 0;
     if (e->cfg.workers > 1 || e->shared_n || e->script->speculation.key_cache)
-        return keyspace_call(e, row, argv, argc, reply, error);
-    nd_called may = speculate_reach_all(e, error);
+        return keyspace_reply_from_prefetch(e, row, argv, argc, reply, error);
+    nd_called may = speculate_access_all_groups(e, error);
     if (may != ND_CALL_DONE)
         return may;
     if (row->name[0] == 'd')
-        count_keys(e, reply);
+        reply_key_count(e, reply);
     else if (row->name[0] == 'r')
-        draw_key(e, reply);
+        reply_random_key(e, reply);
     else if (row->name[0] == 'k')
-        list_keys(e, 0, (const nd_arg[]){text("match"), argv[1], text("count"), text(SCAN_STEP)}, 4, UINT64_MAX, false,
-                  reply);
+        list_keys(e, 0, (const nd_arg[]){string_arg("match"), argv[1], string_arg("count"), string_arg(SCAN_STEP)}, 4,
+                  UINT64_MAX, false, reply);
     else if (argc > ARGS_MAX)
         nd_reply_error(reply, "ERR syntax error");
     else if (!nd_parse_u64(argv[1].ptr, argv[1].len, &cursor))
         nd_reply_error(reply, "ERR invalid cursor");
     else
-        list_keys(e, cursor, argv + 2, argc - 2, count_of(argv + 2, argc - 2), true, reply);
+        list_keys(e, cursor, argv + 2, argc - 2, parse_scan_count(argv + 2, argc - 2), true, reply);
     return ND_CALL_DONE;
 }

@@ -14,14 +14,15 @@
 #include "groups/scripts/speculate.h"
 
 /* Runs a script's command on keys of several vShards. `reply` must be empty. */
-void multikey_call(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply);
+void multikey_run_across_vshards(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                                 nd_reply *reply);
 
 /* Runs an element move (such as LMOVE) or a multi-key pop (such as LMPOP) as single-key commands, also in a distributed
  * script. Returns false for other commands. */
-bool multikey_by_key(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply);
+bool multikey_run_as_steps(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply);
 
-/* Whether the command is KEYS, SCAN, DBSIZE or RANDOMKEY, which multikey_all_keys runs on the script's database. */
-bool multikey_is_about_all(const nd_cmdrow *row);
-nd_called multikey_all_keys(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply,
-                            char error[ND_CALL_ERROR_BYTES]);
+/* Whether the command is KEYS, SCAN, DBSIZE or RANDOMKEY, which cover the script's database. */
+bool multikey_is_keyspace_command(const nd_cmdrow *row);
+nd_called multikey_run_keyspace_command(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                                        nd_reply *reply, char error[ND_CALL_ERROR_BYTES]);
 #endif

@@ -4,84 +4,104 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/long_work.h"
 #include "base/num.h"
 #include "base/slot.h"
 #include "channels/monitor.h"
+#include "channels/notify.h"
 #include "channels/pubsub.h"
 #include "clients/clients.h"
 #include "clients/databases.h"
 #include "clients/owned_keys.h"
+#include "clients/progress.h"
 #include "groups/apply.h"
 #include "groups/scripts/key_cache.h"
 #include "groups/scripts/multikey.h"
-#include "groups/scripts/refusals.h"
+#include "groups/scripts/wait.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/txn.h"
 
 #define KEPT_BYTES_MAX (256u << 20) /* limit on the old rows kept to roll back speculative writes */
+#define MERGED_NS 10000000          /* a merged pipeline stops after this time */
+#define MERGED_BYTES 4194304        /* a merged pipeline stops after this many bytes of replies and writes */
 #define SET_BACK_US 1000000         /* TIME follows a clock that goes back this far */
 
 static const char TOO_MUCH[] = "ERR the script writes too much and was rolled back: do less in one script";
 static const char LEFT_OUT[] = "ERR applied, but the reply is left out: it exceeds output_bytes_max";
-static const char DAMAGED[] = "ERR a key is damaged: run nodedb-node check --repair";
 
 /* ---- redis.call ---- */
 
-static nd_called refuse(char error[ND_CALL_ERROR_BYTES], const char *text)
+static nd_called refuse_call(char error[ND_CALL_ERROR_BYTES], const char *text)
 {
     snprintf(error, ND_CALL_ERROR_BYTES, "%s", text);
     return ND_CALL_REFUSED;
 }
 
-static nd_called end(speculation *t, speculate_end why, uint32_t vshard)
+static nd_called end_run(speculation *t, speculate_end why, uint32_t vshard)
 {
     t->end = why;
     t->vshard = vshard;
     return ND_CALL_ENDS;
 }
 
-static nd_called miss(speculation *t, const nd_arg *key, speculate_end why)
+static nd_called abort_run_for_missing_key(speculation *t, const nd_arg *key, speculate_end why)
 {
     t->missing.len = 0;
     bytes_add(&t->missing, key->ptr, key->len);
-    return end(t, why, 0);
+    return end_run(t, why, 0);
+}
+
+static bool is_vshard_locked(const nd_engine *e, uint32_t vshard)
+{
+    return e->locked_n && locks_blocking_vshard(e, e->expire_row, vshard) != ND_VSHARD_NONE;
+}
+
+void speculate_restart_as_distributed(nd_engine *e, const nd_arg *key)
+{
+    speculation *t = &e->script->speculation;
+    if (!t->read_only_probe) {
+        t->slow_turn_us = e->now_us;
+        progress_send(e, e->clients->served, PROGRESS_SLOW);
+    }
+    abort_run_for_missing_key(t, key, t->read_only_probe ? SPECULATE_CHANGES : SPECULATE_APART);
 }
 
 /* Checks that the script may access a key of the vShard, and records the group as touched. Returns ND_CALL_DONE if so;
  * otherwise the run ends or the command is refused. */
-static nd_called reach(nd_engine *e, uint32_t vshard, const nd_arg *key, char error[ND_CALL_ERROR_BYTES])
+static nd_called check_vshard_access(nd_engine *e, uint32_t vshard, const nd_arg *key, char error[ND_CALL_ERROR_BYTES])
 {
     speculation *t = &e->script->speculation;
-    uint32_t number = group_number(e, vshard);
+    uint32_t number = group_number_of_vshard(e, vshard);
     const group *g = &e->groups[number];
-    if (e->locked_n && locks_bar(e, e->expire_row, vshard) != ND_VSHARD_NONE)
-        return end(t, SPECULATE_LOCKED, vshard);
-    if (groups_have(&t->touched, number))
+    if (group_set_contains(&t->touched, number))
         return ND_CALL_DONE;
-    if (nd_page_route(e->page, vshard).here != e->cfg.self + 1 || !g->mine ||
+    if (nd_routing_table_lookup(e->page, vshard).here != e->cfg.self + 1 || !g->mine ||
         (g->shared && !(g->leads && g->lease_us))) {
-        if (t->touched_n == 0 && (t->held || (g->mine && !t->named)))
-            return end(t, SPECULATE_LEAVES, vshard);
-        return miss(t, key, t->held ? SPECULATE_CHANGES : SPECULATE_APART);
+        if (t->touched_n == 0 && (t->read_only_probe || (g->mine && !t->declares_keys)))
+            return end_run(t, SPECULATE_LEAVES, vshard);
+        return abort_run_for_missing_key(t, key, t->read_only_probe ? SPECULATE_CHANGES : SPECULATE_APART);
     }
-    if (halted_text(e, vshard))
-        return refuse(error, halted_text(e, vshard));
+    if (halted_vshard_error(e, vshard))
+        return refuse_call(error, halted_vshard_error(e, vshard));
     /* The leader lease need only be valid when the script starts, since no other write is applied while it runs. */
     if (g->shared && g->lease_us <= t->began_us)
-        return end(t, SPECULATE_WAITS, vshard);
-    if (!t->held && (g->flying || groups_have(&t->append->plain, number) || groups_have(&e->txns->held, number)))
-        return end(t, SPECULATE_WAITS, vshard);
-    groups_add(&t->touched, number);
+        return end_run(t, SPECULATE_WAITS, vshard);
+    if (!t->read_only_probe &&
+        (g->flying || group_set_contains(&t->append->plain, number) || group_set_contains(&e->txns->held, number)))
+        return end_run(t, SPECULATE_WAITS, vshard);
+    group_set_add(&t->touched, number);
     t->touched_n++;
     return ND_CALL_DONE;
 }
 
 /* Checks that the script may access every group of this worker, for commands that cover all keys. */
-nd_called speculate_reach_all(nd_engine *e, char error[ND_CALL_ERROR_BYTES])
+nd_called speculate_access_all_groups(nd_engine *e, char error[ND_CALL_ERROR_BYTES])
 {
     static const nd_arg nothing = {(const uint8_t *)"", 0};
     for (uint32_t i = 0; i < e->groups_n; i++) {
-        nd_called may = reach(e, e->groups[i].first, &nothing, error);
+        if (is_vshard_locked(e, e->groups[i].first))
+            return end_run(&e->script->speculation, SPECULATE_LOCKED, e->groups[i].first);
+        nd_called may = check_vshard_access(e, e->groups[i].first, &nothing, error);
         if (may != ND_CALL_DONE)
             return may;
     }
@@ -90,14 +110,14 @@ nd_called speculate_reach_all(nd_engine *e, char error[ND_CALL_ERROR_BYTES])
 
 /* Predicts the timestamp and key-expiry time of the group's entry in the WAL append being assembled, and returns them
  * together with the random `seed`. */
-static entry_time moment_of(const nd_engine *e, const group *g, uint64_t seed)
+static entry_time predict_entry_time(const nd_engine *e, const group *g, uint64_t seed)
 {
     const uint64_t stamp =
         e->script->speculation.now.stamp > g->stamp ? e->script->speculation.now.stamp : g->stamp + 1;
     return (entry_time){stamp, entry_time_next(e, stamp), seed};
 }
 
-void speculate_effect(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
+void speculate_record_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
     speculation *t = &e->script->speculation;
     log_encode(&t->effects, row->id, (uint16_t)vshard, argv, argc);
@@ -108,86 +128,98 @@ void speculate_effect(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const
 void speculate_abort(nd_engine *e, const nd_arg *refusal)
 {
     speculation *t = &e->script->speculation;
-    if (!e->fatal && !t->aborted[0])
-        snprintf(t->aborted, sizeof t->aborted, "%.*s", (int)refusal->len - 3, (const char *)refusal->ptr + 1);
+    if (!e->fatal && !t->abort_error[0])
+        snprintf(t->abort_error, sizeof t->abort_error, "%.*s", (int)refusal->len - 3, (const char *)refusal->ptr + 1);
 }
 
-static void roll_back(nd_engine *e, const nd_arg *error)
+static void set_rollback_error(nd_engine *e, const nd_arg *error)
 {
     static const char *const notes[] = {[UNIT_SCRIPT] = " (the script was rolled back)",
                                         [UNIT_TRANSACTION] = " (the transaction was rolled back)",
                                         [UNIT_COMMAND] = ""};
     speculation *t = &e->script->speculation;
-    const size_t room = sizeof t->aborted - 1 - strlen(notes[t->unit]);
-    if (!e->fatal && !t->aborted[0])
-        snprintf(t->aborted, sizeof t->aborted, "%.*s%s", (int)(error->len < room ? error->len : room),
+    const size_t room = sizeof t->abort_error - 1 - strlen(notes[t->unit]);
+    if (!e->fatal && !t->abort_error[0])
+        snprintf(t->abort_error, sizeof t->abort_error, "%.*s%s", (int)(error->len < room ? error->len : room),
                  (const char *)error->ptr, notes[t->unit]);
 }
 
-static nd_arg text_of(const char *s) { return (nd_arg){(const uint8_t *)s, (uint32_t)strlen(s)}; }
+static nd_arg string_arg(const char *s) { return (nd_arg){(const uint8_t *)s, (uint32_t)strlen(s)}; }
 
-void speculate_refuse(nd_engine *e, const char *error)
+void speculate_abort_with_refusal(nd_engine *e, const char *error)
 {
-    const nd_arg text = text_of(error);
-    roll_back(e, &text);
+    const nd_arg text = string_arg(error);
+    set_rollback_error(e, &text);
+}
+
+/* Whether the error has a code that Redis's data commands never give in the middle of a script. */
+static bool has_non_redis_code(const nd_arg *error)
+{
+    static const char *const codes[] = {"CLUSTERDOWN ", "CROSSSLOT ", "LOADING ", "NOSPACE ",
+                                        "OVERLOAD ",    "READONLY ",  "TRYAGAIN "};
+    for (size_t i = 0; i < sizeof codes / sizeof *codes; i++)
+        if (error->len >= strlen(codes[i]) && memcmp(error->ptr, codes[i], strlen(codes[i])) == 0)
+            return true;
+    return false;
 }
 
 /* Aborts the run if a command was refused for a reason that Redis does not have. The command's result is `error` if
  * `done` is ND_CALL_REFUSED, and otherwise the part of `reply` from `begun` on. */
-static void check_result(nd_engine *e, nd_called done, const char *error, const nd_reply *reply, size_t begun)
+static void abort_if_refused(nd_engine *e, nd_called done, const char *error, const nd_reply *reply, size_t begun)
 {
     nd_arg text;
     if (done == ND_CALL_REFUSED)
-        text = text_of(error);
+        text = string_arg(error);
     else if (done == ND_CALL_DONE && reply->len > begun + 3 && reply->buf[begun] == '-')
         text = (nd_arg){reply->buf + begun + 1, (uint32_t)(reply->len - begun - 3)};
     else
         return;
     if (text.len > 8 && memcmp(text.ptr, "UNKNOWN ", 8) == 0) /* a write stopped halfway, which the rollback undoes */
-        text = text_of(DAMAGED);
-    if (refusal_is_own(&text))
-        roll_back(e, &text);
+        speculate_abort_with_refusal(e, KEY_DAMAGED);
+    else if (reply->refused || has_non_redis_code(&text))
+        set_rollback_error(e, &text);
 }
 
-void speculate_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                       nd_reply *reply)
+void speculate_run_script_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                                  uint32_t argc, nd_reply *reply)
 {
     speculation *t = &e->script->speculation;
     if (t->key_cache) {
-        key_cache_run(e, t->key_cache, row, vshard, argv, argc, reply);
+        key_cache_run_command_part(e, t->key_cache, row, vshard, argv, argc, reply);
         return;
     }
-    if (t->held || vshard == ND_VSHARD_NONE) {
-        const entry_time when = read_moment(e);
+    if (t->read_only_probe || vshard == ND_VSHARD_NONE) {
+        const entry_time when = time_for_read(e);
         run(e, row, vshard == ND_VSHARD_NONE ? 0 : vshard, argv, argc, &when, reply);
         return;
     }
     if (vshard == ND_VSHARD_ANY) {
-        run(e, row, vshard, argv, argc, &(entry_time){t->now.stamp, speculate_now_ms(e), read_seed(e)}, reply);
+        run(e, row, vshard, argv, argc, &(entry_time){t->now.stamp, speculate_now_ms(e), random_seed_for_read(e)},
+            reply);
         return;
     }
-    uint32_t number = group_number(e, vshard);
+    uint32_t number = group_number_of_vshard(e, vshard);
     const group *g = &e->groups[number];
     if (!(row->flags & ND_CMD_WRITE)) {
-        const entry_time when = moment_of(e, g, read_seed(e));
+        const entry_time when = predict_entry_time(e, g, random_seed_for_read(e));
         run(e, row, vshard, argv, argc, &when, reply);
         return;
     }
-    const uint32_t fresh = t->of[number].place ? t->of[number].place - 1 : t->append->n + t->fresh;
+    const uint32_t fresh = t->by_group[number].place ? t->by_group[number].place - 1 : t->append->n + t->new_entries;
     const uint32_t place = g->part ? g->part->place : fresh;
     /* The command's future index in the log entry, which may begin with a command that sets the time (nd.time). */
-    e->command = (g->part ? g->part->commands : 0) + t->of[number].commands + (e->seal_ms != 0);
-    const entry_time when = moment_of(e, g, command_seed(t->now.seed + place, e->command));
-    (void)nd_store_touched(e->store);
+    e->command = (g->part ? g->part->commands : 0) + t->by_group[number].commands + (e->seal_ms != 0);
+    const entry_time when = predict_entry_time(e, g, command_seed(t->now.seed + place, e->command));
+    (void)nd_store_take_modified_flag(e->store);
     run(e, row, vshard, argv, argc, &when, reply);
-    if (!nd_store_touched(e->store))
+    if (!nd_store_take_modified_flag(e->store) && row != e->notify->event_row)
         return; /* the command changed nothing, so it is not logged */
-    speculate_effect(e, row, vshard, argv, argc);
-    t->of[number].commands++;
-    t->written = number + 1;
-    if (!g->part && !t->of[number].place) {
-        t->of[number].place = place + 1;
-        t->fresh++;
+    speculate_record_write(e, row, vshard, argv, argc);
+    t->by_group[number].commands++;
+    t->written_group = number + 1;
+    if (!g->part && !t->by_group[number].place) {
+        t->by_group[number].place = place + 1;
+        t->new_entries++;
     }
 }
 
@@ -196,7 +228,7 @@ int64_t speculate_now_ms(const nd_engine *e)
     const speculation *t = &e->script->speculation;
     if (t->key_cache)
         return t->key_cache->workspace.now_ms;
-    return t->held ? (int64_t)(e->stamp >> 16) : entry_time_next(e, t->now.stamp);
+    return t->read_only_probe ? (int64_t)(e->stamp >> 16) : entry_time_next(e, t->now.stamp);
 }
 
 /* Returns a new script's TIME, which is later than the previous script's unless the clock was set back. The clock only
@@ -209,14 +241,25 @@ static uint64_t next_time_us(const nd_engine *e)
     return us <= last && last - us < SET_BACK_US ? last + 1 : us;
 }
 
-static void reply_time(nd_engine *e, nd_reply *reply)
+/* Returns the running script's TIME. A distributed script gets the same in each run, so that it needs the same pages. */
+static uint64_t script_time_us(nd_engine *e)
 {
     speculation *t = &e->script->speculation;
-    char text[24];
-    if (!t->has_time)
+    key_cache *cs = t->key_cache;
+    if (cs && !cs->time_us)
+        cs->time_us = next_time_us(e) - cs->evals;
+    if (!cs && !t->has_time)
         t->time_us = next_time_us(e);
     t->has_time = true;
-    const unsigned long long us = t->time_us;
+    const uint64_t us = cs ? cs->time_us + cs->evals : t->time_us;
+    t->time_us = us > t->time_us ? us : t->time_us;
+    return us;
+}
+
+static void reply_time(nd_engine *e, nd_reply *reply)
+{
+    char text[24];
+    const unsigned long long us = script_time_us(e);
     nd_reply_array(reply, 2);
     nd_reply_bulk(reply, text, (size_t)snprintf(text, sizeof text, "%llu", us / 1000000));
     nd_reply_bulk(reply, text, (size_t)snprintf(text, sizeof text, "%llu", us % 1000000));
@@ -237,14 +280,14 @@ static nd_called select_database(speculation *t, const nd_arg *number, nd_reply 
 }
 
 /* Whether scripts may call the command. They may call the key commands implemented in C, and a few others. */
-static bool is_allowed(const nd_cmdrow *row)
+static bool is_allowed_in_scripts(const nd_cmdrow *row)
 {
     const uint32_t never = ND_CMD_PYTHON | ND_CMD_SESSION | ND_CMD_ONCE | ND_CMD_SCRIPT | ND_CMD_TXN | ND_CMD_NO_AUTH;
     return !(row->flags & never) && !((row->flags & ND_CMD_PUBSUB) && pubsub_needs_connection(row));
 }
 
 /* Returns why the script may not run this command (unknown, denied by ACL, read-only script, and so on), or NULL. */
-static const char *forbidden(const nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+static const char *call_refusal(const nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     const script_call *call = e->script->speculation.call;
     uint32_t at;
@@ -252,9 +295,9 @@ static const char *forbidden(const nd_engine *e, const nd_cmdrow *row, const nd_
         return "ERR Unknown Redis command called from script";
     if (!nd_cmdrow_arity_fits(row, argc))
         return "ERR Wrong number of args calling Redis command from script";
-    if (nd_cmdrow_level(row, argv, argc) > e->level)
+    if (nd_cmdrow_min_apply_level(row, argv, argc) > e->level)
         return e->texts[ND_TEXT_NEWER];
-    int verdict = call->user ? acl_judge(call->user, row, argv, argc, &at) : ND_ACL_OK;
+    int verdict = call->user ? acl_check_command(call->user, row, argv, argc, &at) : ND_ACL_OK;
     if (verdict == ND_ACL_DENIED_COMMAND)
         return "ERR The user executing the script can't run this command or subcommand";
     if (verdict == ND_ACL_DENIED_CHANNEL)
@@ -277,7 +320,7 @@ static bool lacks_memory(const nd_engine *e, const nd_cmdrow *row)
 
 static bool has_long_key(const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
-    for (uint32_t n = 0, k; (k = nd_cmdrow_key(row, argv, argc, n)) != 0; n++)
+    for (uint32_t n = 0, k; (k = nd_cmdrow_nth_key_index(row, argv, argc, n)) != 0; n++)
         if (argv[k].len > ND_KEY_BYTES_MAX)
             return true;
     return false;
@@ -285,85 +328,89 @@ static bool has_long_key(const nd_cmdrow *row, const nd_arg *argv, uint32_t argc
 
 /* Checks that the script may access the command's keys on this worker. Sets *vshard to the first key's vShard, and
  * *several if the keys are in different vShards. */
-static nd_called find_keys(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t *vshard,
-                           bool *several, char error[ND_CALL_ERROR_BYTES])
+static nd_called check_key_access(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                                  uint32_t *vshard, bool *several, char error[ND_CALL_ERROR_BYTES])
 {
     speculation *t = &e->script->speculation;
     /* With replicated groups, a run may write to only one group. */
     const bool writes = (row->flags & ND_CMD_WRITE) && !t->now.alone;
     *vshard = ND_VSHARD_NONE;
     *several = false;
-    for (uint32_t n = 0, k; (k = nd_cmdrow_key(row, argv, argc, n)) != 0; n++) {
+    for (uint32_t n = 0, k; (k = nd_cmdrow_nth_key_index(row, argv, argc, n)) != 0; n++) {
         uint32_t of_key = nd_vshard_of_key(&argv[k]);
-        nd_called may = reach(e, of_key, &argv[k], error);
+        if (is_vshard_locked(e, of_key) && !locks_allow_command(e, row, of_key, argv, argc, e->clients->served))
+            return end_run(t, SPECULATE_LOCKED, of_key);
+        nd_called may = check_vshard_access(e, of_key, &argv[k], error);
         if (may != ND_CALL_DONE)
             return may;
-        uint32_t number = group_number(e, of_key);
-        const bool wide =
-            writes && ((t->written && t->written != number + 1) || (n > 0 && number != group_number(e, *vshard)));
+        uint32_t number = group_number_of_vshard(e, of_key);
+        const bool wide = writes && ((t->written_group && t->written_group != number + 1) ||
+                                     (n > 0 && number != group_number_of_vshard(e, *vshard)));
         if (wide) /* the script writes to a second group, so it must run again as a distributed transaction */
-            return miss(t, &argv[k], t->held ? SPECULATE_CHANGES : SPECULATE_APART);
+            return abort_run_for_missing_key(t, &argv[k], t->read_only_probe ? SPECULATE_CHANGES : SPECULATE_APART);
         *several |= n > 0 && of_key != *vshard;
         *vshard = n == 0 ? of_key : *vshard;
     }
-    if (finds_other_keys(e, row, argv, argc, *several ? ND_VSHARD_NONE : *vshard))
-        return miss(t, &argv[1], t->held ? SPECULATE_CHANGES : SPECULATE_APART);
+    if (reads_unnamed_remote_keys(e, row, argv, argc, *several ? ND_VSHARD_NONE : *vshard))
+        return abort_run_for_missing_key(t, &argv[1], t->read_only_probe ? SPECULATE_CHANGES : SPECULATE_APART);
     return ND_CALL_DONE;
 }
 
-/* Defers a PUBLISH until the script's writes are applied. Replies 0, as the number of receivers is not yet known. */
+/* Defers a PUBLISH until the script's writes are applied. Replies with the present number of subscribers. */
 static nd_called publish_later(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply)
 {
     speculation *t = &e->script->speculation;
-    if (t->held)
-        return end(t, SPECULATE_CHANGES, 0);
+    if (t->read_only_probe)
+        return end_run(t, SPECULATE_CHANGES, 0);
     log_encode(&t->effects, row->id, ND_VSHARD_NONE, argv, argc);
     t->n++;
-    nd_reply_int(reply, 0);
+    nd_reply_int(reply, pubsub_count_receivers(e, row, &argv[1]));
     return ND_CALL_DONE;
 }
 
-static bool publishes(const nd_cmdrow *row)
+static bool is_publish(const nd_cmdrow *row)
 {
     return strcmp(row->name, "publish") == 0 || strcmp(row->name, "spublish") == 0;
 }
 
-bool speculate_by_key(const nd_cmdrow *row, uint32_t argc, bool several)
+bool speculate_splits_by_key(const nd_cmdrow *row, uint32_t argc, bool several)
 {
-    if (!(row->flags & ND_CMD_SPLIT) || !nd_cmdrow_parts(row, argc))
+    if (!(row->flags & ND_CMD_SPLIT) || !nd_cmdrow_args_divide_among_keys(row, argc))
         return false;
     return several || (argc > 2 && (strcmp(row->name, "del") == 0 || strcmp(row->name, "unlink") == 0));
 }
 
-static nd_called do_keyed(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, nd_reply *reply,
-                          char error[ND_CALL_ERROR_BYTES])
+static nd_called run_keyed_command(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                                   nd_reply *reply, char error[ND_CALL_ERROR_BYTES])
 {
     speculation *t = &e->script->speculation;
     uint32_t vshard;
     bool several;
-    const char *wrong = databases_args(e, t->db, row, &argv, argc);
+    const char *wrong = databases_prefix_keys(e, t->db, row, &argv, argc);
     if (!wrong)
-        wrong = has_long_key(row, argv, argc) ? e->texts[ND_TEXT_KEY_TOO_LONG] : owned_keys_refusal(e, row, argv, argc);
+        wrong =
+            has_long_key(row, argv, argc) ? e->texts[ND_TEXT_KEY_TOO_LONG] : sql_owned_key_error(e, row, argv, argc);
     if (wrong) {
-        speculate_refuse(e, wrong);
+        speculate_abort_with_refusal(e, wrong);
         return ND_CALL_ENDS;
     }
     if (lacks_memory(e, row)) {
         if (t->unit == UNIT_TRANSACTION) /* its later commands would run without this script's writes */
-            speculate_refuse(e, e->texts[ND_TEXT_OOM]);
-        return refuse(error, e->texts[ND_TEXT_OOM]);
+            speculate_abort_with_refusal(e, e->texts[ND_TEXT_OOM]);
+        return refuse_call(error, e->texts[ND_TEXT_OOM]);
     }
     t->has_written |= (row->flags & ND_CMD_WRITE) != 0;
     if (t->key_cache)
-        return key_cache_call(e, t->key_cache, row, argv, argc, reply);
-    nd_called may = find_keys(e, row, argv, argc, &vshard, &several, error);
+        return key_cache_run_redis_call(e, t->key_cache, row, argv, argc, reply);
+    nd_called may = check_key_access(e, row, argv, argc, &vshard, &several, error);
     if (may != ND_CALL_DONE)
         return may;
     if (several && !(row->flags & ND_CMD_SPLIT))
-        multikey_call(e, row, argv, argc, reply);
+        multikey_run_across_vshards(e, row, argv, argc, reply);
     else
-        txn_run_command(e, row, speculate_by_key(row, argc, several) ? ND_VSHARD_NONE : vshard, argv, argc, reply);
-    return ND_CALL_DONE;
+        txn_run_command(e, row, speculate_splits_by_key(row, argc, several) ? ND_VSHARD_NONE : vshard, argv, argc,
+                        reply);
+    return t->end == SPECULATE_RAN ? ND_CALL_DONE : ND_CALL_ENDS;
 }
 
 /* The log itself refuses the effects of a local script, but cannot refuse those of a distributed one. */
@@ -378,39 +425,43 @@ static bool is_within_limits(nd_engine *e)
 {
     speculation *t = &e->script->speculation;
     if (t->needs_space && is_disk_full(e))
-        speculate_refuse(e, e->texts[ND_TEXT_NOSPACE]);
-    if (!t->held && (t->effects.len > TXN_BYTES_MAX ||
-                     nd_store_tried(t->key_cache ? t->key_cache->workspace.store : e->store) > KEPT_BYTES_MAX))
-        snprintf(t->aborted, sizeof t->aborted, "%s", TOO_MUCH);
-    return !t->aborted[0];
+        speculate_abort_with_refusal(e, e->texts[ND_TEXT_NOSPACE]);
+    if (!t->read_only_probe &&
+        (t->effects.len > TXN_BYTES_MAX ||
+         nd_store_undo_bytes(t->key_cache ? t->key_cache->workspace.store : e->store) > KEPT_BYTES_MAX))
+        snprintf(t->abort_error, sizeof t->abort_error, "%s", TOO_MUCH);
+    return !t->abort_error[0];
 }
 
-static nd_called dispatch(nd_engine *e, const nd_arg *argv, uint32_t argc, nd_reply *reply,
-                          char error[ND_CALL_ERROR_BYTES])
+static nd_called dispatch_call(nd_engine *e, const nd_arg *argv, uint32_t argc, nd_reply *reply,
+                               char error[ND_CALL_ERROR_BYTES])
 {
     speculation *t = &e->script->speculation;
     const nd_cmdrow *row = nd_cmdtab_find(e->tab, argv, argc);
-    const char *wrong = forbidden(e, row, argv, argc);
+    const char *wrong = call_refusal(e, row, argv, argc);
+    reply->refused = wrong && wrong == e->texts[ND_TEXT_NEWER];
     if (wrong)
-        return refuse(error, wrong);
-    if (monitor_looks(e))
-        monitor_call(e, t->db, argv, argc);
+        return refuse_call(error, wrong);
+    if (monitor_is_active(e))
+        monitor_record_script_call(e, t->db, argv, argc);
     list_push(&t->called, row->id);
     nd_called done = ND_CALL_DONE;
     if (strcmp(row->name, "time") == 0)
         reply_time(e, reply);
+    else if (strcmp(row->name, "wait") == 0 || strcmp(row->name, "waitaof") == 0)
+        reply_to_wait_command_in_script(argv, argc, e->m->write_copies, reply);
     else if (strcmp(row->name, "select") == 0)
         done = select_database(t, &argv[1], reply);
-    else if (multikey_is_about_all(row))
-        done = multikey_all_keys(e, row, argv, argc, reply, error);
-    else if (!is_allowed(row))
-        return refuse(error, "ERR This Redis command is not allowed from script");
-    else if (publishes(row))
+    else if (multikey_is_keyspace_command(row))
+        done = multikey_run_keyspace_command(e, row, argv, argc, reply, error);
+    else if (!is_allowed_in_scripts(row))
+        return refuse_call(error, "ERR This Redis command is not allowed from script");
+    else if (is_publish(row))
         done = publish_later(e, row, argv, argc, reply);
     else if (row->flags & ND_CMD_PUBSUB)
-        pubsub_run(e, row, argv, argc, reply);
+        pubsub_run_connectionless_command(e, row, argv, argc, reply);
     else
-        done = do_keyed(e, row, argv, argc, reply, error);
+        done = run_keyed_command(e, row, argv, argc, reply, error);
     return done;
 }
 
@@ -419,14 +470,14 @@ static nd_called redis_call(void *engine, const nd_arg *argv, uint32_t argc, nd_
 {
     nd_engine *e = engine;
     speculation *t = &e->script->speculation;
-    const nd_called done = dispatch(e, argv, argc, reply, error);
+    const nd_called done = dispatch_call(e, argv, argc, reply, error);
     if (e->fatal)
-        return end(t, e->fatal == ND_STORE_HELD ? SPECULATE_CHANGES : SPECULATE_FAILS, 0);
-    check_result(e, done, error, reply, 0);
-    return is_within_limits(e) ? done : end(t, SPECULATE_RAN, 0);
+        return end_run(t, e->fatal == ND_STORE_HELD ? SPECULATE_CHANGES : SPECULATE_FAILS, 0);
+    abort_if_refused(e, done, error, reply, 0);
+    return is_within_limits(e) ? done : end_run(t, SPECULATE_RAN, 0);
 }
 
-static int permits(void *engine, const nd_arg *argv, uint32_t argc)
+static int acl_permits_call(void *engine, const nd_arg *argv, uint32_t argc)
 {
     nd_engine *e = engine;
     const nd_acl_user *user = e->script->speculation.call->user;
@@ -434,16 +485,16 @@ static int permits(void *engine, const nd_arg *argv, uint32_t argc)
     uint32_t at;
     if (!row || (row->flags & ND_CMD_INTERNAL) || !nd_cmdrow_arity_fits(row, argc))
         return -1;
-    return !user || acl_judge(user, row, argv, argc, &at) == ND_ACL_OK;
+    return !user || acl_check_command(user, row, argv, argc, &at) == ND_ACL_OK;
 }
 
-static void note(void *engine, int level, const char *text, size_t len)
+static void log_from_script(void *engine, int level, const char *text, size_t len)
 {
     char line[128];
     if (level < 2) /* the node's log has no debug or verbose level */
         return;
     snprintf(line, sizeof line, "%.*s", (int)(len < sizeof line ? len : sizeof line - 1), text);
-    nd_engine_note(engine, ND_EVENT_SCRIPT, 0, (uint64_t)level, line);
+    nd_engine_log_event(engine, ND_EVENT_SCRIPT, 0, (uint64_t)level, line);
 }
 
 /* ---- the interpreter ---- */
@@ -456,6 +507,7 @@ void script_init(nd_engine *e)
 
 void script_free(nd_engine *e)
 {
+    nd_long_work_clear_hook(e);
     free(e->script->speculation.missing.p);
     nd_vm_free(e->script->vm);
     nd_functions_free(e->script->functions);
@@ -469,57 +521,59 @@ nd_vm *script_vm(nd_engine *e)
 {
     script_state *s = e->script;
     if (!s->vm && (s->vm = nd_vm_new(s->cpu_ms)))
-        nd_vm_keep_alive(s->vm, s->keep_alive, s->keep_alive_ctx);
+        nd_vm_set_keep_alive(s->vm, s->keep_alive, s->keep_alive_ctx);
     return s->vm;
 }
 
 /* ---- running a script ---- */
 
 /* Returns a pointer to the flag "this script's last run changed nothing". Scripts whose hashes collide share it. */
-static uint8_t *habit(nd_engine *e, const nd_script *s)
+static uint8_t *last_run_read_only_flag(nd_engine *e, const nd_script *s)
 {
-    return &e->script->speculation.reads[(s->sha[0] | s->sha[1] << 8) % sizeof e->script->speculation.reads];
+    return &e->script->speculation
+                .read_only_hints[(s->sha[0] | s->sha[1] << 8) % sizeof e->script->speculation.read_only_hints];
 }
 
 /* Whether the leader lease has expired on a group that the script read, other than the group whose commit the script
- * awaits (t->rests_on). The script takes effect only at that commit, and by then a new leader may have changed the
+ * awaits (t->depends_on). The script takes effect only at that commit, and by then a new leader may have changed the
  * values read. */
 static bool outlasted_a_lease(const nd_engine *e, const speculation *t)
 {
-    for (uint32_t i = 0; i < e->groups_n && e->shared_n && t->rests_on != ND_GROUPS_MAX; i++)
-        if (i != t->rests_on && groups_have(&t->touched, i) && e->groups[i].shared && !is_leased(&e->groups[i]))
+    for (uint32_t i = 0; i < e->groups_n && e->shared_n && t->depends_on != ND_GROUPS_MAX; i++)
+        if (i != t->depends_on && group_set_contains(&t->touched, i) && e->groups[i].shared &&
+            !holds_leader_lease(&e->groups[i]))
             return true;
     return false;
 }
 
-/* Sets t->rests_on to the group whose log entry in this WAL append must commit before the script's reply is sent.
+/* Sets t->depends_on to the group whose log entry in this WAL append must commit before the script's reply is sent.
  * Returns false if the script depends on several entries that commit independently, and so must wait. */
-static bool find_rest(nd_engine *e, speculation *t)
+static bool find_commit_dependency(nd_engine *e, speculation *t)
 {
-    t->rests_on = ND_GROUPS_MAX;
+    t->depends_on = ND_GROUPS_MAX;
     if (t->now.alone) {
-        t->rests_on = t->append->n || t->fresh ? 0 : ND_GROUPS_MAX;
+        t->depends_on = t->append->n || t->new_entries ? 0 : ND_GROUPS_MAX;
         return true;
     }
     for (uint32_t i = 0; i < e->groups_n; i++) {
-        if (!groups_have(&t->touched, i) || !(e->groups[i].part || t->of[i].place))
+        if (!group_set_contains(&t->touched, i) || !(e->groups[i].part || t->by_group[i].place))
             continue;
-        if (t->rests_on != ND_GROUPS_MAX)
+        if (t->depends_on != ND_GROUPS_MAX)
             return false;
-        t->rests_on = i;
+        t->depends_on = i;
     }
     return true;
 }
 
-static void begin(nd_engine *e, const dest *to)
+static void begin_run(nd_engine *e, const dest *to)
 {
     speculation *t = &e->script->speculation;
     t->end = SPECULATE_RAN;
-    t->aborted[0] = 0;
+    t->abort_error[0] = 0;
     t->needs_space = t->has_written = false;
     t->unit = UNIT_SCRIPT;
     t->touched = (group_set){0};
-    t->touched_n = t->n = t->fresh = t->written = 0;
+    t->touched_n = t->n = t->new_entries = t->written_group = 0;
     t->effects.len = t->answer.len = 0;
     t->answer.resp = to->resp;
     t->began_us = e->shared_n ? nd_clock_us() : 0;
@@ -533,25 +587,28 @@ static nd_ran run_script(nd_engine *e, const script_call *c)
                            .keys_n = c->keys_n,
                            .args = c->argv + c->keys_n,
                            .args_n = c->argc - c->keys_n,
-                           .seed = read_seed(e),
-                           .answer_max = reply_max(e),
+                           .seed = t->key_cache ? nd_mix64(++t->key_cache->workspace.seed) : random_seed_for_read(e),
+                           .answer_max = max_reply_size(e),
                            .call = redis_call,
-                           .permits = permits,
-                           .log = note,
+                           .permits = acl_permits_call,
+                           .log = log_from_script,
                            .ctx = e};
     t->call = c;
     t->db = c->db;
     t->has_time = false;
-    t->draws = 0;
+    t->randomkey_calls = 0;
+    if (t->key_cache)
+        t->key_cache->evals++;
     const uint64_t busy_ns = e->busy_ns, began_ns = nd_clock_ns(CLOCK_MONOTONIC);
     const nd_ran ran = nd_vm_run_script(e->script->vm, c->script, &how, &t->answer);
     e->busy_ns = busy_ns + nd_clock_ns(CLOCK_MONOTONIC) - began_ns;
-    if (monitor_looks(e))
-        monitor_called(e, t->end == SPECULATE_RAN && !t->wanted);
+    if (monitor_is_active(e))
+        monitor_end_script(e, t->end == SPECULATE_RAN && !t->wanted_list &&
+                                  !(t->key_cache && (t->key_cache->calls_after_miss || t->key_cache->dry_run)));
     return ran;
 }
 
-void speculate_count_calls(nd_engine *e)
+void speculate_update_commandstats(nd_engine *e)
 {
     list *called = &e->script->speculation.called;
     for (uint32_t i = 0; i < called->n; i++) {
@@ -563,57 +620,58 @@ void speculate_count_calls(nd_engine *e)
     called->n = 0;
 }
 
-static void answer_instead(speculation *t, const char *error)
+static void replace_reply_with_error(speculation *t, const char *error)
 {
     t->answer.len = 0;
     nd_reply_error(&t->answer, error);
 }
 
-speculate_end speculate_probe(nd_engine *e, const script_call *c, const dest *to)
+speculate_end speculate_find_first_key_owner(nd_engine *e, const script_call *c, const dest *to)
 {
     speculation *t = &e->script->speculation;
-    t->held = true;
+    t->read_only_probe = true;
     t->now = (sealing){.stamp = e->stamp, .alone = e->shared_n == 0};
-    nd_store_hold(e->store, true);
-    (void)nd_store_touched(e->store);
-    begin(e, to);
+    nd_store_hold_writes(e->store, true);
+    (void)nd_store_take_modified_flag(e->store);
+    begin_run(e, to);
     t->called.n = 0;
-    t->named = c->keys_n != 0;
+    t->declares_keys = c->keys_n != 0;
     const dest *served = e->clients->served;
     e->clients->served = to;
     t->on = true;
     run_script(e, c);
     t->on = false;
     e->clients->served = served;
-    nd_store_hold(e->store, false);
-    t->held = false;
+    nd_store_hold_writes(e->store, false);
+    t->read_only_probe = false;
     e->fatal = e->fatal == ND_STORE_HELD ? 0 : e->fatal;
-    if (nd_store_touched(e->store) && t->end == SPECULATE_RAN)
+    if (nd_store_take_modified_flag(e->store) && t->end == SPECULATE_RAN)
         t->end = SPECULATE_CHANGES;
     if (t->end == SPECULATE_CHANGES)
-        *habit(e, c->script) = false;
-    if (t->end == SPECULATE_RAN && !t->aborted[0])
-        speculate_count_calls(e);
-    if (t->aborted[0])
-        answer_instead(t, t->aborted);
-    if (t->answer.len > reply_max(e))
-        answer_instead(t, LEFT_OUT);
+        *last_run_read_only_flag(e, c->script) = false;
+    if (t->end == SPECULATE_RAN && !t->abort_error[0])
+        speculate_update_commandstats(e);
+    if (t->abort_error[0])
+        replace_reply_with_error(t, t->abort_error);
+    if (t->answer.len > max_reply_size(e))
+        replace_reply_with_error(t, LEFT_OUT);
     return t->end;
 }
 
-speculate_end speculate_read(nd_engine *e, const script_call *c, const dest *to)
+speculate_end speculate_try_read_only_script(nd_engine *e, const script_call *c, const dest *to)
 {
-    return *habit(e, c->script) && (c->flags & CALL_FIRST) ? speculate_probe(e, c, to) : SPECULATE_CHANGES;
+    return *last_run_read_only_flag(e, c->script) && (c->flags & CALL_FIRST) ? speculate_find_first_key_owner(e, c, to)
+                                                                             : SPECULATE_CHANGES;
 }
 
 /* Rolls the store back to the savepoint `mark`, and discards the writes recorded for the log. */
-static void undo(nd_engine *e, size_t mark)
+static void undo_run(nd_engine *e, size_t mark)
 {
     speculation *t = &e->script->speculation;
-    int rc = nd_store_take_back(e->store, mark);
+    int rc = nd_store_rollback(e->store, mark);
     e->fatal = rc < 0 && !e->fatal ? rc : e->fatal;
-    memset(t->of, 0, e->groups_n * sizeof *t->of);
-    t->effects.len = t->n = t->fresh = 0;
+    memset(t->by_group, 0, e->groups_n * sizeof *t->by_group);
+    t->effects.len = t->n = t->new_entries = 0;
     t->needs_space = false;
 }
 
@@ -633,7 +691,7 @@ static bool run_queued_script(nd_engine *e, const nd_arg *argv, uint32_t argc)
         return true;
     }
     nd_ran ran = run_script(e, &c);
-    call_release(&c);
+    call_release_references(&c);
     if (ran == ND_RAN_TOO_FAR) { /* over a limit: the transaction is undone, and replies with only this error */
         t->answer.len -= begun;
         memmove(t->answer.buf, t->answer.buf + begun, t->answer.len);
@@ -642,7 +700,7 @@ static bool run_queued_script(nd_engine *e, const nd_arg *argv, uint32_t argc)
     return ran == ND_RAN;
 }
 
-static nd_called run_apart(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+static nd_called run_across_vshards(nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
     speculation *t = &e->script->speculation;
     nd_called may = ND_CALL_DONE;
@@ -650,18 +708,22 @@ static nd_called run_apart(nd_engine *e, const nd_cmdrow *row, const nd_arg *arg
     nd_reply_init(&own);
     own.resp = t->answer.resp;
     if (t->key_cache)
-        may = key_cache_call(e, t->key_cache, row, argv, argc, &own);
+        may = key_cache_run_redis_call(e, t->key_cache, row, argv, argc, &own);
     else
-        multikey_call(e, row, argv, argc, &own);
-    if (t->aborted[0])
+        multikey_run_across_vshards(e, row, argv, argc, &own);
+    if (t->abort_error[0] || t->end != SPECULATE_RAN)
         may = ND_CALL_ENDS;
     if (may == ND_CALL_DONE)
         nd_reply_raw(&t->answer, own.buf, own.len);
+    t->answer.refused = own.refused;
     nd_reply_free(&own);
     return may;
 }
 
-static bool run_queued(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
+/* Runs one command of a transaction, and returns false if the rest must not run. With `fails_alone`, an error that
+ * Redis would not give fails only this command instead of rolling the transaction back. */
+static bool run_queued_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                               bool fails_alone)
 {
     speculation *t = &e->script->speculation;
     char error[ND_CALL_ERROR_BYTES];
@@ -673,57 +735,78 @@ static bool run_queued(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, cons
         nd_reply_simple(&t->answer, "OK");
         return true;
     }
-    if (publishes(row))
+    if (is_publish(row))
         return publish_later(e, row, argv, argc, &t->answer) == ND_CALL_DONE;
     if (row->flags & ND_CMD_PUBSUB) {
-        pubsub_run(e, row, argv, argc, &t->answer);
+        pubsub_run_connectionless_command(e, row, argv, argc, &t->answer);
         return true;
     }
-    const nd_cmdrow *inner = nd_cmdtab_inner(e->tab, row, argv, argc, &at);
+    const nd_cmdrow *inner = nd_cmdtab_unwrap_once(e->tab, row, argv, argc, &at);
     if (t->key_cache && inner != row) {
         nd_reply_error(&t->answer, "ERR ONCE cannot be in a transaction with scripts whose keys span vShards");
         return true;
     }
     if (e->refuse == ND_TEXT_OOM && (row->flags & ND_CMD_DENYOOM)) {
-        speculate_refuse(e, e->texts[ND_TEXT_OOM]);
+        speculate_abort_with_refusal(e, e->texts[ND_TEXT_OOM]);
         return false;
     }
     t->has_written |= (row->flags & ND_CMD_WRITE) != 0;
     const size_t begun = t->answer.len;
-    nd_called may = t->key_cache ? ND_CALL_DONE : find_keys(e, inner, argv + at, argc - at, &place, &several, error);
+    t->answer.refused = false;
+    nd_called may =
+        t->key_cache ? ND_CALL_DONE : check_key_access(e, inner, argv + at, argc - at, &place, &several, error);
     if (may == ND_CALL_DONE && (t->key_cache || (several && !(inner->flags & ND_CMD_SPLIT))))
-        may = run_apart(e, row, argv, argc);
+        may = run_across_vshards(e, row, argv, argc);
     else if (may == ND_CALL_DONE)
         txn_run_command(e, row, vshard, argv, argc, &t->answer);
     if (may == ND_CALL_REFUSED)
         nd_reply_error(&t->answer, error);
-    check_result(e, may, error, &t->answer, begun);
+    if (!fails_alone)
+        abort_if_refused(e, may, error, &t->answer, begun);
     if (e->fatal)
-        end(t, SPECULATE_FAILS, 0);
+        end_run(t, SPECULATE_FAILS, 0);
     return may != ND_CALL_ENDS && !e->fatal;
 }
 
-static void run_all_queued(nd_engine *e, const txn_ask *ask)
+/* Runs a transaction's commands. A merged pipeline may stop between two operations; the client's worker then sends the
+ * others again. */
+static void run_all_queued(nd_engine *e, const txn_request *ask)
 {
+    speculation *t = &e->script->speculation;
+    const uint64_t busy_ns = e->busy_ns;
+    uint32_t operations = 0;
     command c;
-    e->script->speculation.unit = ask->single ? UNIT_COMMAND : UNIT_TRANSACTION;
+    bool fails_alone = t->key_cache != NULL;
+    for (size_t at = 0; fails_alone && next_command(e, ask, &at, &c);)
+        fails_alone = !is_script(&c);
+    t->unit = ask->single ? UNIT_COMMAND : UNIT_TRANSACTION;
     if (!ask->single)
-        nd_reply_array(&e->script->speculation.answer, ask->n);
-    for (size_t at = 0; next_command(e, ask, &at, &c);)
-        if (!run_queued(e, c.row, c.vshard, c.argv, c.argc) || !is_within_limits(e))
+        nd_reply_array(&t->answer, ask->n);
+    for (size_t at = 0; next_command(e, ask, &at, &c);) {
+        if (is_pipeline_separator(&c)) {
+            if (operations && (e->busy_ns - busy_ns > MERGED_NS || t->answer.len + t->effects.len > MERGED_BYTES))
+                break;
+            operations++;
+            t->has_written = false;
+        }
+        if (!run_queued_command(e, c.row, c.vshard, c.argv, c.argc, fails_alone) || !is_within_limits(e))
             return;
+    }
+    if (operations && t->answer.len > max_reply_size(e)) /* the merged operations will be retried one by one */
+        speculate_abort_with_refusal(e, "ERR the replies exceed output_bytes_max");
 }
 
 /* ---- speculative runs that record writes for the log ---- */
 
-bool speculate_on_key_cache(nd_engine *e, const script_call *c, const txn_ask *ask, key_cache *key_cache,
+bool speculate_on_key_cache(nd_engine *e, const script_call *c, const txn_request *ask, key_cache *key_cache,
                             const dest *to)
 {
     speculation *t = &e->script->speculation;
-    const uint32_t called = t->called.n; /* by earlier scripts of the batch */
-    begin(e, to);
+    const uint32_t called = t->called.n; /* the number of calls by earlier scripts of the batch */
+    begin_run(e, to);
     t->now = (sealing){.stamp = e->stamp, .alone = true};
     t->key_cache = key_cache;
+    key_cache->scripts++;
     t->failed = false;
     e->clients->served = to;
     t->on = true;
@@ -734,35 +817,35 @@ bool speculate_on_key_cache(nd_engine *e, const script_call *c, const txn_ask *a
     t->on = false;
     e->clients->served = NULL;
     t->key_cache = NULL;
-    if (t->aborted[0] || t->wanted)
+    if (t->abort_error[0] || t->wanted_list)
         t->called.n = called;
-    if (t->aborted[0])
-        answer_instead(t, t->aborted);
-    else if (t->answer.len > reply_max(e))
-        answer_instead(t, LEFT_OUT);
-    return !t->failed && !t->aborted[0];
+    if (t->abort_error[0])
+        replace_reply_with_error(t, t->abort_error);
+    else if (t->answer.len > max_reply_size(e))
+        replace_reply_with_error(t, LEFT_OUT);
+    return !t->failed && !t->abort_error[0];
 }
 
-void speculate_skip(nd_engine *e, const dest *to)
+void speculate_record_watch_failure(nd_engine *e, const dest *to)
 {
     speculation *t = &e->script->speculation;
     t->answer.len = t->effects.len = t->n = 0;
     t->answer.resp = to->resp;
     nd_reply_nil_array(&t->answer);
-    t->rests_on = ND_GROUPS_MAX;
+    t->depends_on = ND_GROUPS_MAX;
 }
 
-speculate_end speculate_run(nd_engine *e, struct txn_append *a, const txn *txn, const sealing *now)
+speculate_end speculate_run_script(nd_engine *e, struct txn_append *a, const txn *txn, const sealing *now)
 {
     speculation *t = &e->script->speculation;
     t->append = a;
     t->now = *now;
     t->failed = false;
-    memset(t->of, 0, e->groups_n * sizeof *t->of);
-    const size_t mark = nd_store_try(e->store);
-    begin(e, &txn->to);
+    memset(t->by_group, 0, e->groups_n * sizeof *t->by_group);
+    const size_t mark = nd_store_savepoint(e->store);
+    begin_run(e, &txn->to);
     t->called.n = 0;
-    t->named = !txn->call || txn->call->keys_n != 0;
+    t->declares_keys = !txn->call || txn->call->keys_n != 0;
     e->clients->served = &txn->to;
     t->on = true;
     if (txn->call)
@@ -771,24 +854,24 @@ speculate_end speculate_run(nd_engine *e, struct txn_append *a, const txn *txn, 
         run_all_queued(e, &txn->ask);
     t->on = false;
     e->clients->served = NULL;
-    if (t->failed || t->aborted[0] || t->end != SPECULATE_RAN)
-        undo(e, mark);
-    if (t->aborted[0])
-        answer_instead(t, t->aborted);
+    if (t->failed || t->abort_error[0] || t->end != SPECULATE_RAN)
+        undo_run(e, mark);
+    if (t->abort_error[0])
+        replace_reply_with_error(t, t->abort_error);
     const bool fits = a->bytes + t->effects.len <= TXN_BYTES_MAX; /* if too large, wait for the next WAL append */
-    if (t->end == SPECULATE_RAN && (!fits || !find_rest(e, t))) {
-        undo(e, mark);
-        end(t, SPECULATE_WAITS, ND_VSHARD_NONE);
+    if (t->end == SPECULATE_RAN && (!fits || !find_commit_dependency(e, t))) {
+        undo_run(e, mark);
+        end_run(t, SPECULATE_WAITS, ND_VSHARD_NONE);
         /* If the run outlasted a leader lease, a local retry would too. Run the script under locks instead. */
     } else if (t->end == SPECULATE_RAN && outlasted_a_lease(e, t)) {
-        undo(e, mark);
-        miss(t, &(nd_arg){(const uint8_t *)"", 0}, SPECULATE_APART);
+        undo_run(e, mark);
+        abort_run_for_missing_key(t, &(nd_arg){(const uint8_t *)"", 0}, SPECULATE_APART);
     }
     if (t->end == SPECULATE_RAN && txn->call)
-        *habit(e, txn->call->script) = t->n == 0;
-    if (t->end == SPECULATE_RAN && !t->aborted[0])
-        speculate_count_calls(e);
-    if (t->answer.len > reply_max(e))
-        answer_instead(t, LEFT_OUT);
+        *last_run_read_only_flag(e, txn->call->script) = t->n == 0;
+    if (t->end == SPECULATE_RAN && !t->abort_error[0])
+        speculate_update_commandstats(e);
+    if (t->answer.len > max_reply_size(e))
+        replace_reply_with_error(t, LEFT_OUT);
     return t->end;
 }

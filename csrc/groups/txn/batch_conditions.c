@@ -21,29 +21,29 @@ typedef struct move_reads { /* a move, and the replies to its reads */
 typedef struct judgement {
     int64_t now_ms;     /* the batch's time */
     write_set by_all;   /* what the members so far write */
-    write_set by_other; /* the same without moves */
+    write_set by_other; /* what the members so far write, not counting moves */
     move_reads *moves;
     uint32_t n_moves;
-    size_t size; /* of the members so far, with their elements */
+    size_t size; /* bytes of the members so far, with their moved elements */
 } judgement;
 
 /* ---- before the locks ---- */
 
 /* Whether two moves take elements from the same end of the same list. */
-static bool share_an_end(const element_move *a, const element_move *b)
+static bool pop_from_same_end(const element_move *a, const element_move *b)
 {
-    return a->of_list && b->of_list && a->from_left == b->from_left && nd_same(&a->from, &b->from);
+    return a->of_list && b->of_list && a->from_left == b->from_left && nd_bytes_equal(&a->from, &b->from);
 }
 
-static void ask_expiry(const nd_engine *e, const nd_arg *key, participant *p)
+static void add_expiry_time_read(const nd_engine *e, const nd_arg *key, participant *p)
 {
     const nd_arg argv[2] = {{(const uint8_t *)"pexpiretime", 11}, *key};
     log_encode(&p->reads, nd_cmdtab_find(e->tab, argv, 2)->id, p->vshard, argv, 2);
 }
 
-void txn_batch_ask_conditions(nd_engine *e, dist_txn *s)
+void txn_batch_request_conditions(nd_engine *e, dist_txn *s)
 {
-    uint16_t *places = places_of(e, s);
+    uint16_t *places = participant_index_table(e, s);
     for (const batch_member *m = s->batch->first; m; m = m->next) {
         participants_add_watches(s, places, &m->ask);
         if (!m->is_move)
@@ -51,10 +51,10 @@ void txn_batch_ask_conditions(nd_engine *e, dist_txn *s)
         participant *from = &s->parts[m->shares[0].part], *to = &s->parts[m->shares[1].part];
         uint32_t earlier = 0;
         for (const batch_member *x = s->batch->first; x != m; x = x->next)
-            earlier += x->is_move && share_an_end(&x->move, &m->move);
-        element_move_ask(e, &m->move, earlier, &from->reads, &to->reads);
-        ask_expiry(e, &m->move.from, from);
-        ask_expiry(e, &m->move.to, to);
+            earlier += x->is_move && pop_from_same_end(&x->move, &m->move);
+        element_move_add_reads(e, &m->move, earlier, &from->reads, &to->reads);
+        add_expiry_time_read(e, &m->move.from, from);
+        add_expiry_time_read(e, &m->move.to, to);
     }
 }
 
@@ -81,7 +81,7 @@ static enum verdict check_watches(nd_engine *e, dist_txn *s, const judgement *j,
     return REJECTED;
 }
 
-static void add_commands(nd_engine *e, dist_txn *s, judgement *j, const batch_member *m)
+static void add_member_commands(nd_engine *e, dist_txn *s, judgement *j, const batch_member *m)
 {
     command c;
     txn_batch_add_commands(e, s, e->coordinator->place, m);
@@ -97,10 +97,10 @@ static void add_commands(nd_engine *e, dist_txn *s, judgement *j, const batch_me
 /* ---- moves ---- */
 
 /* Collects the replies to the moves' reads, which follow those about watched keys. Leaves all cursors at the start. */
-static void read_moves(dist_txn *s, judgement *j)
+static void collect_element_move_replies(dist_txn *s, judgement *j)
 {
     for (participant *p = s->parts; p < s->parts + s->n; p++) {
-        const txn_ask watched = {.watches = bytes_view(&p->watches)};
+        const txn_request watched = {.watches = bytes_view(&p->watches)};
         p->at = 0;
         for (size_t at = 0; at < watched.watches.len; p->at += 8)
             next_watch(&watched, &at, &(uint64_t){0}, &(uint32_t){0}, &(int){0});
@@ -128,14 +128,14 @@ static bool has_expired(const nd_arg *pexpiretime, int64_t now_ms)
 }
 
 /* Whether the earlier move `a` outdates what was read for `b`, other than by taking the element before. */
-static bool outdates(const element_move *a, const element_move *b)
+static bool invalidates_reads(const element_move *a, const element_move *b)
 {
-    const bool same_source = nd_same(&a->from, &b->from);
-    if (nd_same(&a->to, &b->from))
+    const bool same_source = nd_bytes_equal(&a->from, &b->from);
+    if (nd_bytes_equal(&a->to, &b->from))
         return true;
-    if (a->of_list != b->of_list) /* it may create or delete a key that has the wrong type for `b` */
-        return same_source || nd_same(&a->to, &b->to) || nd_same(&a->from, &b->to);
-    return same_source && (a->of_list ? a->from_left != b->from_left : nd_same(&a->member, &b->member));
+    if (a->of_list != b->of_list) /* `a` may create or delete a key that has the wrong type for `b` */
+        return same_source || nd_bytes_equal(&a->to, &b->to) || nd_bytes_equal(&a->from, &b->to);
+    return same_source && (a->of_list ? a->from_left != b->from_left : nd_bytes_equal(&a->member, &b->member));
 }
 
 /* Returns the reply with the element that is next for move `r`, or NULL if an earlier member outdates its reads. Sets
@@ -148,19 +148,19 @@ static const nd_arg *next_element(const judgement *j, const move_reads *r, bool 
         write_set_has(&j->by_other, m->shares[1].vshard, &m->move.to))
         return NULL;
     for (const move_reads *x = j->moves; x < r; x++) {
-        if (x->writes && outdates(&x->member->move, &m->move))
+        if (x->writes && invalidates_reads(&x->member->move, &m->move))
             return NULL;
-        *source_taken |= x->writes && nd_same(&x->member->move.from, &m->move.from);
-        taken += x->writes && share_an_end(&x->member->move, &m->move);
+        *source_taken |= x->writes && nd_bytes_equal(&x->member->move.from, &m->move.from);
+        taken += x->writes && pop_from_same_end(&x->member->move, &m->move);
     }
     for (const move_reads *x = j->moves; x < r; x++)
-        if (share_an_end(&x->member->move, &m->move) && taken-- == 0)
+        if (pop_from_same_end(&x->member->move, &m->move) && taken-- == 0)
             return &x->found;
     return &r->found;
 }
 
 /* Decides a move, and appends its writes to the slices. Leaves its reply in e->reply, unless it is deferred. */
-static enum verdict add_move(nd_engine *e, dist_txn *s, judgement *j, move_reads *r, batch_member *m)
+static enum verdict add_element_move_writes(nd_engine *e, dist_txn *s, judgement *j, move_reads *r, batch_member *m)
 {
     static const nd_arg none = {(const uint8_t *)"+none\r\n", 7};
     bool source_taken = false;
@@ -169,7 +169,7 @@ static enum verdict add_move(nd_engine *e, dist_txn *s, judgement *j, move_reads
         return DEFERRED;
     const nd_arg replies[] = {r->source_type, *found, r->source_expiry, r->target_type, r->target_expiry};
     for (uint32_t i = 0; i < sizeof replies / sizeof *replies && s->batch->n > 1; i++)
-        if (result_is_left_out(&replies[i])) { /* perhaps only because the other members' elements are large */
+        if (is_left_out_of_txn_error(&replies[i])) { /* perhaps only because the other members' elements are large */
             m->alone = true;
             return DEFERRED;
         }
@@ -177,7 +177,7 @@ static enum verdict add_move(nd_engine *e, dist_txn *s, judgement *j, move_reads
     const move_inputs in = {is_empty || has_expired(&r->source_expiry, j->now_ms) ? none : r->source_type,
                             has_expired(&r->target_expiry, j->now_ms) ? none : r->target_type, *found};
     bytes take = {0}, give = {0};
-    r->writes = element_move_plan(e, &m->move, &in, &take, &give);
+    r->writes = element_move_plan_list_or_set_writes(e, &m->move, &in, &take, &give);
     const size_t size = m->size + take.len + give.len;
     const char *error = !r->writes             ? NULL
                         : s->fenced            ? FENCE_READONLY
@@ -208,20 +208,21 @@ static enum verdict add_move(nd_engine *e, dist_txn *s, judgement *j, move_reads
 
 void txn_batch_check_conditions(nd_engine *e, dist_txn *s, batch_member **rejected, batch_member **deferred)
 {
-    judgement j = {.now_ms = participants_time(s), .moves = calloc(s->batch->n, sizeof *j.moves)};
+    judgement j = {.now_ms = participants_latest_lock_time(s), .moves = calloc(s->batch->n, sizeof *j.moves)};
     ND_ASSERT(j.moves);
-    (void)places_of(e, s);
-    read_moves(s, &j);
+    (void)participant_index_table(e, s);
+    collect_element_move_replies(s, &j);
     batch_member *m = s->batch->first;
     batch_member **ends[] = {[COMMITS] = &s->batch->first, [REJECTED] = rejected, [DEFERRED] = deferred};
     for (move_reads *move = j.moves; m; m = m->next) {
         e->reply.len = 0;
         e->reply.resp = m->to.resp;
-        const enum verdict verdict = m->is_move ? add_move(e, s, &j, move++, m) : check_watches(e, s, &j, m);
+        const enum verdict verdict =
+            m->is_move ? add_element_move_writes(e, s, &j, move++, m) : check_watches(e, s, &j, m);
         m->reply.len = 0;
         bytes_add(&m->reply, e->reply.buf, e->reply.len);
         if (verdict == COMMITS && !m->is_move)
-            add_commands(e, s, &j, m);
+            add_member_commands(e, s, &j, m);
         *ends[verdict] = m;
         ends[verdict] = &m->next;
     }

@@ -2,10 +2,16 @@
 #include "groups/txn/batches.h"
 
 #include "base/slot.h"
+#include "clients/progress.h"
 #include "groups/apply.h"
+#include "groups/scripts/distributed.h"
+#include "groups/scripts/large_results.h"
+#include "groups/scripts/speculate.h"
 #include "groups/txn/locks.h"
 
 #define MEMBERS_MAX 512
+#define RENEWAL_MS 100          /* interval between progress notices */
+#define GATHER_MS 10            /* a batch whose locks take longer no longer holds back unrelated transactions */
 #define BATCH_BYTES_MAX 1048576 /* a member that is larger forms a batch of its own */
 #define TIME_COMMAND_BYTES 48   /* at least the size of the command that begins a slice, with one member */
 
@@ -13,7 +19,11 @@
 
 static void free_member(nd_engine *e, batch_member *m)
 {
-    e->gathered_bytes -= m->ask.commands.len + m->ask.watches.len;
+    e->gathered_bytes -= m->held_bytes;
+    if (m->call)
+        call_free(m->call);
+    large_results_free(e, m->large);
+    free(m->found.p);
     free(m->shares);
     free(m->reply.p);
     free(m);
@@ -27,31 +37,67 @@ static void free_members(nd_engine *e, batch_member *m)
     }
 }
 
-static void answer(nd_engine *e, batch_member *m, const uint8_t *p, size_t n)
+static void reply_to_member(nd_engine *e, batch_member *m, const uint8_t *p, size_t n)
 {
     m->answered = true;
     e->pending--;
-    deliver(e, &m->to, p, n);
+    deliver_reply(e, &m->to, p, n);
 }
 
-static void answer_text(nd_engine *e, batch_member *m, const char *error)
+static void fail_batch_member(nd_engine *e, batch_member *m, const char *error)
 {
     e->reply.len = 0;
     nd_reply_error(&e->reply, error);
-    answer(e, m, e->reply.buf, e->reply.len);
+    reply_to_member(e, m, e->reply.buf, e->reply.len);
 }
 
-static bool is_late(const nd_engine *e, const batch_member *m)
+static bool is_past_deadline(const nd_engine *e, const batch_member *m)
 {
     return dist_txn_now(e) >= dist_txn_deadline(e, m->began_ms);
 }
 
-static bool may_join(nd_engine *e, const txn_ask *ask)
+/* Restarts the member's deadline, here and at its client's worker. Returns false if that is not due yet. */
+static bool renew_deadline(nd_engine *e, batch_member *m, bool at_once)
+{
+    if (dist_txn_now(e) < (m->renewed_ms || at_once ? m->renewed_ms : m->began_ms) + RENEWAL_MS)
+        return false;
+    m->renewed_ms = dist_txn_now(e);
+    m->began_ms = dist_txn_now(e) + SLOW_STEP_MS;
+    progress_send(e, &m->to, PROGRESS_SLOW);
+    return true;
+}
+
+void txn_batch_renew_deadline(nd_engine *e, dist_txn *s, bool at_once)
+{
+    for (batch_member *m = s->batch->first; m; m = m->next)
+        if (renew_deadline(e, m, at_once)) {
+            s->began_ms = m->began_ms;
+            s->batch->slow_until_ms = dist_txn_now(e) + e->cfg.deadline_ms;
+        }
+    nd_sequencer_extend_deadline(e->coordinator->sequencer, s->id, dist_txn_deadline(e, s->began_ms));
+}
+
+bool txn_batch_is_slow(const nd_engine *e, const dist_txn *s)
+{
+    return s->batch->slow_until_ms && dist_txn_now(e) < dist_txn_deadline(e, s->began_ms);
+}
+
+/* Lets the clients of a batch time out if it has stopped progressing, as when a group is down after the commit. */
+static void end_grace_period_if_stalled(nd_engine *e, txn_batch *b)
+{
+    for (batch_member *m = b->first; m; m = m->next)
+        if (m->renewed_ms && !m->answered && is_past_deadline(e, m)) {
+            m->renewed_ms = 0;
+            progress_send(e, &m->to, PROGRESS_MADE);
+        }
+}
+
+static bool can_be_batched(nd_engine *e, const txn_request *ask)
 {
     command c;
     for (size_t at = 0; next_command(e, ask, &at, &c);) {
         const bool internal = (c.row->flags & (ND_CMD_INTERNAL | ND_CMD_SIDECAR)) == ND_CMD_INTERNAL;
-        const bool moves = ask->single && ask->n == 1 && !ask->watches.len && element_move_is_plain(&c);
+        const bool moves = ask->single && ask->n == 1 && !ask->watches.len && is_cross_vshard_list_or_set_move(&c);
         if ((internal && c.row != e->empty_row) || (needs_workspace(&c) && !moves))
             return false;
     }
@@ -59,7 +105,7 @@ static bool may_join(nd_engine *e, const txn_ask *ask)
 }
 
 /* Returns the member's share of the vShard, and adds one if there is none. `index` is valid for m->vshards only. */
-static member_share *share_of(batch_member *m, uint16_t index[ND_VSHARDS], uint32_t vshard)
+static member_share *find_or_add_vshard_share(batch_member *m, uint16_t index[ND_VSHARDS], uint32_t vshard)
 {
     if (bit_is_set(m->vshards.bits, vshard))
         return &m->shares[index[vshard]];
@@ -75,21 +121,21 @@ static member_share *share_of(batch_member *m, uint16_t index[ND_VSHARDS], uint3
 }
 
 /* Finds the member's vShards and size. */
-static void measure(nd_engine *e, batch_member *m)
+static void find_member_vshards_and_size(nd_engine *e, batch_member *m)
 {
     uint16_t index[ND_VSHARDS];
     size_t first = 0;
     command c;
     if (next_command(e, &m->ask, &first, &c) && needs_workspace(&c)) {
-        m->is_move = element_move_is(&c, &m->move);
+        m->is_move = element_move_parse(&c, &m->move);
         m->needs_space = (c.row->flags & ND_CMD_DENYOOM) != 0;
         m->size = m->ask.commands.len;
-        share_of(m, index, nd_vshard_of_key(&m->move.from));
-        share_of(m, index, nd_vshard_of_key(&m->move.to));
+        find_or_add_vshard_share(m, index, nd_vshard_of_key(&m->move.from));
+        find_or_add_vshard_share(m, index, nd_vshard_of_key(&m->move.to));
     }
     for (command_cursor at = {0}; next_vshard_command(e, &m->ask, &at, &c);) {
-        share_of(m, index, c.vshard)->commands++;
-        m->size += log_bytes(c.argv, c.argc);
+        find_or_add_vshard_share(m, index, c.vshard)->commands++;
+        m->size += logged_command_size(c.argv, c.argc);
         m->needs_space |= (c.row->flags & ND_CMD_DENYOOM) != 0;
     }
     for (size_t at = 0; at < m->ask.watches.len;) {
@@ -97,47 +143,79 @@ static void measure(nd_engine *e, batch_member *m)
         uint32_t vshard;
         int existed;
         next_watch(&m->ask, &at, &mark, &vshard, &existed);
-        share_of(m, index, vshard);
+        find_or_add_vshard_share(m, index, vshard);
     }
 }
 
-static batch_member *member_new(nd_engine *e, const txn_ask *ask, bool writes, const dest *to, uint64_t began_ms)
+batch_member *batch_member_new(nd_engine *e, const txn_request *ask, const script_call *call, const dest *to)
 {
-    batch_member *m = malloc(sizeof *m + ask->commands.len + ask->watches.len);
+    const size_t size = ask->commands.len + ask->watches.len;
+    batch_member *m = malloc(sizeof *m + size);
     ND_ASSERT(m);
-    *m =
-        (batch_member){.to = *to, .ask = txn_ask_copy(ask, (uint8_t *)(m + 1)), .writes = writes, .began_ms = began_ms};
-    e->gathered_bytes += ask->commands.len + ask->watches.len;
-    measure(e, m);
+    *m = (batch_member){.to = *to, .writes = true, .began_ms = dist_txn_now(e), .held_bytes = size};
+    m->ask = txn_request_copy(ask, (uint8_t *)(m + 1));
+    if (call) {
+        m->call = call_copy(call);
+        m->held_bytes += logged_command_size(call->argv, call->argc) + call->lists.len;
+    }
+    e->gathered_bytes += m->held_bytes;
     return m;
+}
+
+static batch_member *batch_member_from_commands(nd_engine *e, const txn_request *ask, bool writes, const dest *to,
+                                                uint64_t began_ms)
+{
+    batch_member *m = batch_member_new(e, ask, NULL, to);
+    m->writes = writes;
+    m->began_ms = began_ms;
+    find_member_vshards_and_size(e, m);
+    return m;
+}
+
+static void conflict_set_add(batch_uses *u, const batch_member *m)
+{
+    vshards_join(&u->vshards, &m->vshards);
+    if (m->pipeline)
+        key_filter_add(&u->pipelines, (uint32_t)m->pipeline);
+}
+
+static bool conflicts_with(const batch_uses *u, const batch_member *m)
+{
+    return vshards_intersect(&u->vshards, &m->vshards) ||
+           (m->pipeline && key_filter_has(&u->pipelines, (uint32_t)m->pipeline));
 }
 
 /* ---- the queue ---- */
 
-bool txn_batches_take(nd_engine *e, const txn_ask *ask, bool writes, const dest *to, uint64_t began_ms)
+void txn_batches_add(nd_engine *e, batch_member *m)
 {
     batch_queue *q = &e->coordinator->queue;
-    if (e->level < LEVEL_BATCHES || !may_join(e, ask))
+    *(q->first ? &q->last->next : &q->first) = m;
+    q->last = m;
+    e->pending++;
+    e->coordinator->due = true;
+}
+
+bool txn_batches_try_enqueue(nd_engine *e, const txn_request *ask, bool writes, const dest *to, uint64_t began_ms)
+{
+    if (e->level < LEVEL_BATCHES || !can_be_batched(e, ask))
         return false;
-    batch_member *m = member_new(e, ask, writes, to, began_ms);
+    batch_member *m = batch_member_from_commands(e, ask, writes, to, began_ms);
     if (m->n_shares == 0) {
         free_member(e, m);
         return false;
     }
-    e->pending++;
     if (m->size > TXN_BYTES_MAX) {
-        answer_text(e, m, DIST_TXN_TOO_LARGE);
+        deliver_error(e, to, DIST_TXN_TOO_LARGE);
         free_member(e, m);
         return true;
     }
-    *(q->first ? &q->last->next : &q->first) = m;
-    q->last = m;
-    e->coordinator->due = true;
+    txn_batches_add(e, m);
     return true;
 }
 
 /* Puts a list of members at the front of the queue. */
-static void put_back(nd_engine *e, batch_member *first)
+static void requeue_at_front(nd_engine *e, batch_member *first)
 {
     batch_queue *q = &e->coordinator->queue;
     batch_member *last = first;
@@ -151,24 +229,28 @@ static void put_back(nd_engine *e, batch_member *first)
     q->first = first;
 }
 
-static batch_member *take_all(batch_member **first)
+static batch_member *detach_list(batch_member **first)
 {
     batch_member *m = *first;
     *first = NULL;
     return m;
 }
 
-void txn_batches_hand_on(nd_engine *e)
+void txn_batches_forward(nd_engine *e)
 {
-    for (batch_member *m = take_all(&e->coordinator->queue.first), *next; m; m = next) {
+    for (batch_member *m = detach_list(&e->coordinator->queue.first), *next; m; m = next) {
         next = m->next;
         e->pending--;
-        coordinator_submit(e, &m->ask, m->writes, &m->to);
+        const nd_arg found = bytes_view(&m->found);
+        if (m->call)
+            coordinator_submit_script(e, m->call, m->found.p ? &found : NULL, &m->to);
+        else
+            coordinator_submit(e, &m->ask, m->writes, &m->to);
         free_member(e, m);
     }
 }
 
-void txn_batches_free(nd_engine *e) { free_members(e, take_all(&e->coordinator->queue.first)); }
+void txn_batches_free(nd_engine *e) { free_members(e, detach_list(&e->coordinator->queue.first)); }
 
 void txn_batch_free(nd_engine *e, txn_batch *b)
 {
@@ -179,32 +261,62 @@ void txn_batch_free(nd_engine *e, txn_batch *b)
 
 /* ---- starting a batch ---- */
 
-static bool is_troubled(const nd_engine *e, const batch_member *m)
+static bool needs_unresponsive_group(const nd_engine *e, const batch_member *m)
 {
-    return vshards_meet(&e->coordinator->queue.troubled, &m->vshards);
+    return vshards_intersect(&e->coordinator->queue.troubled, &m->vshards);
 }
 
-/* Whether `m` may be in the batch that begins with `first`. The results of a slice have one RESP version. */
-static bool go_together(const nd_engine *e, const batch_member *first, const batch_member *m)
+/* Whether `m` may join a batch that has members. The results of a slice have one RESP version. Unrelated scripts stay
+ * apart, because a whole batch runs again when one of them needs another key. */
+static bool fits_in_batch(const nd_engine *e, const txn_batch *b, const batch_member *m)
 {
-    return !first->alone && !m->alone && first->to.resp == m->to.resp && is_troubled(e, first) == is_troubled(e, m);
+    const batch_member *first = b->first;
+    if (b->n == MEMBERS_MAX || first->alone || m->alone || first->is_script != m->is_script ||
+        needs_unresponsive_group(e, first) != needs_unresponsive_group(e, m))
+        return false;
+    return m->is_script ? conflicts_with(&b->uses, m) : first->to.resp == m->to.resp;
 }
 
-/* Dequeues the first member that is not blocked, and the later ones that go together with it. A member is blocked by
- * the `busy` vShards, and by earlier members that are blocked; so it waits for a bounded number of batches. */
-static batch_member *take_members(nd_engine *e, const vshard_bits *busy)
+/* Whether the member waits for its own transfers or for something `slow`. If so, its pipeline becomes slow too. */
+static bool waits_for_slow_work(nd_engine *e, batch_uses *slow, batch_member *m)
+{
+    if (!large_results_are_staging(m->large) && !conflicts_with(slow, m))
+        return false;
+    if (m->pipeline)
+        key_filter_add(&slow->pipelines, (uint32_t)m->pipeline);
+    renew_deadline(e, m, false);
+    return true;
+}
+
+/* Whether unrelated commands should wait for this batch's locks, and then share the appends of its slices. Started at
+ * once, each would cost the workers further syncs. In a cluster, a slow node would delay the transactions of others. */
+static bool should_delay_unrelated_commands(const nd_engine *e, const dist_txn *s)
+{
+    return !e->shared_n && s->phase == PHASE_LOGGING && !s->answered && !s->batch->judged &&
+           dist_txn_now(e) < s->batch->started_ms + GATHER_MS;
+}
+
+/* Dequeues into `b` the first member that is not blocked, and the later ones that fit. A member is blocked by what is
+ * `busy`, and by earlier members that are blocked; so it waits for a bounded number of batches. */
+static void dequeue_members(nd_engine *e, const batch_uses *busy, batch_uses slow, bool takes_scripts,
+                            bool takes_commands, txn_batch *b)
 {
     batch_queue *q = &e->coordinator->queue;
-    vshard_bits blocked = *busy;
-    batch_member *first = NULL, **end = &first;
+    batch_uses blocked = *busy, skipped_scripts = {0};
+    batch_member **end = &b->first;
     size_t total = 0;
-    uint32_t n = 0;
     for (batch_member **link = &q->first, *m; (m = *link);) {
+        if (waits_for_slow_work(e, &slow, m)) {
+            q->last = m;
+            link = &m->next;
+            continue;
+        }
         const size_t size = m->size + m->ask.watches.len;
-        const bool waits = vshards_meet(&blocked, &m->vshards);
-        if (waits)
-            vshards_join(&blocked, &m->vshards);
-        if (waits || (first && (n == MEMBERS_MAX || total + size > BATCH_BYTES_MAX || !go_together(e, first, m)))) {
+        const bool waits = conflicts_with(&blocked, m) || !(m->is_script || takes_commands);
+        const bool follows = m->is_script && (!takes_scripts || conflicts_with(&skipped_scripts, m));
+        if (waits || follows || (b->first && (total + size > BATCH_BYTES_MAX || !fits_in_batch(e, b, m)))) {
+            if (waits || m->is_script)
+                conflict_set_add(waits ? &blocked : &skipped_scripts, m);
             q->last = m;
             link = &m->next;
             continue;
@@ -214,9 +326,9 @@ static batch_member *take_members(nd_engine *e, const vshard_bits *busy)
         *end = m;
         end = &m->next;
         total += size;
-        n++;
+        b->n++;
+        conflict_set_add(&b->uses, m);
     }
-    return first;
 }
 
 void txn_batch_add_commands(nd_engine *e, dist_txn *s, const uint16_t *places, const batch_member *m)
@@ -229,8 +341,8 @@ void txn_batch_add_commands(nd_engine *e, dist_txn *s, const uint16_t *places, c
             bytes_add(&s->parts[h->part].counts, (const uint8_t *)&h->commands, 4);
 }
 
-/* Adds the member's vShards to the batch's participants, and the keys that it writes to their locks. */
-static void add_locks(nd_engine *e, dist_txn *s, uint16_t *places, batch_member *m)
+/* Adds the member's vShards to the batch's participants, and its keys to their locks. */
+static void add_member_keys_to_locks(nd_engine *e, dist_txn *s, uint16_t *places, batch_member *m)
 {
     command c;
     for (member_share *h = m->shares; h < m->shares + m->n_shares; h++) {
@@ -238,46 +350,55 @@ static void add_locks(nd_engine *e, dist_txn *s, uint16_t *places, batch_member 
         h->part = places[h->vshard] - 1u;
     }
     for (command_cursor at = {0}; next_vshard_command(e, &m->ask, &at, &c);)
-        if (c.row->flags & ND_CMD_WRITE)
-            key_filter_add_command(&s->parts[places[c.vshard] - 1u].written, c.row, c.argv, c.argc);
+        lock_keys_add_command(&s->parts[places[c.vshard] - 1u].keys, c.row, c.argv, c.argc);
     if (m->is_move) {
-        key_filter_add(&s->parts[m->shares[0].part].written, key_hash(&m->move.from));
-        key_filter_add(&s->parts[m->shares[1].part].written, key_hash(&m->move.to));
+        lock_keys_add(&s->parts[m->shares[0].part].keys, &m->move.from, true);
+        lock_keys_add(&s->parts[m->shares[1].part].keys, &m->move.to, true);
     }
 }
 
-static void begin(nd_engine *e, batch_member *first)
+static void prepare_command_batch(nd_engine *e, dist_txn *s)
 {
-    dist_txn *s = dist_txn_begin(e, &(txn_ask){0}, true, &(dest){0});
-    uint16_t *places = places_of(e, s);
-    txn_batch *b = s->batch = calloc(1, sizeof *b);
+    const txn_batch *b = s->batch;
+    uint16_t *places = participant_index_table(e, s);
+    for (batch_member *m = b->first; m; m = m->next)
+        add_member_keys_to_locks(e, s, places, m);
+    if (b->judged)
+        txn_batch_request_conditions(e, s);
+    for (const batch_member *m = b->first; m && !b->judged; m = m->next)
+        txn_batch_add_commands(e, s, places, m);
+    s->lacks_time = !b->judged;
+    s->by_key = true;
+}
+
+static const txn_batch *begin_batch(nd_engine *e, const txn_batch *taken)
+{
+    const batch_member *first = taken->first;
+    dist_txn *s = dist_txn_begin(e, &(txn_request){0}, true, &(dest){0});
+    txn_batch *b = s->batch = malloc(sizeof *b);
     ND_ASSERT(b);
+    *b = *taken;
     s->to = (dest){.conn = CONN_CALL | s->id,
                    .gen = e->life,
                    .seq = call_seq(0, ASK_BATCH, 0),
                    .src = SRC_LOCAL,
                    .resp = first->to.resp};
-    b->first = first;
-    b->troubled = is_troubled(e, first);
-    for (batch_member *m = first; m; m = m->next) {
-        add_locks(e, s, places, m);
-        vshards_join(&b->vshards, &m->vshards);
-        b->n++;
-        b->judged |= m->is_move || m->ask.watches.len;
+    b->troubled = needs_unresponsive_group(e, first);
+    b->started_ms = dist_txn_now(e);
+    s->began_ms = first->began_ms;
+    for (const batch_member *m = first; m; m = m->next) {
+        b->judged |= m->is_script || m->is_move || m->ask.watches.len;
         s->needs_space |= m->needs_space;
         s->began_ms = m->began_ms < s->began_ms ? m->began_ms : s->began_ms;
     }
-    if (b->judged)
-        txn_batch_ask_conditions(e, s);
-    for (const batch_member *m = first; m && !b->judged; m = m->next)
-        txn_batch_add_commands(e, s, places, m);
-    s->lacks_time = !b->judged;
-    dist_txn_sequence(e, s);
+    (first->is_script ? distributed_begin_script_batch : prepare_command_batch)(e, s);
+    dist_txn_submit_to_sequencer(e, s);
+    return b;
 }
 
 /* ---- replies ---- */
 
-static void answer_move(nd_engine *e, const dist_txn *s, batch_member *m)
+static void reply_to_element_move(nd_engine *e, const dist_txn *s, batch_member *m)
 {
     char text[DAMAGE_TEXT_BYTES];
     for (uint32_t i = 0; i < 2; i++) {
@@ -287,11 +408,11 @@ static void answer_move(nd_engine *e, const dist_txn *s, batch_member *m)
         const nd_arg result = next_result(&peek);
         if (result_is_refusal(&result)) {
             log_refused_write(e, peek.vshard, i ? &m->move.to : &m->move.from);
-            answer_text(e, m, report_damage(e, &result, text));
+            fail_batch_member(e, m, report_partial_commit(e, &result, text));
             return;
         }
     }
-    answer(e, m, m->reply.p, m->reply.len);
+    reply_to_member(e, m, m->reply.p, m->reply.len);
 }
 
 /* Answers a member from the results at the participants' cursors, and leaves the cursors where they were. */
@@ -307,22 +428,22 @@ static void answer_from_results(nd_engine *e, dist_txn *s, batch_member *m)
         e->coordinator->place[h->vshard] = h->part + 1u;
     }
     if (lost && m->writes) {
-        answer_text(e, m, e->texts[ND_TEXT_UNKNOWN]);
+        fail_batch_member(e, m, e->texts[ND_TEXT_UNKNOWN]);
     } else if (lost) {
         m->answered = true; /* its copy takes its place in e->pending */
-        put_back(e, member_new(e, &m->ask, false, &m->to, m->began_ms));
+        requeue_at_front(e, batch_member_from_commands(e, &m->ask, false, &m->to, m->began_ms));
     } else {
         e->coordinator->joined = s;
-        run_each(e, &m->ask, &m->to);
+        txn_run_commands(e, &m->ask, &m->to);
         e->coordinator->joined = NULL;
-        answer(e, m, e->reply.buf, e->reply.len);
+        reply_to_member(e, m, e->reply.buf, e->reply.len);
     }
     for (uint32_t i = 0; i < n; i++)
         s->parts[m->shares[i].part].at = cursors[i];
 }
 
 /* Answers all members or, unless `all` is set, those whose participants have applied their slices. */
-static void answer_members(nd_engine *e, dist_txn *s, bool all)
+static void reply_to_batch_members(nd_engine *e, dist_txn *s, bool all)
 {
     for (uint32_t i = 0; i < s->n; i++)
         s->parts[i].at = 0;
@@ -332,7 +453,7 @@ static void answer_members(nd_engine *e, dist_txn *s, bool all)
         for (const member_share *h = m->shares; h < end && !all; h++)
             ready &= s->parts[h->part].applied;
         if (ready && m->is_move)
-            answer_move(e, s, m);
+            reply_to_element_move(e, s, m);
         else if (ready)
             answer_from_results(e, s, m);
         for (const member_share *h = m->shares; h < end; h++)
@@ -343,20 +464,20 @@ static void answer_members(nd_engine *e, dist_txn *s, bool all)
 
 void txn_batch_finish(nd_engine *e, dist_txn *s)
 {
-    answer_members(e, s, true);
-    free_members(e, take_all(&s->batch->first));
-    dist_txn_answered(e, s);
+    reply_to_batch_members(e, s, true);
+    free_members(e, detach_list(&s->batch->first));
+    dist_txn_mark_answered(e, s);
     e->coordinator->due = true;
 }
 
-void txn_batch_judge(nd_engine *e, dist_txn *s)
+void txn_batch_decide_commits(nd_engine *e, dist_txn *s)
 {
     batch_member *rejected, *deferred;
     bool has_commands = false;
     txn_batch_check_conditions(e, s, &rejected, &deferred);
-    put_back(e, deferred);
+    requeue_at_front(e, deferred);
     for (batch_member *m = rejected; m; m = m->next)
-        answer(e, m, m->reply.p, m->reply.len);
+        reply_to_member(e, m, m->reply.p, m->reply.len);
     free_members(e, rejected);
     for (uint32_t i = 0; i < s->n; i++)
         has_commands |= s->parts[i].commands.len != 0;
@@ -369,11 +490,11 @@ void txn_batch_judge(nd_engine *e, dist_txn *s)
 /* ---- failures ---- */
 
 /* Queues members that have not committed again, and refuses those whose deadline has passed. */
-static void retry(nd_engine *e, batch_member *first)
+static void requeue_uncommitted_members(nd_engine *e, batch_member *first)
 {
     batch_member *late = NULL;
     for (batch_member **link = &first, *m; (m = *link);) {
-        if (!is_late(e, m)) {
+        if (!is_past_deadline(e, m)) {
             link = &m->next;
             continue;
         }
@@ -381,36 +502,52 @@ static void retry(nd_engine *e, batch_member *first)
         m->next = late;
         late = m;
     }
-    put_back(e, first);
+    requeue_at_front(e, first);
     for (batch_member *m = late; m; m = m->next)
-        answer_text(e, m, e->texts[ND_TEXT_TRYAGAIN]);
+        fail_batch_member(e, m, e->texts[ND_TEXT_TRYAGAIN]);
     free_members(e, late);
 }
 
-void txn_batch_failed(nd_engine *e, dist_txn *s, const uint8_t *error, size_t n)
+/* Takes the scripts that did not run out of the batch, and queues them again. */
+static void requeue_unrun_scripts(nd_engine *e, txn_batch *b)
 {
-    batch_member *first = take_all(&s->batch->first);
-    e->coordinator->due = true;
-    if (s->batch->n == 1) {
-        answer(e, first, error, n);
-        free_member(e, first);
+    batch_member **link = &b->first;
+    while (*link != b->left)
+        link = &(*link)->next;
+    *link = NULL;
+    requeue_at_front(e, detach_list(&b->left));
+}
+
+void txn_batch_ended(nd_engine *e, dist_txn *s, const uint8_t *result, size_t n)
+{
+    txn_batch *b = s->batch;
+    const bool failed = n == 0 || result[0] != '+';
+    requeue_unrun_scripts(e, b);
+    batch_member *first = detach_list(&b->first);
+    if (failed && b->n > 1 && s->phase != PHASE_APPLYING) { /* nothing was committed */
+        for (batch_member *m = first; m; m = m->next)
+            m->alone |= s->error[0] || (m->is_script && !b->dissolved);
+        requeue_uncommitted_members(e, first);
         return;
     }
     for (batch_member *m = first; m; m = m->next)
-        m->alone |= s->error[0] != 0;
-    retry(e, first);
+        reply_to_member(e, m, failed ? result : m->reply.p, failed ? n : m->reply.len);
+    free_members(e, first);
+    if (!failed)
+        distributed_publish_messages(e, s->scripts);
 }
 
-void txn_batch_resign(nd_engine *e, dist_txn *s)
+void txn_batch_on_coordinator_resign(nd_engine *e, dist_txn *s)
 {
     batch_member *again = NULL, **end = &again;
-    if (s->phase == PHASE_APPLYING)
-        answer_members(e, s, false);
-    for (batch_member *m = take_all(&s->batch->first), *next; m; m = next) {
+    requeue_unrun_scripts(e, s->batch);
+    if (s->phase == PHASE_APPLYING && !s->scripts)
+        reply_to_batch_members(e, s, false);
+    for (batch_member *m = detach_list(&s->batch->first), *next; m; m = next) {
         next = m->next;
         m->next = NULL;
         if (!m->answered && m->writes && dist_txn_may_commit(s))
-            answer_text(e, m, e->texts[ND_TEXT_UNKNOWN]);
+            fail_batch_member(e, m, e->texts[ND_TEXT_UNKNOWN]);
         if (m->answered) {
             free_member(e, m);
             continue;
@@ -418,17 +555,17 @@ void txn_batch_resign(nd_engine *e, dist_txn *s)
         *end = m;
         end = &m->next;
     }
-    put_back(e, again);
+    requeue_at_front(e, again);
 }
 
-static bool is_locking(const dist_txn *s)
+static bool is_acquiring_locks(const dist_txn *s)
 {
     return s && dist_txn_is_sequenced(s) && !s->answered && s->phase != PHASE_APPLYING;
 }
 
 /* Collects the vShards of the groups that leave a lock request unanswered. If there are any, adds the vShards of the
  * slow transactions outside batches, which probably wait for those groups and block whatever shares a vShard. */
-static void find_trouble(nd_engine *e, vshard_bits *troubled)
+static void find_unresponsive_groups(nd_engine *e, vshard_bits *troubled)
 {
     const coordinator *all = e->coordinator;
     const uint64_t now_ms = dist_txn_now(e);
@@ -437,9 +574,9 @@ static void find_trouble(nd_engine *e, vshard_bits *troubled)
     *troubled = slow;
     for (uint32_t i = 0; i < all->cap; i++) {
         const dist_txn *s = all->v[i];
-        for (uint32_t k = 0; s && s->began_ms + ND_HOLD_MS <= now_ms && k < s->n; k++) {
+        for (uint32_t k = 0; s && (s->batch || s->began_ms + ND_HOLD_MS <= now_ms) && k < s->n; k++) {
             const participant *p = &s->parts[k];
-            if (!s->batch && is_locking(s))
+            if (!s->batch && is_acquiring_locks(s))
                 bit_set(slow.bits, p->vshard);
             if (!p->asked_ms || p->asked_ms + ND_HOLD_MS > now_ms || bit_is_set(troubled->bits, p->vshard))
                 continue;
@@ -454,50 +591,69 @@ static void find_trouble(nd_engine *e, vshard_bits *troubled)
 }
 
 /* Gives up a batch in which some members wait only because others need a group that does not answer. */
-static void dissolve_if_mixed(nd_engine *e, dist_txn *s)
+static void dissolve_batch_if_partly_blocked(nd_engine *e, dist_txn *s)
 {
     txn_batch *b = s->batch;
-    if (b->troubled || !vshards_meet(&b->vshards, &e->coordinator->queue.troubled))
+    bool some = false, all = true;
+    for (const batch_member *m = b->first; m; m = m->next) {
+        some |= needs_unresponsive_group(e, m);
+        all &= needs_unresponsive_group(e, m);
+    }
+    if (b->troubled || !some)
         return;
-    b->troubled = true;
-    for (const batch_member *m = b->first; m; m = m->next)
-        b->troubled &= is_troubled(e, m);
-    if (!b->troubled && nd_sequencer_drop(e->coordinator->sequencer, s->id))
-        dist_txn_tell(e, s, e->texts[ND_TEXT_TRYAGAIN]);
+    b->troubled = all;
+    b->dissolved = !all;
+    if (b->dissolved && nd_sequencer_try_abort_txn(e->coordinator->sequencer, s->id))
+        dist_txn_fail(e, s, e->texts[ND_TEXT_TRYAGAIN]);
 }
 
-static void tick(nd_engine *e)
+static void check_stalled_batches(nd_engine *e)
 {
     coordinator *all = e->coordinator;
     list batches = {0}; /* their ids, as replies may start transactions and so rebuild the table */
-    find_trouble(e, &all->queue.troubled);
+    find_unresponsive_groups(e, &all->queue.troubled);
     for (uint32_t i = 0; i < all->cap; i++)
         if (all->v[i] && all->v[i]->batch && !all->v[i]->answered)
             list_push(&batches, all->v[i]->id);
     for (uint32_t i = 0; i < batches.n; i++) {
         dist_txn *s = dist_txn_find(e, batches.v[i]);
-        if (s->phase == PHASE_APPLYING)
-            answer_members(e, s, false);
-        else
-            dissolve_if_mixed(e, s);
+        end_grace_period_if_stalled(e, s->batch);
+        if (s->phase != PHASE_APPLYING)
+            dissolve_batch_if_partly_blocked(e, s);
+        else if (!s->scripts)
+            reply_to_batch_members(e, s, false);
     }
     free(batches.v);
-    retry(e, take_all(&all->queue.first));
+    requeue_uncommitted_members(e, detach_list(&all->queue.first));
 }
 
-void txn_batches_look(nd_engine *e)
+static void conflict_set_merge(batch_uses *to, const batch_uses *from)
+{
+    vshards_join(&to->vshards, &from->vshards);
+    key_filter_join(&to->pipelines, &from->pipelines);
+}
+
+void txn_batches_start(nd_engine *e)
 {
     coordinator *all = e->coordinator;
-    vshard_bits busy = {0};
+    batch_uses busy = {0}, slow = {0};
     if (all->queue.ticked)
-        tick(e);
+        check_stalled_batches(e);
     all->queue.ticked = false;
-    for (uint32_t i = 0; all->queue.first && i < all->cap; i++)
-        if (is_locking(all->v[i]) && all->v[i]->batch)
-            vshards_join(&busy, &all->v[i]->batch->vshards);
-    for (batch_member *first; (first = take_members(e, &busy));) {
-        for (const batch_member *m = first; m; m = m->next)
-            vshards_join(&busy, &m->vshards);
-        begin(e, first);
+    const bool takes_scripts = distributed_trim_key_cache(e);
+    bool takes_commands = true;
+    for (uint32_t i = 0; all->queue.first && i < all->cap; i++) {
+        const dist_txn *s = all->v[i];
+        /* A committed batch blocks others only if some of its scripts ran out of time, and so must go first. */
+        if (s && s->batch && (is_acquiring_locks(s) || s->batch->left))
+            conflict_set_merge(dist_txn_now(e) < s->batch->slow_until_ms ? &slow : &busy, &s->batch->uses);
+        takes_commands &= !(s && s->batch && should_delay_unrelated_commands(e, s));
+    }
+    while (all->queue.first) {
+        txn_batch taken = {0};
+        dequeue_members(e, &busy, slow, takes_scripts, takes_commands, &taken);
+        if (!taken.first)
+            return;
+        conflict_set_merge(&busy, &begin_batch(e, &taken)->uses);
     }
 }

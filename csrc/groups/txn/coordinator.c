@@ -3,23 +3,27 @@
 
 #include "base/clock.h"
 #include "base/slot.h"
+#include "clients/progress.h"
 #include "groups/apply.h"
 #include "groups/follower_read.h"
 #include "groups/forward.h"
 #include "groups/scripts/distributed.h"
 #include "groups/scripts/speculate.h"
 #include "groups/txn/batches.h"
+#include "groups/txn/lock_times.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/participants.h"
+#include "groups/txn/slow_locks.h"
+#include "groups/txn/transfer.h"
 
 #define TRIES 3       /* optimistic read attempts before falling back to locks */
-#define ROUNDS_MAX 16 /* most passes over the pending protocol steps in one call of coordinator_look */
+#define ROUNDS_MAX 16 /* most passes over the pending protocol steps in one call of coordinator_advance */
 /* Flag in a request to the coordinator: its optimistic reads have failed, so the coordinator need not try them again. */
 #define READ_FAILED 4
 
 /* ---- optimistic reads ---- */
 
-static void look(nd_engine *e, dist_txn *s, uint32_t what)
+static void send_optimistic_reads(nd_engine *e, dist_txn *s, uint32_t what)
 {
     const nd_cmdrow *row = e->locks->optimistic_read_row;
     uint8_t how[9] = {what == ASK_CHECK};
@@ -30,11 +34,14 @@ static void look(nd_engine *e, dist_txn *s, uint32_t what)
     }
     put64(how + 1, s->seed);
     s->left = n;
-    for (uint32_t i = 0; i < n; i++)
-        s->parts[i].awaited = true;
+    for (participant *p = s->parts; p < s->parts + n; p++) {
+        p->awaited = true;
+        if (what == ASK_OPTIMISTIC_READ)
+            p->changes = e->locks->changes[p->vshard];
+    }
     for (uint32_t i = 0; i < n && dist_txn_find(e, id) == s; i++) /* an error reply frees the transaction */
-        participants_ask(e, s, what, i, row, s->parts[i].vshard,
-                         (nd_arg[]){row_name(row), {how, 9}, bytes_view(&s->parts[i].reads)}, 3);
+        participants_send_request(e, s, what, i, row, s->parts[i].vshard,
+                                  (nd_arg[]){command_name_arg(row), {how, 9}, bytes_view(&s->parts[i].reads)}, 3);
 }
 
 /* Whether this worker leads group 0 and has applied all that was committed in earlier terms. */
@@ -45,22 +52,22 @@ static bool is_coordinator(const nd_engine *e)
 }
 
 /* Whether the transaction writes unconditionally, so its commit record can be logged while its locks are taken. */
-static bool goes_at_once(const dist_txn *s)
+static bool writes_unconditionally(const dist_txn *s)
 {
-    return s->batch ? !s->batch->judged : s->writes && !dist_txn_runs_here(s) && !s->ask.watches.len;
+    return s->batch ? !s->batch->judged : s->writes && !dist_txn_runs_on_coordinator(s) && !s->ask.watches.len;
 }
 
-void dist_txn_sequence(nd_engine *e, dist_txn *s)
+void dist_txn_submit_to_sequencer(nd_engine *e, dist_txn *s)
 {
     uint16_t vshards[ND_VSHARDS];
     if (!is_coordinator(e)) {
         uint8_t head[TXN_HEAD_BYTES];
         nd_arg argv[4];
-        const nd_cmdrow *row = coordinator_command(e, &s->ask, s->writes, head, argv);
+        const nd_cmdrow *row = coordinator_encode_request(e, &s->ask, s->writes, head, argv);
         if (s->tries == TRIES && e->level >= LEVEL_BATCHES)
             head[4] |= READ_FAILED;
         s->left = 1;
-        participants_ask(e, s, ASK_COORDINATOR, 0, row, ND_COORDINATOR_VSHARD, argv, 4);
+        participants_send_request(e, s, ASK_COORDINATOR, 0, row, ND_COORDINATOR_VSHARD, argv, 4);
         return;
     }
     for (uint32_t i = 0; i < s->n; i++)
@@ -68,13 +75,13 @@ void dist_txn_sequence(nd_engine *e, dist_txn *s)
     s->phase = PHASE_LOCKING;
     e->coordinator->due = true;
     nd_sequencer_add(e->coordinator->sequencer, s->id, vshards, s->n, dist_txn_deadline(e, s->began_ms),
-                     goes_at_once(s));
+                     writes_unconditionally(s));
 }
 
 /* Whether an optimistic read needs no validating second read: no vShard has changed since the read began, and all
  * results are valid for one common key-expiry time. The workers of a node share the clock. The read cannot have seen a
  * half-applied transaction: that transaction's remaining vShards were locked, so reads there waited for its writes. */
-static bool was_quiet(const dist_txn *s)
+static bool needs_no_validation(const dist_txn *s)
 {
     int64_t earliest = INT64_MAX, latest = 0;
     for (uint32_t i = 0; i < s->n; i++) {
@@ -87,7 +94,27 @@ static bool was_quiet(const dist_txn *s)
     return s->timed && latest - earliest <= QUIET_EXPIRY_MS;
 }
 
-static void on_look(nd_engine *e, dist_txn *s, uint32_t what, participant *p, const uint8_t *answer, size_t n)
+/* Submits an optimistic read again as a transaction that takes locks, like a write. */
+static void read_under_locks(nd_engine *e, dist_txn *s)
+{
+    coordinator_submit(e, &s->ask, true, &s->to);
+    dist_txn_forget(e, s);
+}
+
+static void finish_read(nd_engine *e, dist_txn *s)
+{
+    if (s->kind != KIND_WORKSPACE) {
+        participants_merge_replies(e, s);
+        dist_txn_forget(e, s);
+    } else if (dist_txn_read_fetched_values(e, s)) {
+        dist_txn_forget(e, s);
+    } else {
+        read_under_locks(e, s);
+    }
+}
+
+static void on_optimistic_read(nd_engine *e, dist_txn *s, uint32_t what, participant *p, const uint8_t *answer,
+                               size_t n)
 {
     uint64_t seen[3];
     ND_ASSERT(n >= OPTIMISTIC_READ_BYTES);
@@ -105,33 +132,34 @@ static void on_look(nd_engine *e, dist_txn *s, uint32_t what, participant *p, co
         s->conflict = CONFLICT_READ;
     if (s->left)
         return;
-    if (what == ASK_OPTIMISTIC_READ && s->n > 1 && !was_quiet(s)) {
-        look(e, s, ASK_CHECK);
+    if (what == ASK_OPTIMISTIC_READ && s->n > 1 && !needs_no_validation(s)) {
+        send_optimistic_reads(e, s, ASK_CHECK);
     } else if (s->conflict == CONFLICT_NONE) {
-        (dist_txn_runs_here(s) ? dist_txn_try : participants_join)(e, s);
-        dist_txn_forget(e, s);
+        finish_read(e, s);
     } else {
         s->conflict = CONFLICT_NONE;
         if (++s->tries < TRIES)
-            look(e, s, ASK_OPTIMISTIC_READ);
-        else if (is_coordinator(e) && txn_batches_take(e, &s->ask, false, &s->to, s->began_ms))
+            send_optimistic_reads(e, s, ASK_OPTIMISTIC_READ);
+        else if (s->kind == KIND_WORKSPACE)
+            read_under_locks(e, s);
+        else if (is_coordinator(e) && txn_batches_try_enqueue(e, &s->ask, false, &s->to, s->began_ms))
             dist_txn_forget(e, s);
         else
-            dist_txn_sequence(e, s);
+            dist_txn_submit_to_sequencer(e, s);
     }
 }
 
 /* ---- WATCH ---- */
 
-void coordinator_watch(nd_engine *e, const nd_arg *keys, uint32_t n, const dest *to)
+void coordinator_run_watch_command(nd_engine *e, const nd_arg *keys, uint32_t n, const dest *to)
 {
     const nd_cmdrow *row = e->txns->watch_row;
-    dist_txn *s = dist_txn_begin(e, &(txn_ask){0}, false, to);
-    uint16_t *places = places_of(e, s);
+    dist_txn *s = dist_txn_begin(e, &(txn_request){0}, false, to);
+    uint16_t *places = participant_index_table(e, s);
     for (uint32_t i = 0; i < n; i++) {
         uint32_t vshard = nd_vshard_of_key(&keys[i]);
         log_encode(&participant_of(s, places, vshard)->commands, row->id, (uint16_t)vshard,
-                   (nd_arg[]){row_name(row), keys[i]}, 2);
+                   (nd_arg[]){command_name_arg(row), keys[i]}, 2);
     }
     s->left = s->n;
     for (uint32_t i = 0; i < s->n; i++)
@@ -142,19 +170,19 @@ void coordinator_watch(nd_engine *e, const nd_arg *keys, uint32_t n, const dest 
         nd_arg *argv = malloc((n + 1) * sizeof *argv);
         uint32_t argc = 1;
         ND_ASSERT(argv);
-        argv[0] = row_name(row);
+        argv[0] = command_name_arg(row);
         for (size_t at = 4; at < all->len; at += 4) {
             ND_ASSERT(decode_args(e, all->p, all->len, &at) == 2);
             argv[argc++] = e->argv[1];
         }
-        participants_ask(e, s, ASK_MARKS, i, row, s->parts[i].vshard, argv, argc);
+        participants_send_request(e, s, ASK_MARKS, i, row, s->parts[i].vshard, argv, argc);
         free(argv);
     }
 }
 
 /* Stores the versions of one participant's watched keys, which arrive as a bulk string. Replies to the client when all
  * participants have answered. */
-static void on_marks(nd_engine *e, dist_txn *s, participant *p, const uint8_t *answer, size_t n)
+static void on_watch_versions(nd_engine *e, dist_txn *s, participant *p, const uint8_t *answer, size_t n)
 {
     const uint8_t *end = memchr(answer, '\n', n);
     ND_ASSERT(end);
@@ -167,108 +195,125 @@ static void on_marks(nd_engine *e, dist_txn *s, participant *p, const uint8_t *a
     e->reply.len = 0;
     nd_reply_bulk(&e->reply, all.p, all.len);
     free(all.p);
-    deliver(e, &s->to, e->reply.buf, e->reply.len);
-    dist_txn_answered(e, s);
+    deliver_reply(e, &s->to, e->reply.buf, e->reply.len);
+    dist_txn_mark_answered(e, s);
     dist_txn_forget(e, s);
 }
 
 /* ---- the coordinator ---- */
 
-const nd_cmdrow *coordinator_command(const nd_engine *e, const txn_ask *asked, bool writes,
-                                     uint8_t head[TXN_HEAD_BYTES], nd_arg argv[4])
+const nd_cmdrow *coordinator_encode_request(const nd_engine *e, const txn_request *asked, bool writes,
+                                            uint8_t head[TXN_HEAD_BYTES], nd_arg argv[4])
 {
-    txn_command(e, asked, writes, head, argv);
+    txn_encode_request(e, asked, writes, head, argv);
     head[4] = (uint8_t)(asked->single | writes << 1);
-    argv[0] = row_name(e->spread_row);
+    argv[0] = command_name_arg(e->spread_row);
     return e->spread_row;
 }
 
-uint32_t coordinator_worker(const nd_engine *e, bool writes, const txn_ask *asked)
+uint32_t coordinator_worker(const nd_engine *e, bool writes, const txn_request *asked)
 {
-    return writes || asked->watches.len ? nd_page_route(e->page, ND_COORDINATOR_VSHARD).here - 1u : e->cfg.self;
+    return writes || asked->watches.len ? nd_routing_table_lookup(e->page, ND_COORDINATOR_VSHARD).here - 1u
+                                        : e->cfg.self;
 }
 
 /* Forwards the transaction to the leader of group 0, on whichever node that is. */
-static void hand_on(nd_engine *e, const txn_ask *asked, bool writes, const dest *to)
+static void forward_to_coordinator(nd_engine *e, const txn_request *asked, bool writes, const dest *to)
 {
     uint8_t head[TXN_HEAD_BYTES];
     nd_arg argv[4];
-    const nd_cmdrow *row = coordinator_command(e, asked, writes, head, argv);
+    const nd_cmdrow *row = coordinator_encode_request(e, asked, writes, head, argv);
     dest waits = *to;
     waits.patient = true;     /* wait for a leader: no other node could run the transaction sooner */
     if (to->src & SRC_REMOTE) /* return another node's request, so that the sender looks for the new leader */
-        forward_depose(e, &e->groups[0], row, ND_COORDINATOR_VSHARD, argv, 4, to);
+        forward_to_new_leader(e, &e->groups[0], row, ND_COORDINATOR_VSHARD, argv, 4, to);
     else
-        forward_keep(e, &e->groups[0], row, ND_COORDINATOR_VSHARD, argv, 4, &waits);
+        forward_enqueue(e, &e->groups[0], row, ND_COORDINATOR_VSHARD, argv, 4, &waits);
 }
 
-/* Whether the transaction's keys are known only after running it: it has a script, or a SORT whose patterns read
- * outside its vShard. If the transaction must run at the coordinator anyway (a command needs several vShards at once),
- * then this is also true for any SORT with patterns, and for time series commands, whose compaction rules write other
- * keys. */
-static bool finds_keys(nd_engine *e, const txn_ask *asked)
+/* A SORT with patterns reads other keys, and the compaction rules of a time series write some. */
+static bool may_use_unnamed_keys(const nd_engine *e, const txn_request *asked, const command *c)
+{
+    return is_script(c) || reads_unnamed_remote_keys(e, c->row, c->argv, c->argc, ND_VSHARD_NONE) ||
+           (!asked->single && strncmp(c->row->name, "ts.", 3) == 0 && key_cache_allows_unnamed_keys(e));
+}
+
+bool transaction_may_use_unnamed_keys(nd_engine *e, const txn_request *ask)
 {
     command c;
-    bool borrows = false, may_find = false, flushes = false;
-    for (size_t at = 0; next_command(e, asked, &at, &c);) {
-        if (is_script(&c) || finds_other_keys(e, c.row, c.argv, c.argc, c.vshard))
+    for (size_t at = 0; next_command(e, ask, &at, &c);)
+        if (may_use_unnamed_keys(e, ask, &c))
             return true;
-        borrows |= needs_workspace(&c);
-        flushes |= c.row == e->empty_row;
-        may_find |= finds_other_keys(e, c.row, c.argv, c.argc, ND_VSHARD_NONE);
-        may_find |= !asked->single && strncmp(c.row->name, "ts.", 3) == 0 && key_cache_find_keys(e);
-    }
-    return borrows && may_find && !flushes;
+    return false;
 }
 
-/* Submits a script, or a transaction that must run like one to discover its keys. Returns false for all others. */
-static bool submit_script(nd_engine *e, const txn_ask *asked, const dest *to)
+/* Whether the transaction runs as scripts do: on copies of its keys, under locks. That holds if it has a script or reads
+ * unnamed keys of other vShards. It also holds if a command needs several vShards at once, except for an optimistic
+ * read, a lone element move, and what participants_assign_commands refuses. */
+static bool runs_as_script(nd_engine *e, const txn_request *asked, bool writes)
+{
+    command c;
+    element_move move;
+    bool borrows = false, refused = false, needs_locks = writes || asked->watches.len;
+    for (size_t at = 0; next_command(e, asked, &at, &c);) {
+        if (is_script(&c) || reads_unnamed_remote_keys(e, c.row, c.argv, c.argc, c.vshard))
+            return true;
+        borrows |= needs_workspace(&c) && !(asked->single && element_move_parse(&c, &move));
+        refused |= c.row == e->empty_row || (c.row->flags & ND_CMD_ONCE);
+        needs_locks |= may_use_unnamed_keys(e, asked, &c);
+    }
+    return borrows && needs_locks && !refused;
+}
+
+/* Submits a script, or a transaction that runs like one. Returns false for all others. */
+static bool submit_script(nd_engine *e, const txn_request *asked, bool writes, const dest *to)
 {
     command c = {0};
-    if (!finds_keys(e, asked))
+    if (!runs_as_script(e, asked, writes))
         return false;
     next_command(e, asked, &(size_t){0}, &c);
     if (is_coordinator(e) && asked->single && is_script(&c))
-        distributed_submit(e, c.argv, c.argc, to);
+        distributed_submit_script(e, c.argv, c.argc, to);
     else if (is_coordinator(e))
-        distributed_submit_all(e, asked, to);
+        distributed_submit_transaction(e, asked, to);
     else
-        dist_txn_sequence(e, dist_txn_begin(e, asked, true, to));
+        dist_txn_submit_to_sequencer(e, dist_txn_begin(e, asked, true, to));
     return true;
 }
 
-void coordinator_submit(nd_engine *e, const txn_ask *asked, bool writes, const dest *to)
+void coordinator_submit(nd_engine *e, const txn_request *asked, bool writes, const dest *to)
 {
     if ((writes || asked->watches.len) && e->coordinator->sequencer && !is_coordinator(e)) {
         /* This worker is not the coordinator. If another node took it for the leader of group 0 (to->seq is the target
          * vShard), send the request back. Forwarding could deadlock: if the sender is the new leader, it runs no
          * forwarded command until its own requests are answered. */
         if (to->src & SRC_REMOTE && to->seq <= e->groups[0].last)
-            hand_on(e, asked, writes, to);
+            forward_to_coordinator(e, asked, writes, to);
         else
-            dist_txn_sequence(e, dist_txn_begin(e, asked, writes, to));
+            dist_txn_submit_to_sequencer(e, dist_txn_begin(e, asked, writes, to));
         return;
     }
-    if (submit_script(e, asked, to))
+    if (submit_script(e, asked, writes, to))
         return;
-    if ((writes || asked->watches.len) && is_coordinator(e) && txn_batches_take(e, asked, writes, to, dist_txn_now(e)))
+    if ((writes || asked->watches.len) && is_coordinator(e) &&
+        txn_batches_try_enqueue(e, asked, writes, to, dist_txn_now(e)))
         return;
     dist_txn *s = dist_txn_begin(e, asked, writes, to);
-    size_t size = participants_split(e, s);
+    size_t size = participants_assign_commands(e, s);
     if (size > TXN_BYTES_MAX || s->error[0]) {
-        dist_txn_tell(e, s, s->error[0] ? s->error : DIST_TXN_TOO_LARGE);
+        dist_txn_fail(e, s, s->error[0] ? s->error : DIST_TXN_TOO_LARGE);
         dist_txn_forget(e, s);
     } else if (s->n == 0) { /* no command has a key */
-        participants_join(e, s);
+        participants_merge_replies(e, s);
         dist_txn_forget(e, s);
     } else if (writes || asked->watches.len) {
-        dist_txn_sequence(e, s);
+        dist_txn_submit_to_sequencer(e, s);
     } else {
-        look(e, s, ASK_OPTIMISTIC_READ);
+        send_optimistic_reads(e, s, ASK_OPTIMISTIC_READ);
     }
 }
 
-void coordinator_script(nd_engine *e, const script_call *call, const nd_arg *found, const dest *to)
+void coordinator_submit_script(nd_engine *e, const script_call *call, const nd_arg *found, const dest *to)
 {
     uint8_t head[CALL_HEAD_BYTES];
     const nd_arg *argv;
@@ -284,46 +329,44 @@ void coordinator_script(nd_engine *e, const script_call *call, const nd_arg *fou
         all[argc++] = *found;
     }
     log_encode(&command, e->script->call_row->id, ND_VSHARD_NONE, all, argc);
-    coordinator_submit(e, &(txn_ask){bytes_view(&command), {(const uint8_t *)"", 0}, 1, true}, true, to);
+    coordinator_submit(e, &(txn_request){bytes_view(&command), {(const uint8_t *)"", 0}, 1, true}, true, to);
     free(command.p);
     free(all);
 }
 
-/* Starts coordinating by logging a new coordinator epoch (nd.epoch). on_epoch then resumes the previous coordinator's
+/* Starts coordinating by logging a new coordinator epoch (nd.epoch). on_new_epoch_reply then resumes the previous coordinator's
  * unfinished transactions. */
-static void lead(nd_engine *e)
+static void start_coordinating(nd_engine *e)
 {
     const nd_cmdrow *row = e->coordinator->epoch_row;
     if (e->coordinator->begins || nd_sequencer_leads(e->coordinator->sequencer) || !is_coordinator(e))
         return;
     e->coordinator->begins = true;
-    participants_ask(e, NULL, ASK_EPOCH, e->coordinator->leader_generation, row, ND_COORDINATOR_VSHARD,
-                     (nd_arg[]){row_name(row)}, 1);
+    participants_send_request(e, NULL, ASK_EPOCH, e->coordinator->leader_generation, row, ND_COORDINATOR_VSHARD,
+                              (nd_arg[]){command_name_arg(row)}, 1);
 }
 
 /* Stops coordinating. The next coordinator completes the transactions whose commit record is in the log. Transactions
  * without a submitted commit record are forwarded to it as new requests. */
-static void resign(nd_engine *e)
+static void stop_coordinating(nd_engine *e)
 {
     coordinator *all = e->coordinator;
     list ordered = {0};
     for (uint32_t i = 0; i < all->cap; i++)
         if (all->v[i] && dist_txn_is_sequenced(all->v[i]))
             list_push(&ordered, all->v[i]->id);
-    nd_sequencer_leave(all->sequencer);
+    nd_sequencer_resign(all->sequencer);
     all->begins = all->looked = all->stale = false;
     all->leader_generation = (all->leader_generation + 1) & PART_MASK;
     for (uint32_t i = 0; i < ordered.n; i++) {
         dist_txn *s = dist_txn_find(e, ordered.v[i]);
-        if (s->kind == KIND_SCRIPTS && !s->answered) {
-            distributed_resign(e, s);
-        } else if (s->batch) {
-            txn_batch_resign(e, s);
+        if (s->batch) {
+            txn_batch_on_coordinator_resign(e, s);
         } else if (!s->answered && dist_txn_may_commit(s)) {
-            dist_txn_tell(e, s, e->texts[ND_TEXT_UNKNOWN]);
+            dist_txn_fail(e, s, e->texts[ND_TEXT_UNKNOWN]);
         } else if (!s->answered) {
-            dist_txn_answered(e, s);
-            hand_on(e, &s->ask, s->writes, &s->to);
+            dist_txn_mark_answered(e, s);
+            forward_to_coordinator(e, &s->ask, s->writes, &s->to);
         }
         dist_txn_forget(e, s);
     }
@@ -332,15 +375,15 @@ static void resign(nd_engine *e)
     all->due = true;
 }
 
-void coordinator_led(nd_engine *e)
+void coordinator_on_leader_change(nd_engine *e)
 {
     const group *g = &e->groups[0];
     coordinator *all = e->coordinator;
     if (!all->sequencer || !g->shared)
         return;
-    const bool led = all->begins || nd_sequencer_leads(all->sequencer) || nd_sequencer_count(all->sequencer);
+    const bool led = all->begins || nd_sequencer_leads(all->sequencer) || nd_sequencer_txn_count(all->sequencer);
     if (led && (!g->leads || (all->term && all->term != g->term))) {
-        resign(e);
+        stop_coordinating(e);
         all->term = 0;
     }
     if (g->leads && g->lease_us && all->term != g->term) { /* a new term, or group 0 has just become replicated */
@@ -351,18 +394,18 @@ void coordinator_led(nd_engine *e)
 }
 
 /* Resumes a transaction from its stored commit record. Some participants may have applied their part already. */
-static void go_on_with(nd_engine *e, const nd_tx *tx)
+static void resume_committed_txn(nd_engine *e, const nd_tx *tx)
 {
     uint64_t len;
     uint16_t vshards[ND_VSHARDS];
     int failed;
-    uint8_t *all = nd_commit_record_parts(e->store, tx, &len, &failed);
+    uint8_t *all = nd_read_commit_record(e->store, tx, &len, &failed);
     if (failed) {
         e->fatal = failed;
         return;
     }
-    dist_txn *s = dist_txn_begin(e, &(txn_ask){0}, true, &(dest){.conn = CONN_CALL});
-    dist_txn_answered(e, s);
+    dist_txn *s = dist_txn_begin(e, &(txn_request){0}, true, &(dest){.conn = CONN_CALL});
+    dist_txn_mark_answered(e, s);
     s->phase = PHASE_LOCKING;
     s->tx = *tx;
     const uint32_t flags = len ? get16(all + 2) : 0;
@@ -375,10 +418,12 @@ static void go_on_with(nd_engine *e, const nd_tx *tx)
         at += PART_HEADER + n;
     }
     free(all);
-    nd_sequencer_found(e->coordinator->sequencer, s->id, *tx, vshards, s->n, flags & RECORD_EARLY);
+    if (s->lacks_time)
+        lock_times_retain_for_txn(e, s);
+    nd_sequencer_add_recovered(e->coordinator->sequencer, s->id, *tx, vshards, s->n, flags & RECORD_EARLY);
 }
 
-static void on_epoch(nd_engine *e, uint32_t leader_generation, const uint8_t *answer, size_t n)
+static void on_new_epoch_reply(nd_engine *e, uint32_t leader_generation, const uint8_t *answer, size_t n)
 {
     uint64_t epoch;
     nd_tx *kept = NULL;
@@ -387,38 +432,39 @@ static void on_epoch(nd_engine *e, uint32_t leader_generation, const uint8_t *an
     e->coordinator->begins = false;
     if (n == 0 || answer[0] != ':')
         return; /* the log refused the epoch entry; coordinator_tick will retry */
-    int found = nd_commit_records(e->store, &epoch, &kept);
+    int found = nd_list_commit_records(e->store, &epoch, &kept);
+    store_failed(e, found);
+    if (found < 0)
+        return; /* without its commit records, no transaction can be decided */
     nd_sequencer_lead(e->coordinator->sequencer, epoch);
     for (int i = 0; i < found && !e->fatal; i++)
-        go_on_with(e, &kept[i]);
+        resume_committed_txn(e, &kept[i]);
     free(kept);
     e->coordinator->due = true;
-    if (found < 0)
-        e->fatal = found;
 }
 
-static void judge(nd_engine *e, dist_txn *s)
+static void decide_outcome(nd_engine *e, dist_txn *s)
 {
-    if (e->groups[0].shared && !is_leased(&e->groups[0]))
+    if (e->groups[0].shared && !holds_leader_lease(&e->groups[0]))
         return; /* without a lease, a new leader may have released the locks; retry or forward later */
     if (s->kind == KIND_SCRIPTS && s->conflict == CONFLICT_NONE) {
-        distributed_judge(e, s);
+        distributed_run_script_batch(e, s);
         return;
     }
-    if (s->batch) {
-        txn_batch_judge(e, s);
+    if (dist_txn_batches_commands(s)) {
+        txn_batch_decide_commits(e, s);
     } else if (s->conflict == CONFLICT_WATCH) {
         e->reply.len = 0;
         e->reply.resp = s->to.resp;
         nd_reply_nil_array(&e->reply);
-        deliver(e, &s->to, e->reply.buf, e->reply.len);
-        dist_txn_answered(e, s);
-    } else if (dist_txn_runs_here(s)) {
-        dist_txn_try(e, s);
+        deliver_reply(e, &s->to, e->reply.buf, e->reply.len);
+        dist_txn_mark_answered(e, s);
+    } else if (s->kind == KIND_ELEMENT_MOVE) {
+        dist_txn_plan_element_move(e, s);
     } else if (!s->writes) {
-        participants_join(e, s);
+        participants_merge_replies(e, s);
     }
-    nd_sequencer_judge(e->coordinator->sequencer, s->id, !s->answered);
+    nd_sequencer_commit_or_abort(e->coordinator->sequencer, s->id, !s->answered);
 }
 
 static void write_commit_record(nd_engine *e, dist_txn *s, const nd_arg *tx)
@@ -426,9 +472,9 @@ static void write_commit_record(nd_engine *e, dist_txn *s, const nd_arg *tx)
     bytes all = {0};
     for (uint32_t i = 0; i < s->n; i++) {
         const bytes *one = &s->parts[i].commands;
-        uint8_t *p = bytes_room(&all, PART_HEADER + one->len);
+        uint8_t *p = bytes_reserve(&all, PART_HEADER + one->len);
         put16(p, s->parts[i].vshard);
-        put16(p + 2, (goes_at_once(s) ? RECORD_EARLY : 0) | (s->lacks_time ? RECORD_LACKS_TIME : 0));
+        put16(p + 2, (writes_unconditionally(s) ? RECORD_EARLY : 0) | (s->lacks_time ? RECORD_LACKS_TIME : 0));
         put32(p + 4, (uint32_t)one->len);
         if (one->len)
             memcpy(p + PART_HEADER, one->p, one->len);
@@ -436,24 +482,32 @@ static void write_commit_record(nd_engine *e, dist_txn *s, const nd_arg *tx)
     }
     const nd_cmdrow *row = e->coordinator->commit_row;
     s->phase = PHASE_LOGGING;
-    participants_ask(e, s, ND_DUE_COMMIT, 0, row, ND_COORDINATOR_VSHARD,
-                     (nd_arg[]){row_name(row), *tx, bytes_view(&all)}, 3);
+    participants_send_request(e, s, ND_DUE_COMMIT, 0, row, ND_COORDINATOR_VSHARD,
+                              (nd_arg[]){command_name_arg(row), *tx, bytes_view(&all)}, 3);
     free(all.p);
 }
 
-static void ask_for_lock(nd_engine *e, dist_txn *s, uint32_t part, const nd_arg *tx)
+static void request_lock(nd_engine *e, dist_txn *s, uint32_t part, const nd_arg *tx)
 {
     participant *p = &s->parts[part];
-    uint8_t terms[FILTER_ENCODED_MAX + 1];
-    const uint32_t len = s->batch ? key_filter_encode(&p->written, terms) : 0;
+    uint8_t terms[TERMS_BYTES_MAX + 1];
+    nd_tx unfinished[ND_UNFINISHED_MAX];
+    const uint32_t n = lock_times_list_retained(e, p->vshard, unfinished);
+    if (!s->by_key)
+        lock_keys_add_all(&p->keys, true);
+    const uint8_t flags = dist_txn_batches_commands(s) ? TERMS_EACH_WATCH : 0;
+    const uint32_t len = s->by_key || n ? lock_terms_encode(&p->keys, flags, unfinished, n, terms) : 0;
     terms[len] = 's';
     p->asked_ms = p->asked_ms ? p->asked_ms : dist_txn_now(e);
-    const nd_arg argv[5] = {
-        row_name(e->lock_row), *tx, {terms, len + s->needs_space}, bytes_view(&p->watches), bytes_view(&p->reads)};
-    participants_ask(e, s, ND_DUE_LOCK, part, e->lock_row, p->vshard, argv, 5);
+    const nd_arg argv[5] = {command_name_arg(e->lock_row),
+                            *tx,
+                            {terms, len + s->needs_space},
+                            bytes_view(&p->watches),
+                            bytes_view(&p->reads)};
+    participants_send_request(e, s, ND_DUE_LOCK, part, e->lock_row, p->vshard, argv, 5);
 }
 
-static void do_step(void *ctx, const nd_due_step *step)
+static void run_sequencer_step(void *ctx, const nd_due_step *step)
 {
     nd_engine *e = ctx;
     dist_txn *s = dist_txn_find(e, step->id);
@@ -470,10 +524,10 @@ static void do_step(void *ctx, const nd_due_step *step)
     e->m->orders_steps += step->what != ND_DUE_JUDGE;
     switch (step->what) {
     case ND_DUE_LOCK:
-        ask_for_lock(e, s, step->part, &tx);
+        request_lock(e, s, step->part, &tx);
         break;
     case ND_DUE_JUDGE:
-        judge(e, s);
+        decide_outcome(e, s);
         break;
     case ND_DUE_COMMIT:
         write_commit_record(e, s, &tx);
@@ -483,22 +537,27 @@ static void do_step(void *ctx, const nd_due_step *step)
         if (step->what == ND_DUE_SLICE && s->phase != PHASE_APPLYING) {
             s->phase = PHASE_APPLYING;
             e->coordinator->due = true;
+            if (s->lacks_time && s->batch)
+                lock_times_retain_for_txn(e, s);
             if (s->lacks_time)
                 participants_set_time(e, s);
         }
-        participants_ask(e, s, step->what, step->part, slice, p->vshard,
-                         (nd_arg[]){row_name(slice), tx, step->what == ND_DUE_SLICE ? bytes_view(&p->commands) : none},
-                         3);
+        participants_send_request(
+            e, s, step->what, step->part, slice, p->vshard,
+            (nd_arg[]){command_name_arg(slice), tx, step->what == ND_DUE_SLICE ? bytes_view(&p->commands) : none}, 3);
         break;
     case ND_DUE_RESULT:
         if (!s->answered)
-            (s->batch ? txn_batch_finish : dist_txn_runs_here(s) ? dist_txn_tell_applied : participants_join)(e, s);
+            (dist_txn_runs_on_coordinator(s) ? dist_txn_reply_applied
+             : s->batch                      ? txn_batch_finish
+                                             : participants_merge_replies)(e, s);
         break;
     case ND_DUE_SETTLE:
-        participants_ask(e, s, step->what, 0, settled, ND_COORDINATOR_VSHARD, (nd_arg[]){row_name(settled), tx}, 2);
+        participants_send_request(e, s, step->what, 0, settled, ND_COORDINATOR_VSHARD,
+                                  (nd_arg[]){command_name_arg(settled), tx}, 2);
         break;
     case ND_DUE_REFUSE:
-        dist_txn_tell(e, s, s->error[0] ? s->error : e->texts[ND_TEXT_TRYAGAIN]);
+        dist_txn_fail(e, s, s->error[0] ? s->error : e->texts[ND_TEXT_TRYAGAIN]);
         break;
     case ND_DUE_FORGET:
         dist_txn_forget(e, s);
@@ -506,8 +565,7 @@ static void do_step(void *ctx, const nd_due_step *step)
     }
 }
 
-/* Whether the reply is a temporary error. */
-static bool is_retryable(const uint8_t *p, size_t n)
+bool result_is_retryable(const uint8_t *p, size_t n)
 {
     static const char *const codes[] = {"-TRYAGAIN", "-OVERLOAD", "-UNKNOWN", "-DEADLINE"};
     for (uint32_t i = 0; i < sizeof codes / sizeof *codes; i++)
@@ -545,7 +603,7 @@ static void on_slice_reply(participant *p, const uint8_t *reply, size_t n)
     }
 }
 
-static void on_step(nd_engine *e, dist_txn *s, uint32_t what, uint32_t number, const uint8_t *answer, size_t n)
+static void on_step_reply(nd_engine *e, dist_txn *s, uint32_t what, uint32_t number, const uint8_t *answer, size_t n)
 {
     participant *p = &s->parts[number];
     enum nd_answer became = n == 0 || answer[0] == '-' ? ND_LATER : ND_DONE;
@@ -554,14 +612,14 @@ static void on_step(nd_engine *e, dist_txn *s, uint32_t what, uint32_t number, c
         e->coordinator->stale = e->coordinator->due = true;
         return;
     }
-    if (!nd_sequencer_awaits(e->coordinator->sequencer, &step))
+    if (!nd_sequencer_awaits_step(e->coordinator->sequencer, &step))
         return; /* a duplicate reply to a protocol step that has finished */
-    if (became == ND_LATER && what == ND_DUE_LOCK && n && !is_retryable(answer, n)) {
+    if (became == ND_LATER && what == ND_DUE_LOCK && n && !result_is_retryable(answer, n)) {
         const uint8_t *end = memchr(answer, '\r', n);
         snprintf(s->error, sizeof s->error, "%.*s", end ? (int)(end - answer - 1) : 0, answer + 1);
-        if (nd_sequencer_drop(e->coordinator->sequencer, s->id) && !s->answered) {
-            deliver(e, &s->to, answer, n);
-            dist_txn_answered(e, s);
+        if (nd_sequencer_try_abort_txn(e->coordinator->sequencer, s->id) && !s->answered) {
+            deliver_reply(e, &s->to, answer, n);
+            dist_txn_mark_answered(e, s);
         }
         e->coordinator->due = true;
         return;
@@ -572,34 +630,48 @@ static void on_step(nd_engine *e, dist_txn *s, uint32_t what, uint32_t number, c
         on_slice_reply(p, answer, n);
     if (became != ND_LATER && (what == ND_DUE_LOCK || what == ND_DUE_FREE))
         p->asked_ms = 0;
-    nd_sequencer_answer(e->coordinator->sequencer, &step, became, dist_txn_now(e));
+    nd_sequencer_report_step_result(e->coordinator->sequencer, &step, became, dist_txn_now(e));
     e->coordinator->due = true;
 }
 
 /* ---- replies ---- */
 
-void coordinator_answer(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
+void coordinator_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t n)
 {
-    const uint32_t what = call_kind(to), number = call_part(to);
+    const uint32_t what = call_kind(to), number = call_participant_index(to);
     dist_txn *s = dist_txn_find(e, to->conn & ~CONN_CALL);
+    if (is_progress_notice(p, n)) {
+        if (s && what >= ASK_OPTIMISTIC_READ && what <= ASK_COORDINATOR && !dist_txn_is_sequenced(s)) {
+            s->began_ms = progress_start_ms(e, p[0]);
+            progress_send(e, &s->to, p[0]);
+        }
+        return;
+    }
+    if (what == ASK_TRANSFER) {
+        transfers_on_reply(e, to, p, n);
+        return;
+    }
+    if (what == ASK_OUTCOME && number) /* a query has its vShard + 1 there, and a release has 0 */
+        slow_locks_take_reply(e, number - 1, p, n);
     if (what == ASK_EPOCH)
-        on_epoch(e, number, p, n);
+        on_new_epoch_reply(e, number, p, n);
     if (what == ASK_CLOSED) {
-        follower_read_told(e, to, p, n);
+        follower_read_on_reply(e, to, p, n);
         return;
     }
     if (what == ASK_BATCH) {
-        txn_batch_failed(e, s, p, n);
-        return;
-    }
-    if (what == ASK_SCRIPTS) {
-        distributed_told(e, s, p, n);
+        txn_batch_ended(e, s, p, n);
         return;
     }
     if (!s || call_attempt(to) != ((dist_txn_is_sequenced(s) ? (uint32_t)s->tx.count : s->tries) & 0xFFFF))
         return; /* the transaction is gone, or the reply belongs to an earlier attempt */
+    if (what == ASK_PAGES) {
+        const nd_arg reply = {p, (uint32_t)n};
+        distributed_on_pages_reply(e, s, &s->parts[number], &reply);
+        return;
+    }
     if (what < ASK_OPTIMISTIC_READ && dist_txn_is_sequenced(s) && number < s->n) {
-        on_step(e, s, what, number, p, n);
+        on_step_reply(e, s, what, number, p, n);
         return;
     }
     if (what < ASK_OPTIMISTIC_READ || dist_txn_is_sequenced(s) ||
@@ -609,13 +681,13 @@ void coordinator_answer(nd_engine *e, const dest *to, const uint8_t *p, size_t n
     if (what != ASK_COORDINATOR)
         s->parts[number].awaited = false;
     if (what == ASK_COORDINATOR || (n && p[0] == '-')) {
-        deliver(e, &s->to, p, n);
-        dist_txn_answered(e, s);
+        deliver_reply(e, &s->to, p, n);
+        dist_txn_mark_answered(e, s);
         dist_txn_forget(e, s);
     } else if (what == ASK_MARKS) {
-        on_marks(e, s, &s->parts[number], p, n);
+        on_watch_versions(e, s, &s->parts[number], p, n);
     } else {
-        on_look(e, s, what, &s->parts[number], p, n);
+        on_optimistic_read(e, s, what, &s->parts[number], p, n);
     }
 }
 
@@ -623,12 +695,12 @@ void coordinator_peer_died(nd_engine *e, uint32_t worker)
 {
     uint32_t first = ND_VSHARD_NONE, last = 0;
     for (uint32_t v = 0; v < ND_VSHARDS; v++)
-        if (nd_page_route(e->page, v).here == worker + 1) {
+        if (nd_routing_table_lookup(e->page, v).here == worker + 1) {
             first = first == ND_VSHARD_NONE ? v : first;
             last = v;
         }
     if (e->coordinator->sequencer && first != ND_VSHARD_NONE)
-        nd_sequencer_lost(e->coordinator->sequencer, first, last);
+        nd_sequencer_resend_requests(e->coordinator->sequencer, first, last);
     e->coordinator->due = e->coordinator->sequencer != NULL;
     for (uint32_t i = 0; i < e->coordinator->cap; i++) {
         dist_txn *s = e->coordinator->v[i];
@@ -636,9 +708,9 @@ void coordinator_peer_died(nd_engine *e, uint32_t worker)
         for (uint32_t k = 0; s && !dist_txn_is_sequenced(s) && k < s->n; k++)
             asked |= s->parts[k].awaited && s->parts[k].vshard >= first && s->parts[k].vshard <= last;
         asked |= s && !dist_txn_is_sequenced(s) && s->tries == TRIES &&
-                 worker == nd_page_route(e->page, ND_COORDINATOR_VSHARD).here - 1u;
+                 worker == nd_routing_table_lookup(e->page, ND_COORDINATOR_VSHARD).here - 1u;
         if (asked) {
-            dist_txn_tell(e, s, e->texts[s->writes ? ND_TEXT_UNKNOWN : ND_TEXT_TRYAGAIN]);
+            dist_txn_fail(e, s, e->texts[s->writes ? ND_TEXT_UNKNOWN : ND_TEXT_TRYAGAIN]);
             dist_txn_forget(e, s);
         }
     }
@@ -646,48 +718,51 @@ void coordinator_peer_died(nd_engine *e, uint32_t worker)
 
 /* ---- requests from workers ---- */
 
-bool coordinator_goes_on(const nd_engine *e, const nd_cmdrow *row)
+bool coordinator_needs_leader(const nd_engine *e, const nd_cmdrow *row)
 {
     const locks *k = e->locks;
     return row == e->lock_row || row == e->slice_row || row == k->optimistic_read_row || row == e->spread_row ||
-           row == e->coordinator->outcome_row;
+           row == e->coordinator->outcome_row || row == e->coordinator->pages_row;
 }
 
 /* Handles a participant's query about a lock that was never released. If the transaction is still under way, it will
  * release the lock itself. Otherwise it never committed, so this function releases the lock, by sending the participant
  * an empty list of commands to apply (nd.slice). */
-static void take_outcome_query(nd_engine *e, const nd_arg *argv)
+static void handle_outcome_query(nd_engine *e, const nd_arg *argv)
 {
     nd_tx tx;
-    if (!e->coordinator->sequencer || !nd_tx_take(&argv[1], &tx) || argv[2].len != 2)
+    if (!e->coordinator->sequencer || !nd_tx_decode(&argv[1], &tx) || argv[2].len != 2)
         return;
     const uint32_t vshard = get16(argv[2].ptr);
     const nd_cmdrow *slice = e->slice_row;
-    lead(e);
+    start_coordinating(e);
     e->coordinator->due = true;
-    if (nd_sequencer_forsaken(e->coordinator->sequencer, tx, vshard))
-        participants_ask(e, NULL, ASK_OUTCOME, 0, slice, vshard,
-                         (nd_arg[]){row_name(slice), {(const uint8_t *)&tx, ND_TX_BYTES}, {(const uint8_t *)"", 0}}, 3);
+    if (nd_sequencer_is_abandoned(e->coordinator->sequencer, tx, vshard))
+        participants_send_request(
+            e, NULL, ASK_OUTCOME, 0, slice, vshard,
+            (nd_arg[]){command_name_arg(slice), {(const uint8_t *)&tx, ND_TX_BYTES}, {(const uint8_t *)"", 0}}, 3);
 }
 
-bool coordinator_take(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                      const dest *to)
+bool coordinator_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                                const dest *to)
 {
     const coordinator *all = e->coordinator;
     if (row == all->commit_row || row == all->settled_row || row == all->epoch_row) {
         if (!is_coordinator(e))
-            deliver_text(e, to, e->texts[ND_TEXT_DEPOSED]);
+            deliver_error(e, to, e->texts[ND_TEXT_DEPOSED]);
         else
             submit_write(e, row, vshard, argv, argc, to, NULL);
     } else if (row == all->outcome_row) {
-        take_outcome_query(e, argv);
         /* Always reply, because the participant waits for a reply before it asks another leader. */
-        deliver(e, to, (const uint8_t *)"+", 1);
+        slow_locks_answer_query(e, &argv[1], to);
+        handle_outcome_query(e, argv);
+    } else if (row == all->pages_row) {
+        lending_serve_request(e, vshard, argv, to);
     } else if (row == e->spread_row) {
-        txn_ask asked = {
+        txn_request asked = {
             .commands = argv[3], .watches = argv[2], .n = get32(argv[1].ptr), .single = argv[1].ptr[4] & 1};
         const bool needs_locks = argv[1].ptr[4] & READ_FAILED && is_coordinator(e);
-        if (!needs_locks || !txn_batches_take(e, &asked, false, to, dist_txn_now(e)))
+        if (!needs_locks || !txn_batches_try_enqueue(e, &asked, false, to, dist_txn_now(e)))
             coordinator_submit(e, &asked, argv[1].ptr[4] & 2, to);
     } else {
         return false;
@@ -697,13 +772,13 @@ bool coordinator_take(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const
 
 /* ---- pausing transactions for SQL snapshots ---- */
 
-static int tell_position(nd_engine *e, nd_position *position)
+static int reply_position(nd_engine *e, nd_position *position)
 {
     const group *g = &e->groups[0];
-    if (!e->rings || e->fatal || !is_coordinator(e) || e->coordinator->stale || (g->shared && !is_leased(g)))
+    if (!e->rings || e->fatal || !is_coordinator(e) || e->coordinator->stale || (g->shared && !holds_leader_lease(g)))
         return -1;
     *position = (nd_position){e->life, g->term, e->coordinator->leader_generation,
-                              nd_sequencer_begun(e->coordinator->sequencer)};
+                              nd_sequencer_attempt_count(e->coordinator->sequencer)};
     return 1;
 }
 
@@ -713,18 +788,17 @@ static bool inherits_commit_records(nd_engine *e)
 {
     uint64_t epoch;
     nd_tx *kept = NULL;
-    const int n = nd_sequencer_leads(e->coordinator->sequencer) ? 0 : nd_commit_records(e->store, &epoch, &kept);
+    const int n = nd_sequencer_leads(e->coordinator->sequencer) ? 0 : nd_list_commit_records(e->store, &epoch, &kept);
     free(kept);
-    if (n < 0)
-        e->fatal = n;
+    store_failed(e, n);
     if (n > 0)
-        lead(e);
+        start_coordinating(e);
     return n != 0;
 }
 
 int nd_engine_pause_transactions(nd_engine *e, uint64_t token, uint32_t duration_ms, nd_position *position)
 {
-    if (tell_position(e, position) < 0)
+    if (reply_position(e, position) < 0)
         return -1;
     const uint64_t now_ms = dist_txn_now(e);
     return nd_sequencer_pause(e->coordinator->sequencer, token, now_ms, now_ms + duration_ms) &&
@@ -733,12 +807,12 @@ int nd_engine_pause_transactions(nd_engine *e, uint64_t token, uint32_t duration
 
 int nd_engine_resume_transactions(nd_engine *e, uint64_t token, nd_position *position)
 {
-    const int state = tell_position(e, position);
+    const int state = reply_position(e, position);
     if (!e->coordinator->sequencer)
         return state;
     nd_sequencer_resume(e->coordinator->sequencer, token);
-    e->coordinator->due |= nd_sequencer_count(e->coordinator->sequencer) != 0;
-    coordinator_look(e);
+    e->coordinator->due |= nd_sequencer_txn_count(e->coordinator->sequencer) != 0;
+    coordinator_advance(e);
     return state;
 }
 
@@ -749,37 +823,36 @@ static bool commit_records_remain(nd_engine *e)
 {
     uint64_t epoch;
     nd_tx *kept = NULL;
-    int n = e->coordinator->looked ? 0 : nd_commit_records(e->store, &epoch, &kept);
+    int n = e->coordinator->looked ? 0 : nd_list_commit_records(e->store, &epoch, &kept);
     e->coordinator->looked = true;
     free(kept);
-    if (n < 0)
-        e->fatal = n;
+    store_failed(e, n);
     return n > 0;
 }
 
-void coordinator_look(nd_engine *e)
+void coordinator_advance(nd_engine *e)
 {
     coordinator *all = e->coordinator;
     if (!e->rings || e->fatal)
         return;
-    locks_look(e);
+    locks_resume_waiting(e);
     if (!all->sequencer || !all->due)
         return;
     if (all->stale)
-        resign(e);
+        stop_coordinating(e);
     if (!is_coordinator(e)) {
-        txn_batches_hand_on(e);
-        distributed_hand_on(e);
+        txn_batches_forward(e);
+        transfers_run(e);
         all->due = false;
         return;
     }
-    if (all->queue.first || all->jobs || nd_sequencer_count(all->sequencer) || commit_records_remain(e))
-        lead(e);
+    if (all->queue.first || nd_sequencer_txn_count(all->sequencer) || commit_records_remain(e))
+        start_coordinating(e);
     for (uint32_t i = 0; i < ROUNDS_MAX && !e->fatal; i++) {
-        txn_batches_look(e);
-        distributed_look(e);
+        txn_batches_start(e);
         all->due = false;
-        if (!nd_sequencer_run(all->sequencer, dist_txn_now(e), do_step, e) && !all->due)
+        transfers_run(e);
+        if (!nd_sequencer_run(all->sequencer, dist_txn_now(e), run_sequencer_step, e) && !all->due)
             return;
     }
     all->due = true;
@@ -789,12 +862,13 @@ void coordinator_tick(nd_engine *e)
 {
     if (!e->rings)
         return;
-    e->coordinator->due |= e->coordinator->sequencer && nd_sequencer_count(e->coordinator->sequencer);
+    e->coordinator->due |= e->coordinator->sequencer && nd_sequencer_txn_count(e->coordinator->sequencer);
+    e->coordinator->due |= e->coordinator->transfers != NULL;
     e->coordinator->queue.ticked = true;
     locks_tick(e);
     for (uint32_t i = 0; i < e->coordinator->cap && e->coordinator->n; i++) {
         dist_txn *s = e->coordinator->v[i];
-        if (s && !dist_txn_is_sequenced(s) && dist_txn_now(e) - s->began_ms > 2ull * e->cfg.deadline_ms)
+        if (s && !dist_txn_is_sequenced(s) && dist_txn_now(e) > s->began_ms + 2ull * e->cfg.deadline_ms)
             dist_txn_forget(e, s); /* the client got its timeout error long ago */
     }
 }

@@ -41,7 +41,7 @@
 
 /* cffi:begin */
 /* To take a snapshot in which no distributed transaction is partly applied, SQL pauses the sequencer, which orders
- * these transactions (workers/engines/sql/isolation.py). SQL compares this position before and after the snapshot: the
+ * these transactions (workers/engines/sql/run/isolation.py). SQL compares this position before and after the snapshot: the
  * two differ if a transaction began, the sequencer restarted, or another worker was the coordinator meanwhile. */
 typedef struct nd_position {
     uint64_t life, term, leader_generation, begun;
@@ -53,6 +53,9 @@ int nd_engine_pause_transactions(nd_engine *e, uint64_t token, uint32_t duration
 /* Lets distributed transactions start again. Returns 1 and the sequencer's position, or -1 if this worker cannot be
  * sure that it is still the coordinator. */
 int nd_engine_resume_transactions(nd_engine *e, uint64_t token, nd_position *position);
+/* Sets the size above which a collection is copied page by page (partial.h). */
+void nd_engine_set_partial_copy_threshold(nd_engine *e, uint32_t bytes_max);
+void nd_engine_set_staging_threshold(nd_engine *e, uint32_t size); /* sets [clients] stage_bytes */
 /* cffi:end */
 
 #define OPTIMISTIC_READ_BYTES 25  /* header size of the reply to an optimistic (lock-free) read */
@@ -63,7 +66,6 @@ int nd_engine_resume_transactions(nd_engine *e, uint64_t token, nd_position *pos
 #define HABITS 1024
 
 struct dist_txn;
-struct script_job;
 
 typedef struct batch_queue { /* the transactions that wait for a batch (batches.h) */
     struct batch_member *first, *last;
@@ -86,33 +88,40 @@ typedef struct coordinator { /* a worker's state as coordinator of distributed t
                     uint32_t argc, const dest *to);
     /* By script hash: how many more calls get a dry run to predict undeclared keys (scripts/distributed.c). */
     uint8_t guesses[HABITS];
-    key_cache key_cache;     /* cached copies of keys' values, on which distributed scripts run */
-    workspace workspace;     /* scratch store for commands that span vShards (workspace_acquire) */
-    struct script_job *jobs; /* queue of scripts that have not started (scripts/distributed.h) */
+    key_cache key_cache; /* cached copies of keys' values, on which distributed scripts run */
+    workspace workspace; /* scratch store for commands that span vShards (workspace_acquire) */
     batch_queue queue;
-    struct dist_txn *joined;    /* the transaction whose client reply is being assembled, or NULL */
-    uint16_t place[ND_VSHARDS]; /* by vShard: participant index + 1 in one transaction (places_of), or 0 */
+    list timed;              /* ids of the transactions whose time a successor would have to read from their locks */
+    struct dist_txn *joined; /* the transaction whose client reply is being assembled, or NULL */
+    uint16_t
+        place[ND_VSHARDS]; /* by vShard: participant index + 1 in one transaction (participant_index_table), or 0 */
     const nd_cmdrow *outcome_row, *commit_row, *settled_row, *epoch_row;
     const nd_cmdrow *restore_row; /* the RESTORE command, which writes back keys changed in the scratch store */
+    const nd_cmdrow *pages_row, *popped_row, *silent_restore_row, *silent_delete_row;
+    uint32_t copy_bytes_max;
+    struct transfer *transfers; /* oldest first (transfer.h) */
+    uint32_t last_transfer;     /* the newest id */
+    uint32_t stage_bytes;       /* larger results are staged (scripts/large_results.h) */
+    const nd_cmdrow *export_row, *stage_row, *install_row;
 } coordinator;
 
 void coordinator_init(nd_engine *e);
 void coordinator_free(nd_engine *e);
 
 /* Returns the coordinating worker: group 0's worker if the transaction writes or watches keys, else this worker. */
-uint32_t coordinator_worker(const nd_engine *e, bool writes, const txn_ask *ask);
-/* Encodes the transaction as a request to the coordinator (nd.spread). The arguments are as for txn_command. */
-const nd_cmdrow *coordinator_command(const nd_engine *e, const txn_ask *ask, bool writes, uint8_t head[TXN_HEAD_BYTES],
-                                     nd_arg argv[4]);
+uint32_t coordinator_worker(const nd_engine *e, bool writes, const txn_request *ask);
+/* Encodes the transaction as a request to the coordinator (nd.spread). The arguments are as for txn_encode_request. */
+const nd_cmdrow *coordinator_encode_request(const nd_engine *e, const txn_request *ask, bool writes,
+                                            uint8_t head[TXN_HEAD_BYTES], nd_arg argv[4]);
 /* Starts a distributed transaction, whose reply goes to `to`. */
-void coordinator_submit(nd_engine *e, const txn_ask *ask, bool writes, const dest *to);
+void coordinator_submit(nd_engine *e, const txn_request *ask, bool writes, const dest *to);
 /* Starts a script whose keys span workers or groups. `found` is a key that the script needs but did not declare, or
  * NULL. */
-void coordinator_script(nd_engine *e, const struct script_call *call, const nd_arg *found, const dest *to);
-/* Runs WATCH on keys of several workers, and replies with the keys' current versions, encoded as txn_ask.watches. */
-void coordinator_watch(nd_engine *e, const nd_arg *keys, uint32_t n, const dest *to);
-/* Handles the reply to an internal request of the transaction protocol, which participants_ask sent. */
-void coordinator_answer(nd_engine *e, const dest *to, const uint8_t *p, size_t n);
+void coordinator_submit_script(nd_engine *e, const struct script_call *call, const nd_arg *found, const dest *to);
+/* Runs WATCH on keys of several workers, and replies with the keys' current versions, encoded as txn_request.watches. */
+void coordinator_run_watch_command(nd_engine *e, const nd_arg *keys, uint32_t n, const dest *to);
+/* Handles the reply to an internal request of the transaction protocol, which participants_send_request sent. */
+void coordinator_on_reply(nd_engine *e, const dest *to, const uint8_t *p, size_t n);
 /* Appends one command's reply, from a participant's results or the scratch store, while a distributed transaction's
  * reply is being assembled. Returns false if the command has no key, in which case the caller runs it. */
 bool coordinator_reply(nd_engine *e, const command *c, nd_reply *reply);

@@ -21,23 +21,24 @@ typedef struct element_move { /* a parsed move or rule command; the nd_args poin
 
 /* Whether the command is a well-formed element move (such as LMOVE), TS.CREATERULE or TS.DELETERULE. If so, fills in
  * *m. */
-bool element_move_is(const command *c, element_move *m);
+bool element_move_parse(const command *c, element_move *m);
 /* Whether the command moves an element of a list or set between vShards. */
-bool element_move_is_plain(const command *c);
+bool is_cross_vshard_list_or_set_move(const command *c);
 /* Appends the reads that the move needs from the source's and the destination's vShards, encoded as in a log entry. A
  * list move reads the element that is next after `skipped` others. */
-void element_move_ask(const nd_engine *e, const element_move *m, uint32_t skipped, bytes *from, bytes *to);
-/* Computes the move's writes from the length-prefixed replies to element_move_ask's reads. Puts the client's reply in
+void element_move_add_reads(const nd_engine *e, const element_move *m, uint32_t skipped, bytes *from, bytes *to);
+/* Computes the move's writes from the length-prefixed replies to element_move_add_reads's reads. Puts the client's reply in
  * e->reply, and appends the source's writes to `take` and the destination's to `give`. Returns false if there is
  * nothing to write. */
-bool element_move_decide(nd_engine *e, const element_move *m, const bytes *from, const bytes *to, bytes *take,
-                         bytes *give);
+bool element_move_compute_writes(nd_engine *e, const element_move *m, const bytes *from, const bytes *to, bytes *take,
+                                 bytes *give);
 
 typedef struct move_inputs { /* the replies to a list or set move's reads */
     nd_arg source_type, target_type;
-    nd_arg found; /* to LINDEX or SISMEMBER */
+    nd_arg found; /* the reply to LINDEX or SISMEMBER */
 } move_inputs;
 
-/* Like element_move_decide, for a list or set move whose replies are at hand. */
-bool element_move_plan(nd_engine *e, const element_move *m, const move_inputs *in, bytes *take, bytes *give);
+/* Like element_move_compute_writes, for a list or set move whose replies are at hand. */
+bool element_move_plan_list_or_set_writes(nd_engine *e, const element_move *m, const move_inputs *in, bytes *take,
+                                          bytes *give);
 #endif

@@ -12,7 +12,7 @@
 #include "groups/txn/locks.h"
 #include "groups/txn/txn.h"
 
-static void note_change(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
+static void bump_change_counters(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
     locks *k = e->locks;
     const group *g = vshard_group(e, vshard);
@@ -20,9 +20,9 @@ static void note_change(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, con
     /* A write that the coordinator already made in its key cache leaves that cache valid. Time series writes are the
      * exception, because compaction rules also write to other series. */
     const bool copied = k->copied && strncmp(row->name, "ts.", 3) != 0;
-    const bool by_key = k->counting && names_its_keys(row);
-    for (uint32_t n = 0, i; by_key && (i = nd_cmdrow_key(row, argv, argc, n)) != 0; n++)
-        ++*locks_key_counter(k, &argv[i]);
+    const bool by_key = k->counting && touches_only_named_keys(row);
+    for (uint32_t n = 0, i; by_key && (i = nd_cmdrow_nth_key_index(row, argv, argc, n)) != 0; n++)
+        ++*locks_key_change_counter(k, &argv[i]);
     for (uint32_t v = all ? g->first : vshard; v <= (all ? g->last : vshard); v++) {
         k->changes[v]++;
         k->unkeyed[v] += !by_key;
@@ -33,20 +33,20 @@ static void note_change(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, con
     }
 }
 
-void txn_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-               const entry_time *when, nd_reply *reply)
+void txn_apply_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                     const entry_time *when, nd_reply *reply)
 {
     if (__builtin_expect((row->flags & ND_CMD_TXN) != 0, 0)) {
-        locks_apply(e, row, vshard, argv, argc, when, reply);
+        locks_apply_protocol_command(e, row, vshard, argv, argc, when, reply);
         return;
     }
-    note_change(e, row, vshard, argv, argc);
-    if (__builtin_expect(is_of_mirror(e, row), 0)) {
+    bump_change_counters(e, row, vshard, argv, argc);
+    if (__builtin_expect(is_mirror_command(e, row), 0)) {
         mirror_apply(e, row, vshard, argv, reply);
         return;
     }
     bool tells = e->notify->classes && !reply->discard;
-    bool followed = changes_followed(e);
+    bool followed = changes_are_tracked(e);
     if (__builtin_expect(!followed && !tells, 1)) {
         run(e, row, vshard, argv, argc, when, reply);
         return;
@@ -55,15 +55,15 @@ void txn_write(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg
     size_t begun = reply->len;
     unchanged rows;
     if (followed)
-        changes_look(e, row, vshard, argv, argc, when->now_ms, &rows);
+        changes_before_write(e, row, vshard, argv, argc, when->now_ms, &rows);
     if (tells)
-        notify_before(e, row, vshard, argv, argc, when->now_ms);
+        notify_before_write(e, row, vshard, argv, argc, when->now_ms);
     run(e, row, vshard, argv, argc, when, reply);
     bool changed = nd_store_hash(e->store, vshard) != before;
     if (changed && followed)
-        changes_of_write(e, row, vshard, argv, argc, when->now_ms, &rows);
+        changes_report_write(e, row, vshard, argv, argc, when->now_ms, &rows);
     if (tells && reply->len > begun) /* there is no reply if the store failed */
-        notify_after(e, row, vshard, argv, argc, when->now_ms, reply->buf + begun, changed);
+        notify_after_write(e, row, vshard, argv, argc, when->now_ms, reply->buf + begun, changed);
 }
 
 /* ---- running a transaction's commands ---- */
@@ -76,14 +76,14 @@ static void run_write(nd_engine *e, const command *c, group *g, nd_reply *reply)
     if (g->shared && b->index <= nd_store_applied_index(e->store, c->vshard))
         nd_reply_error(reply, e->texts[ND_TEXT_UNKNOWN]); /* applied through a snapshot, so the result is lost */
     else
-        txn_write(e, c->row, c->vshard, c->argv, c->argc, &when, reply);
+        txn_apply_write(e, c->row, c->vshard, c->argv, c->argc, &when, reply);
 }
 
 /* Runs a command that stays within one vShard, or has no key. */
-static void run_one(nd_engine *e, const command *c, nd_reply *reply)
+static void run_single_command(nd_engine *e, const command *c, nd_reply *reply)
 {
     if (__builtin_expect(e->script->speculation.on, 0)) {
-        speculate_command(e, c->row, c->vshard, c->argv, c->argc, reply);
+        speculate_run_script_command(e, c->row, c->vshard, c->argv, c->argc, reply);
         return;
     }
     group *g = c->vshard == ND_VSHARD_NONE ? NULL : vshard_group(e, c->vshard);
@@ -91,20 +91,20 @@ static void run_one(nd_engine *e, const command *c, nd_reply *reply)
         return;
     *(c->row->flags & ND_CMD_WRITE ? &e->m->commands_write : &e->m->commands_read) += 1;
     if (g)
-        count_command(e, c->vshard);
+        count_group_command(e, c->vshard);
     if (c->row->flags & ND_CMD_PUBSUB)
-        pubsub_run(e, c->row, c->argv, c->argc, reply);
+        pubsub_run_connectionless_command(e, c->row, c->argv, c->argc, reply);
     else if (!c->row->fn) /* UNWATCH, which has nothing left to do inside EXEC */
         nd_reply_simple(reply, "OK");
     else if (c->row->flags & ND_CMD_WRITE)
         run_write(e, c, g, reply);
-    else if (!run_leased(e, g && g->shared && !g->part && !e->txns->leased ? g : NULL, c->row, g ? c->vshard : 0,
-                         c->argv, c->argc, reply))
+    else if (!run_read_under_lease(e, g && g->shared && !g->part && !e->txns->leased ? g : NULL, c->row,
+                                   g ? c->vshard : 0, c->argv, c->argc, reply))
         nd_reply_error(reply, e->texts[ND_TEXT_DEPOSED]);
 }
 
 /* Runs a command on keys of several vShards, one key at a time. Sums integer replies and concatenates arrays. */
-static void run_split(nd_engine *e, const command *c, nd_reply *reply)
+static void run_key_by_key(nd_engine *e, const command *c, nd_reply *reply)
 {
     nd_reply *r = &e->txns->part;
     nd_arg argv[ND_CMD_PART_ARGS];
@@ -112,11 +112,13 @@ static void run_split(nd_engine *e, const command *c, nd_reply *reply)
     int64_t sum = 0;
     bool sums = false, failed = false;
     size_t start = reply->len;
-    for (uint32_t i = 1; i < keys_end(c) && !e->fatal; i += (uint32_t)c->row->key_step) {
-        part.argc = take_key(c, i, argv, &part.vshard);
+    for (uint32_t i = 1; i < key_args_end_index(c) && !e->fatal; i += (uint32_t)c->row->key_step) {
+        part.argc = single_key_command(c, i, argv, &part.vshard);
         r->len = 0;
         r->resp = reply->resp;
-        run_one(e, &part, r);
+        r->refused = false;
+        run_single_command(e, &part, r);
+        reply->refused |= r->refused;
         if (r->len == 0) /* the store failed */
             return;
         if (failed) /* keep the first error as the reply, but run all parts, as they are all in the log */
@@ -127,7 +129,7 @@ static void run_split(nd_engine *e, const command *c, nd_reply *reply)
             sum += strtoll((const char *)r->buf + 1, NULL, 10);
         } else if (r->buf[0] == '*') { /* an array of one element */
             if (i == 1)
-                nd_reply_array(reply, (keys_end(c) - 1) / (uint32_t)c->row->key_step);
+                nd_reply_array(reply, (key_args_end_index(c) - 1) / (uint32_t)c->row->key_step);
             nd_reply_raw(reply, r->buf + 4, r->len - 4);
         } else { /* +OK, or an error */
             reply->len = start;
@@ -138,7 +140,7 @@ static void run_split(nd_engine *e, const command *c, nd_reply *reply)
         nd_reply_int(reply, sum);
 }
 
-void run_each(nd_engine *e, const txn_ask *ask, const dest *to)
+void txn_run_commands(nd_engine *e, const txn_request *ask, const dest *to)
 {
     nd_reply *r = &e->reply;
     r->len = 0;
@@ -150,7 +152,7 @@ void run_each(nd_engine *e, const txn_ask *ask, const dest *to)
     for (size_t at = 0; !e->fatal && next_command(e, ask, &at, &c);) {
         size_t before = r->len;
         txn_run_command(e, c.row, c.vshard, c.argv, c.argc, r);
-        if (r->len > reply_max(e)) { /* drop only the reply: the writes must not depend on output limits */
+        if (r->len > max_reply_size(e)) { /* drop only the reply: the writes must not depend on output limits */
             r->len = before;
             nd_reply_error(r, TXN_LEFT_OUT);
         }
@@ -158,37 +160,37 @@ void run_each(nd_engine *e, const txn_ask *ask, const dest *to)
     e->clients->served = NULL;
 }
 
-void txn_run(nd_engine *e, const txn_ask *ask, const dest *to)
+void txn_run(nd_engine *e, const txn_request *ask, const dest *to)
 {
-    run_each(e, ask, to);
-    deliver(e, to, e->reply.buf, e->reply.len);
+    txn_run_commands(e, ask, to);
+    deliver_reply(e, to, e->reply.buf, e->reply.len);
 }
 
 void txn_run_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
                      nd_reply *reply)
 {
     const command c = {.row = row, .vshard = vshard, .argc = argc, .argv = argv};
-    if (is_split(&c))
-        run_split(e, &c, reply);
+    if (is_split_across_vshards(&c))
+        run_key_by_key(e, &c, reply);
     else
-        run_one(e, &c, reply);
+        run_single_command(e, &c, reply);
 }
 
-txn_ask txn_logged(const txn *t)
+txn_request txn_commands_to_log(const txn *t)
 {
-    const txn_ask effects = {.commands = bytes_view(&t->effects)};
+    const txn_request effects = {.commands = bytes_view(&t->effects)};
     return t->tried ? effects : t->ask;
 }
 
 void txn_run_effects(nd_engine *e, txn *t)
 {
     command c;
-    const txn_ask done = txn_logged(t);
+    const txn_request done = txn_commands_to_log(t);
     e->clients->served = &t->to;
     for (size_t at = 0; !e->fatal && next_command(e, &done, &at, &c);) {
         e->reply.len = 0;
-        run_one(e, &c, &e->reply);
+        run_single_command(e, &c, &e->reply);
     }
     e->clients->served = NULL;
-    deliver(e, &t->to, t->answer.p, t->answer.len);
+    deliver_reply(e, &t->to, t->answer.p, t->answer.len);
 }

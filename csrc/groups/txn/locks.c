@@ -7,7 +7,7 @@
  *       the time until which the key is unchanged, or 0 if it has changed.
  *   f   As h, but the vShard is a read-only mirror (mirror.h).
  *   w   The lock is held, but a watched key has changed. i64 time, u64 version. Batches never get this.
- *   o   The transaction does not hold the lock, and can no longer take it. The time is 0 if another has locked since.
+ *   o   The transaction does not hold the lock, and can no longer take it. The time is 0 if it was not kept.
  *   b   An earlier transaction still holds the lock: retry.
  *   d   The transaction's commands for this vShard (its slice) were applied. Results follow as for h.
  *   g   An optimistic read. u64 change count of its keys, u64 leader's term, u64 hash of the results, then the
@@ -27,6 +27,7 @@
 #include "groups/evict.h"
 #include "groups/forward.h"
 #include "groups/txn/coordinator.h"
+#include "groups/txn/slow_locks.h"
 
 #define HOW_BYTES 9
 /* Flag in the index of a command that is nested in a distributed transaction's apply request (nd.slice). It keeps the
@@ -74,58 +75,58 @@ void locks_free(nd_engine *e)
     free(k->ended.v);
 }
 
-static bool is_busy(const vshard_lock *v) { return v->state != STATE_UNLOCKED || v->first; }
+static bool is_locked_or_has_waiters(const vshard_lock *v) { return v->state != STATE_UNLOCKED || v->first; }
 
-static void set_state(nd_engine *e, uint32_t vshard, int state)
+static void set_lock_state(nd_engine *e, uint32_t vshard, int state)
 {
     vshard_lock *v = &e->locks->v[vshard];
-    bool before = is_busy(v);
+    bool before = is_locked_or_has_waiters(v);
     v->state = state;
-    e->locked_n += (uint32_t)is_busy(v) - before;
+    v->slow &= state == STATE_LOCKED;
+    e->locked_n += (uint32_t)is_locked_or_has_waiters(v) - before;
     if (state == STATE_UNLOCKED && v->first)
         list_push(&e->locks->ended, vshard);
 }
 
 /* Returns the vShard's lock record from the store. */
-static nd_lock lock_of(nd_engine *e, uint32_t vshard)
+static nd_lock read_stored_lock(nd_engine *e, uint32_t vshard)
 {
     nd_lock held;
     int found = nd_lock_get(e->store, vshard, &held);
-    if (found < 0)
-        e->fatal = found;
+    store_failed(e, found);
     return held;
 }
 
 /* Takes over a stored lock, whose keys are unknown. */
-static void inherit(vshard_lock *v, const nd_lock *held)
+static void adopt_stored_lock(vshard_lock *v, const nd_lock *held)
 {
     v->tx = held->last;
-    key_filter_add_all(&v->written);
-    key_filter_add_all(&v->covered);
+    lock_keys_add_all(&v->keys, true);
+    v->covered = v->keys;
 }
 
-static void learn(nd_engine *e, const group *g)
+static void load_group_locks(nd_engine *e, const group *g)
 {
     locks *k = e->locks;
     for (uint32_t v = g->first; v <= g->last && !e->fatal; v++) {
-        const nd_lock held = lock_of(e, v);
+        const nd_lock held = read_stored_lock(e, v);
         if (held.open) {
-            inherit(&k->v[v], &held);
+            adopt_stored_lock(&k->v[v], &held);
             k->v[v].since_us = 0; /* so that locks_tick asks the coordinator for the transaction's outcome at once */
         }
         if (held.open || k->v[v].state != STATE_UNLOCKED)
-            set_state(e, v, held.open ? STATE_LOCKED : STATE_UNLOCKED);
+            set_lock_state(e, v, held.open ? STATE_LOCKED : STATE_UNLOCKED);
     }
 }
 
-void locks_learn(nd_engine *e)
+void locks_load(nd_engine *e)
 {
     e->locks->known = true;
     for (uint32_t i = 0; i < e->groups_n && !e->fatal; i++) {
         const group *g = &e->groups[i];
         if (!g->mine || g->shared || e->locks->terms[i])
             continue;
-        learn(e, g);
+        load_group_locks(e, g);
         e->locks->terms[i] = LOCKS_ALONE;
     }
 }
@@ -134,28 +135,29 @@ void locks_learn(nd_engine *e)
 
 /* Whether the command bypasses all locks. For example, cluster-wide state belongs to no client, and must be able to
  * change while a vShard is locked. */
-static bool passes(const nd_engine *e, const nd_cmdrow *row)
+static bool bypasses_locks(const nd_engine *e, const nd_cmdrow *row)
 {
-    return row == e->state_row || row == e->free_row || reads_group(row);
+    return row == e->state_row || row == e->free_row || reads_whole_group(row) || row == e->coordinator->export_row ||
+           row == e->coordinator->stage_row;
 }
 
-static bool stops(const nd_engine *e, uint32_t vshard)
+static bool blocks_commands(const nd_engine *e, uint32_t vshard)
 {
     const vshard_lock *v = &e->locks->v[vshard];
     if (e->locks->sealing && v->state == STATE_LOCKING && v->unlogged == vshard_group(e, vshard)->stamp + 1)
         return false;
-    return e->locks->serves ? v->state != STATE_UNLOCKED : is_busy(v);
+    return e->locks->serves ? v->state != STATE_UNLOCKED : is_locked_or_has_waiters(v);
 }
 
-uint32_t locks_bar(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard)
+uint32_t locks_blocking_vshard(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard)
 {
     const group *g = vshard_group(e, vshard);
-    if (passes(e, row) || (g->shared && (!g->leads || g->splitting)))
+    if (bypasses_locks(e, row) || (g->shared && (!g->leads || g->splitting)))
         return ND_VSHARD_NONE;
     if (!(row->flags & ND_CMD_GROUP_ALL))
-        return stops(e, vshard) ? vshard : ND_VSHARD_NONE;
+        return blocks_commands(e, vshard) ? vshard : ND_VSHARD_NONE;
     for (uint32_t v = g->first; v <= g->last; v++)
-        if (stops(e, v))
+        if (blocks_commands(e, v))
             return v;
     return ND_VSHARD_NONE;
 }
@@ -167,108 +169,124 @@ static uint32_t client_hash(const dest *to)
     return (uint32_t)nd_mix64((uint64_t)to->src << 32 | conn);
 }
 
-bool locks_let_read(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                    const dest *to)
+bool locks_allow_command(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                         const dest *to)
 {
     const vshard_lock *v = &e->locks->v[vshard];
-    if ((row->flags & (ND_CMD_READ | ND_CMD_WRITE)) != ND_CMD_READ || key_filter_meets(&v->covered, row, argv, argc))
+    if (lock_keys_conflict(&v->covered, row, argv, argc))
         return false;
     return !to || !v->first || !key_filter_has(&v->clients, client_hash(to));
 }
 
-void locks_stay_unlogged(nd_engine *e, const group *g, uint64_t stamp)
+bool locks_allow_watched_key(const nd_engine *e, uint32_t vshard, const nd_arg *key)
+{
+    return !watch_is_prefix(key) && !key_filter_has(&e->locks->v[vshard].covered.written, key_hash(key));
+}
+
+void locks_on_local_txn_entry(nd_engine *e, const group *g, uint64_t stamp)
 {
     for (uint32_t v = g->first; v <= g->last && e->locked_n; v++)
         if (e->locks->v[v].unlogged == stamp + 1)
             e->locks->v[v].unlogged = g->stamp + 1;
 }
 
-static void enqueue(nd_engine *e, uint32_t at, deferred_cmd *k)
+static void record_waiting_client(const nd_engine *e, vshard_lock *v, const deferred_cmd *k)
 {
-    vshard_lock *v = &e->locks->v[at];
-    e->locked_n += !is_busy(v);
-    if (!v->first)
-        v->clients = (key_filter){0};
     if (k->row != e->lock_row && k->row != e->locks->optimistic_read_row)
         key_filter_add(&v->clients, client_hash(&k->to));
+}
+
+static void enqueue_lock_waiter(nd_engine *e, uint32_t at, deferred_cmd *k)
+{
+    vshard_lock *v = &e->locks->v[at];
+    e->locked_n += !is_locked_or_has_waiters(v);
+    if (!v->first)
+        v->clients = (key_filter){0};
+    record_waiting_client(e, v, k);
     if (v->first)
         v->last->next = k;
     else
         v->first = k;
     v->last = k;
+    if (v->slow)
+        slow_locks_start_grace(e, k);
     if (k->row->flags & ND_CMD_GROUP_ALL)
-        e->locks->barriers[group_number(e, at)] = (uint16_t)(at + 1);
+        e->locks->barriers[group_number_of_vshard(e, at)] = (uint16_t)(at + 1);
 }
 
-void locks_keep(nd_engine *e, uint32_t at, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                const dest *to)
+void locks_enqueue(nd_engine *e, uint32_t at, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                   const dest *to)
 {
     deferred_cmd *k = deferred_new(e, row, vshard, argv, argc, to);
     if (k)
-        enqueue(e, at, k);
+        enqueue_lock_waiter(e, at, k);
 }
 
-void locks_keep_txn(nd_engine *e, uint32_t vshard, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                    const dest *to, uint32_t waits)
+void locks_enqueue_txn(nd_engine *e, uint32_t vshard, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                       const dest *to, uint32_t waits)
 {
     deferred_cmd *k = deferred_new(e, row, vshard, argv, argc, to);
     if (!k)
         return;
     k->until = waits + 1; /* the number of the wait that ends when it leaves the queue */
-    enqueue(e, vshard, k);
+    enqueue_lock_waiter(e, vshard, k);
 }
 
-static deferred_cmd *take_first(nd_engine *e, vshard_lock *v)
+static deferred_cmd *dequeue_first(nd_engine *e, vshard_lock *v)
 {
     deferred_cmd *k = v->first;
     v->first = k->next;
-    e->locked_n -= !is_busy(v);
+    e->locked_n -= !is_locked_or_has_waiters(v);
     return k;
 }
 
-static void go_on(nd_engine *e, deferred_cmd *k)
+static void resume_waiting_commands(nd_engine *e, deferred_cmd *k)
 {
     if (k->row->flags & ND_CMD_GROUP_ALL)
-        e->locks->barriers[group_number(e, k->vshard)] = 0;
+        e->locks->barriers[group_number_of_vshard(e, k->vshard)] = 0;
     e->txns->resumed = (lock_waits){(uint32_t)k->until, k->vshard};
-    deferred_go_on(e, k);
+    slow_locks_end_grace(e, k);
+    deferred_resubmit_command(e, k);
     e->txns->resumed = (lock_waits){0};
 }
 
-void locks_look(nd_engine *e)
+void locks_resume_waiting(nd_engine *e)
 {
     locks *k = e->locks;
     for (uint32_t i = 0; i < k->ended.n && !e->fatal; i++) { /* the list may grow during the loop */
         vshard_lock *v = &k->v[k->ended.v[i]];
         k->serves = true;
         while (v->first && v->state == STATE_UNLOCKED && !e->fatal)
-            go_on(e, take_first(e, v));
+            resume_waiting_commands(e, dequeue_first(e, v));
         k->serves = false;
+        v->clients = (key_filter){0};
+        for (const deferred_cmd *left = v->first; left; left = left->next)
+            record_waiting_client(e, v, left);
     }
     k->ended.n = 0;
 }
 
 /* ---- leader changes ---- */
 
-void locks_let_go(nd_engine *e, const group *g)
+void locks_forward_waiting(nd_engine *e, const group *g)
 {
     for (uint32_t v = g->first; v <= g->last && e->locked_n && !e->fatal; v++)
         while (e->locks->v[v].first && !e->fatal) {
             e->went_on = true;
-            go_on(e, take_first(e, &e->locks->v[v]));
+            resume_waiting_commands(e, dequeue_first(e, &e->locks->v[v]));
         }
 }
 
 /* Clears the group's in-memory locks, which date from an earlier Raft term. */
-static void forget(nd_engine *e, uint32_t number)
+static void clear_group_locks(nd_engine *e, uint32_t number)
 {
     const group *g = &e->groups[number];
     e->locks->terms[number] = 0;
     for (uint32_t v = g->first; v <= g->last && e->locked_n; v++)
-        set_state(e, v, STATE_UNLOCKED);
+        set_lock_state(e, v, STATE_UNLOCKED);
 }
 
-void locks_led(nd_engine *e, uint32_t number)
+void locks_on_leader_change(nd_engine *e, uint32_t number)
 {
     const group *g = &e->groups[number];
     uint64_t *term = &e->locks->terms[number];
@@ -278,49 +296,52 @@ void locks_led(nd_engine *e, uint32_t number)
     if (*term == LOCKS_ALONE)
         *term = g->leads ? g->term : 0;
     if (g->leads && g->lease_us && *term != g->term) { /* all entries of earlier terms are applied */
-        learn(e, g);
+        load_group_locks(e, g);
         *term = g->term;
     }
     if (!g->leads && *term != g->term)
-        forget(e, number);
+        clear_group_locks(e, number);
     if (!g->leads)
-        locks_let_go(e, g);
+        locks_forward_waiting(e, g);
 }
 
-void locks_split(nd_engine *e, uint32_t parent, uint32_t child)
+void locks_on_group_split(nd_engine *e, uint32_t parent, uint32_t child)
 {
     if (e->groups[child].shared)
-        forget(e, child); /* the new group's leader reloads its locks from the store */
+        clear_group_locks(e, child); /* the new group's leader reloads its locks from the store */
     else
         e->locks->terms[child] = e->locks->terms[parent];
 }
 
-void locks_shared(nd_engine *e, uint32_t number)
+void locks_on_replication_change(nd_engine *e, uint32_t number)
 {
     const group *g = &e->groups[number];
     uint64_t *term = &e->locks->terms[number];
     if (g->shared)
-        return; /* for a replicated group, locks_led updates the locks once its leader is known */
+        return; /* for a replicated group, locks_on_leader_change updates the locks once its leader is known */
     *term = g->leads && *term == g->term ? LOCKS_ALONE : 0;
     e->locks->known &= *term != 0;
 }
 
 /* ---- lock and apply requests, before they are logged ---- */
 
-static void answer(nd_engine *e, const dest *to, enum lock_reply status) { deliver(e, to, &(uint8_t){status}, 1); }
+static void reply_status(nd_engine *e, const dest *to, enum lock_reply status)
+{
+    deliver_reply(e, to, &(uint8_t){status}, 1);
+}
 
-static bool is_of(const nd_engine *e, const deferred_cmd *k, uint32_t vshard, const nd_tx *tx)
+static bool is_lock_request_of(const nd_engine *e, const deferred_cmd *k, uint32_t vshard, const nd_tx *tx)
 {
     nd_tx other = {0};
     return k->row == e->lock_row && k->vshard == vshard &&
-           nd_tx_take(&(nd_arg){k->args + 4 + get32(k->args) + 4, ND_TX_BYTES}, &other) && nd_tx_cmp(&other, tx) == 0;
+           nd_tx_decode(&(nd_arg){k->args + 4 + get32(k->args) + 4, ND_TX_BYTES}, &other) && nd_tx_cmp(&other, tx) == 0;
 }
 
 /* Returns the transaction's lock request for `vshard` if it is in the queue of vShard `at`, else NULL. */
-static deferred_cmd *find_waiting(const nd_engine *e, uint32_t at, uint32_t vshard, const nd_tx *tx)
+static deferred_cmd *find_waiting_lock_request(const nd_engine *e, uint32_t at, uint32_t vshard, const nd_tx *tx)
 {
     deferred_cmd *k = e->locks->v[at].first;
-    while (k && !is_of(e, k, vshard, tx))
+    while (k && !is_lock_request_of(e, k, vshard, tx))
         k = k->next;
     return k;
 }
@@ -329,109 +350,108 @@ static deferred_cmd *find_waiting(const nd_engine *e, uint32_t at, uint32_t vsha
  * (nd.slice) is already submitted counts as free, since the new lock follows that entry in the log; but commands queued
  * earlier go first. If a FLUSHALL waits for a lock holder, only transactions later than that holder queue behind the
  * FLUSHALL, because the holder or an earlier transaction may need the new lock to finish. */
-static uint32_t behind(const nd_engine *e, uint32_t vshard, const nd_tx *tx)
+static uint32_t blocking_vshard(const nd_engine *e, uint32_t vshard, const nd_tx *tx)
 {
     const vshard_lock *v = &e->locks->v[vshard];
     const bool ends = v->state == STATE_UNLOCKING && !v->first;
-    const uint16_t barrier = e->locks->barriers[group_number(e, vshard)];
-    if (stops(e, vshard) && !ends)
+    const uint16_t barrier = e->locks->barriers[group_number_of_vshard(e, vshard)];
+    if (blocks_commands(e, vshard) && !ends)
         return vshard;
     const vshard_lock *first = barrier ? &e->locks->v[barrier - 1u] : NULL;
     return first && (first->state == STATE_UNLOCKED || nd_tx_cmp(&first->tx, tx) < 0) ? barrier - 1u : ND_VSHARD_NONE;
 }
 
 /* Logs a lock request, or queues it if the vShard is busy. Syntax: nd.claim transaction terms watches reads
- * For a batch, the terms begin with the filter of the keys that it writes (key_filter_encode). They end with one more
- * byte if the transaction needs space. */
-static void take_lock(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to)
+ * The terms name the keys to lock (key_sets.h). They end with one more byte if the transaction needs space. */
+static void handle_lock_request(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to)
 {
     vshard_lock *v = &e->locks->v[vshard];
-    const char *halted = halted_text(e, vshard);
+    const char *halted = halted_vshard_error(e, vshard);
     nd_tx tx;
-    if (!nd_tx_take(&argv[1], &tx))
+    if (!nd_tx_decode(&argv[1], &tx))
         return;
     /* A request from the lock holder or an earlier transaction goes straight to the log; applying it decides the
      * reply. */
     if (v->state == STATE_UNLOCKED || nd_tx_cmp(&v->tx, &tx) < 0) {
-        uint32_t at = behind(e, vshard, &tx);
+        uint32_t at = blocking_vshard(e, vshard, &tx);
         if (at != ND_VSHARD_NONE) {
-            if (find_waiting(e, at, vshard, &tx)) /* a duplicate of a queued request */
-                deliver_text(e, to, e->texts[ND_TEXT_TRYAGAIN]);
+            if (find_waiting_lock_request(e, at, vshard, &tx)) /* a duplicate of a queued request */
+                deliver_error(e, to, e->texts[ND_TEXT_TRYAGAIN]);
             else
-                locks_keep(e, at, e->lock_row, vshard, argv, argc, to);
+                locks_enqueue(e, at, e->lock_row, vshard, argv, argc, to);
             return;
         }
-        if (halted || (e->refuse >= 0 && lock_needs_space(&argv[2]))) {
-            deliver_text(e, to, halted ? halted : e->texts[e->refuse]);
+        if (halted || (e->refuse >= 0 && lock_request_needs_storage(&argv[2]))) {
+            deliver_error(e, to, halted ? halted : e->texts[e->refuse]);
             return;
         }
         v->tx = tx;
         v->since_us = e->now_us;
         v->unlogged = v->state == STATE_UNLOCKED ? vshard_group(e, vshard)->stamp + 1 : 0;
-        v->written = (key_filter){0};
+        v->keys = (lock_keys){0};
         if (v->state == STATE_UNLOCKED)
-            v->covered = v->written;
-        set_state(e, vshard, STATE_LOCKING);
+            v->covered = v->keys;
+        set_lock_state(e, vshard, STATE_LOCKING);
     }
-    key_filter_add_encoded(&v->written, &argv[2]);
-    key_filter_add_encoded(&v->covered, &argv[2]);
+    lock_keys_add_terms(&v->keys, &argv[2]);
+    lock_keys_add_terms(&v->covered, &argv[2]);
     submit_write(e, e->lock_row, vshard, argv, argc, to, NULL);
 }
 
 /* Whether the transaction still holds the lock in the store, although the next transaction's lock was already submitted
  * to the log. That happens when the entry that releases the lock (nd.slice) was refused or is not yet applied. */
-static bool is_overtaken(nd_engine *e, uint32_t vshard, const nd_tx *tx)
+static bool still_holds_stored_lock(nd_engine *e, uint32_t vshard, const nd_tx *tx)
 {
     if (e->locks->v[vshard].state == STATE_UNLOCKED)
         return false;
-    const nd_lock held = lock_of(e, vshard);
+    const nd_lock held = read_stored_lock(e, vshard);
     return held.open && nd_tx_cmp(&held.last, tx) == 0;
 }
 
 /* Logs a transaction's commands for this vShard, if the transaction holds the lock. Applying them releases the lock.
  * Syntax: nd.slice transaction commands */
-static void take_slice(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to)
+static void handle_slice_request(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to)
 {
     vshard_lock *v = &e->locks->v[vshard];
-    group *g = shared_group(e, vshard);
+    group *g = replicated_group_of(e, vshard);
     nd_tx tx;
-    if (!nd_tx_take(&argv[1], &tx))
+    if (!nd_tx_decode(&argv[1], &tx))
         return;
     const bool its = v->state != STATE_UNLOCKED && nd_tx_cmp(&v->tx, &tx) == 0;
-    if (its || is_overtaken(e, vshard, &tx)) {
+    if (its || still_holds_stored_lock(e, vshard, &tx)) {
         if (its)
-            set_state(e, vshard, STATE_UNLOCKING);
+            set_lock_state(e, vshard, STATE_UNLOCKING);
         submit_write(e, e->slice_row, vshard, argv, argc, to, NULL);
         return;
     }
-    uint16_t barrier = e->locks->barriers[group_number(e, vshard)];
-    deferred_cmd *waiting = find_waiting(e, vshard, vshard, &tx);
+    uint16_t barrier = e->locks->barriers[group_number_of_vshard(e, vshard)];
+    deferred_cmd *waiting = find_waiting_lock_request(e, vshard, vshard, &tx);
     if (!waiting && barrier)
-        waiting = find_waiting(e, barrier - 1u, vshard, &tx);
-    if (waiting && !deferred_is_late(e, waiting)) { /* cancel the queued lock request by expiring it */
+        waiting = find_waiting_lock_request(e, barrier - 1u, vshard, &tx);
+    if (waiting && !deferred_is_past_deadline(e, waiting)) { /* cancel the queued lock request by expiring it */
         waiting->start_ms = (uint32_t)(e->now_us / 1000) - e->cfg.deadline_ms;
-        deliver_text(e, &waiting->to, e->texts[ND_TEXT_TRYAGAIN]);
+        deliver_error(e, &waiting->to, e->texts[ND_TEXT_TRYAGAIN]);
     }
-    if (g && !is_leased(g)) /* a newer leader may hold the lock without this worker knowing */
-        forward_keep(e, g, e->slice_row, vshard, argv, argc, to);
+    if (g && !holds_leader_lease(g)) /* a newer leader may hold the lock without this worker knowing */
+        forward_enqueue(e, g, e->slice_row, vshard, argv, argc, to);
     else
-        answer(e, to, LOCK_OVER);
+        reply_status(e, to, LOCK_OVER);
 }
 
 /* ---- commands of a transaction on one vShard ---- */
 
 /* Returns the vShard's version, against which the coordinator validates its cached values. The count starts from a
  * different base after each restart and in each Raft term. */
-static uint64_t version(const nd_engine *e, uint32_t vshard)
+static uint64_t vshard_version(const nd_engine *e, uint32_t vshard)
 {
     return nd_mix64((uint64_t)e->life << 32 ^ vshard_group(e, vshard)->term) + e->locks->foreign[vshard];
 }
 
 /* Whether the command fetches a key's value for the coordinator's cache, and the cached version is still current. */
-static bool is_copied(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard)
+static bool is_cached_copy_current(const nd_engine *e, const nd_cmdrow *row, uint32_t vshard)
 {
     const bool asks = row == e->locks->copy_row || row == e->locks->borrow_row;
-    return asks && e->argv[2].len == 8 && get64(e->argv[2].ptr) == version(e, vshard);
+    return asks && e->argv[2].len == 8 && get64(e->argv[2].ptr) == vshard_version(e, vshard);
 }
 
 /* Runs the commands and appends each reply after its u32 length. Unless `writes` is set, all must be reads. The
@@ -451,7 +471,7 @@ static void run_commands(nd_engine *e, uint32_t vshard, const nd_arg *commands, 
         uint32_t argc = decode_args(e, commands->ptr, commands->len, &at);
         ND_ASSERT(row && row->fn && argc);
         if (row == e->time_row) {
-            now_ms = entry_time_told(&e->argv[1]);
+            now_ms = entry_time_parse(&e->argv[1]);
             e->locks->copied = argc == 2;
             counts = argc > 2 ? e->argv[2] : counts;
             continue;
@@ -466,17 +486,17 @@ static void run_commands(nd_engine *e, uint32_t vshard, const nd_arg *commands, 
         const entry_time when = {at_all->stamp, now_ms, nd_mix64(at_all->seed + number)};
         nd_reply_raw(reply, &(uint32_t){0}, 4);
         if (e->evictor->uses && (row == e->locks->copy_row || row == e->locks->borrow_row))
-            evict_key_used(e, &e->argv[1]); /* the client's command will run on a copy, at another worker */
+            evict_record_access(e, &e->argv[1]); /* the client's command will run on a copy, at another worker */
         if (row->flags & ND_CMD_WRITE) {
             ND_ASSERT(writes);
             e->command = INNER | number;
-            txn_write(e, row, vshard, e->argv, argc, &when, reply);
-        } else if (!reply->discard && !is_copied(e, row, vshard)) {
+            txn_apply_write(e, row, vshard, e->argv, argc, &when, reply);
+        } else if (!reply->discard && !is_cached_copy_current(e, row, vshard)) {
             run(e, row, vshard, e->argv, argc, &when, reply);
         }
         if (reply->discard)
             continue;
-        if (reply->len - member_begun > reply_max(e) || reply->len > RESULTS_BYTES_MAX) {
+        if (reply->len - member_begun > max_reply_size(e) || reply->len > RESULTS_BYTES_MAX) {
             reply->len = begun + 4;
             nd_reply_error(reply, TXN_LEFT_OUT);
         }
@@ -486,20 +506,20 @@ static void run_commands(nd_engine *e, uint32_t vshard, const nd_arg *commands, 
 }
 
 /* Sends keymiss notifications for the keys that these reads did not find. */
-static void tell_misses(nd_engine *e, uint32_t vshard, const nd_arg *commands)
+static void notify_key_misses(nd_engine *e, uint32_t vshard, const nd_arg *commands)
 {
     for (size_t at = 0; at < commands->len;) {
         const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(commands->ptr + at));
         at += 4;
         uint32_t argc = decode_args(e, commands->ptr, commands->len, &at);
         if (row->flags & ND_CMD_READ)
-            notify_misses(e, row, vshard, e->argv, argc);
+            notify_missed_keys(e, row, vshard, e->argv, argc);
     }
 }
 
 /* Whether no write has been applied to the vShard since began_ns. Writes do not read the clock; instead this function
  * assigns the current time to all writes since its last call. So it can err, but only by returning false. */
-static bool is_quiet_since(nd_engine *e, uint32_t vshard, uint64_t began_ns)
+static bool is_unchanged_since(nd_engine *e, uint32_t vshard, uint64_t began_ns)
 {
     locks *k = e->locks;
     const uint64_t now_ns = k->written.n ? nd_clock_ns(CLOCK_MONOTONIC) : 0;
@@ -524,27 +544,29 @@ static bool is_unaffected_by_expiry(nd_engine *e, uint32_t vshard, const nd_arg 
 }
 
 /* Whether all these reads may pass the vShard's lock. */
-static bool reads_pass(nd_engine *e, uint32_t vshard, const nd_arg *reads)
+static bool reads_bypass_lock(nd_engine *e, uint32_t vshard, const nd_arg *reads)
 {
     command c;
-    for (size_t at = 0; next_command(e, &(txn_ask){.commands = *reads}, &at, &c);)
-        if (!locks_let_read(e, c.row, vshard, c.argv, c.argc, NULL))
+    for (size_t at = 0; next_command(e, &(txn_request){.commands = *reads}, &at, &c);)
+        if (!locks_allow_command(e, c.row, vshard, c.argv, c.argc, NULL))
             return false;
     return true;
 }
 
 /* Returns a count that rises with every write to the keys of these reads. */
-static uint32_t changes_of_keys(nd_engine *e, uint32_t vshard, const nd_arg *reads)
+static uint32_t key_change_count(nd_engine *e, uint32_t vshard, const nd_arg *reads)
 {
     locks *k = e->locks;
     uint32_t sum = k->unkeyed[vshard];
     command c;
     k->counting = COUNTING_TICKS;
-    for (size_t at = 0; next_command(e, &(txn_ask){.commands = *reads}, &at, &c);) {
-        if (!names_its_keys(c.row))
+    for (size_t at = 0; next_command(e, &(txn_request){.commands = *reads}, &at, &c);) {
+        if (!touches_only_named_keys(c.row))
             return k->changes[vshard];
-        for (uint32_t n = 0, i; (i = nd_cmdrow_key(c.row, c.argv, c.argc, n)) != 0; n++)
-            sum += *locks_key_counter(k, &c.argv[i]);
+        for (uint32_t n = 0, i; (i = nd_cmdrow_nth_key_index(c.row, c.argv, c.argc, n)) != 0; n++) {
+            sum += *locks_key_change_counter(k, &c.argv[i]);
+            nd_store_prefetch(e->store, vshard, &c.argv[i]); /* overlaps the row's cache misses with the counter's */
+        }
     }
     return sum;
 }
@@ -552,19 +574,19 @@ static uint32_t changes_of_keys(nd_engine *e, uint32_t vshard, const nd_arg *rea
 /* Serves an optimistic read: `nd.glance how reads`. The coordinator sends it twice to verify that nothing changed in
  * between, unless no vShard was written since the read began. `how` is a u8 (1 to omit the results) and a u64 random
  * seed. On a single node, the seed is the monotonic time at which the read began. */
-static void take_optimistic_read(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to)
+static void handle_optimistic_read(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to)
 {
-    const char *halted = halted_text(e, vshard);
-    group *g = shared_group(e, vshard);
-    uint32_t at = e->locked_n ? locks_bar(e, e->locks->optimistic_read_row, vshard) : ND_VSHARD_NONE;
+    const char *halted = halted_vshard_error(e, vshard);
+    group *g = replicated_group_of(e, vshard);
+    uint32_t at = e->locked_n ? locks_blocking_vshard(e, e->locks->optimistic_read_row, vshard) : ND_VSHARD_NONE;
     if (halted) {
-        deliver_text(e, to, halted);
+        deliver_error(e, to, halted);
         return;
     }
     /* Copy the arguments, because `argv` may be e->argv, which is reused below. */
     const nd_arg asked[3] = {argv[0], argv[1], argv[2]}, reads = argv[2];
-    if (at != ND_VSHARD_NONE && !reads_pass(e, vshard, &reads)) {
-        locks_keep(e, at, e->locks->optimistic_read_row, vshard, asked, argc, to);
+    if (at != ND_VSHARD_NONE && !reads_bypass_lock(e, vshard, &reads)) {
+        locks_enqueue(e, at, e->locks->optimistic_read_row, vshard, asked, argc, to);
         return;
     }
     const bool checks = asked[1].ptr[0];
@@ -573,27 +595,27 @@ static void take_optimistic_read(nd_engine *e, uint32_t vshard, const nd_arg *ar
     r->len = 0;
     r->resp = to->resp;
     nd_reply_raw(r, "g", 1);
-    const uint64_t changes = changes_of_keys(e, vshard, &reads) | (uint64_t)e->life << 32;
+    const uint64_t changes = key_change_count(e, vshard, &reads) | (uint64_t)e->life << 32;
     nd_reply_raw(r, (uint64_t[3]){changes, g ? g->term : 0, 0}, 24);
     e->place = vshard_group(e, vshard)->applied;
     run_commands(e, vshard, &reads, &when, false, r);
-    if (g && !is_leased(g)) { /* a newer leader may have changed the vShard */
-        forward_keep(e, g, e->locks->optimistic_read_row, vshard, asked, argc, to);
+    if (g && !holds_leader_lease(g)) { /* a newer leader may have changed the vShard */
+        forward_enqueue(e, g, e->locks->optimistic_read_row, vshard, asked, argc, to);
         return;
     }
     if (__builtin_expect(!checks && e->notify->classes & ND_NOTIFY_MISS, 0))
-        tell_misses(e, vshard, &reads);
+        notify_key_misses(e, vshard, &reads);
     put64(r->buf + 17, nd_rowhash_key(r->buf + OPTIMISTIC_READ_BYTES, (uint32_t)(r->len - OPTIMISTIC_READ_BYTES)));
-    if (!checks && !e->shared_n && is_quiet_since(e, vshard, when.seed) &&
+    if (!checks && !e->shared_n && is_unchanged_since(e, vshard, when.seed) &&
         is_unaffected_by_expiry(e, vshard, &reads, when, r)) {
         r->buf[0] = OPTIMISTIC_READ_QUIET;
         put64(r->buf + 9, (uint64_t)when.now_ms);
     }
-    deliver(e, to, r->buf, checks ? OPTIMISTIC_READ_BYTES : r->len);
+    deliver_reply(e, to, r->buf, checks ? OPTIMISTIC_READ_BYTES : r->len);
 }
 
 /* Whether the commands are validly encoded, as in a log entry, and all belong to this vShard. */
-static bool commands_are_whole(nd_engine *e, const nd_arg *commands, uint32_t vshard)
+static bool commands_are_well_formed(nd_engine *e, const nd_arg *commands, uint32_t vshard)
 {
     size_t at = 0;
     while (commands->len - at >= COMMAND_HEADER) {
@@ -602,7 +624,7 @@ static bool commands_are_whole(nd_engine *e, const nd_arg *commands, uint32_t vs
         const uint32_t place = get16(commands->ptr + at + 2);
         at += 4;
         const uint32_t argc = decode_args(e, commands->ptr, commands->len, &at);
-        const nd_cmdrow *inner = row && argc ? nd_cmdtab_inner(e->tab, row, e->argv, argc, &begin) : NULL;
+        const nd_cmdrow *inner = row && argc ? nd_cmdtab_unwrap_once(e->tab, row, e->argv, argc, &begin) : NULL;
         if (!inner || !row->fn || !inner->fn || !nd_cmdrow_arity_fits(inner, argc - begin) || place != vshard ||
             row->flags & ND_CMD_TXN)
             return false;
@@ -610,29 +632,30 @@ static bool commands_are_whole(nd_engine *e, const nd_arg *commands, uint32_t vs
     return at == commands->len;
 }
 
-bool locks_are_whole(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
+bool locks_are_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
     if (row == e->locks->optimistic_read_row)
-        return argc == 3 && argv[1].len == HOW_BYTES && commands_are_whole(e, &argv[2], vshard);
+        return argc == 3 && argv[1].len == HOW_BYTES && commands_are_well_formed(e, &argv[2], vshard);
     if (row == e->slice_row)
-        return argc == 3 && argv[1].len == ND_TX_BYTES && commands_are_whole(e, &argv[2], vshard);
-    return argc == 5 && argv[1].len == ND_TX_BYTES && watches_are_whole(&argv[3]) &&
-           commands_are_whole(e, &argv[4], vshard);
+        return argc == 3 && argv[1].len == ND_TX_BYTES && commands_are_well_formed(e, &argv[2], vshard);
+    return argc == 5 && argv[1].len == ND_TX_BYTES && watches_are_well_formed(&argv[3]) &&
+           commands_are_well_formed(e, &argv[4], vshard);
 }
 
-bool locks_take(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc, const dest *to)
+bool locks_handle_request(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
+                          const dest *to)
 {
     const locks *k = e->locks;
     if (row != e->lock_row && row != e->slice_row && row != k->optimistic_read_row)
         return false;
     if (!k->known)
-        locks_learn(e);
+        locks_load(e);
     if (row == e->lock_row)
-        take_lock(e, vshard, argv, argc, to);
+        handle_lock_request(e, vshard, argv, argc, to);
     else if (row == e->slice_row)
-        take_slice(e, vshard, argv, argc, to);
+        handle_slice_request(e, vshard, argv, argc, to);
     else
-        take_optimistic_read(e, vshard, argv, argc, to);
+        handle_optimistic_read(e, vshard, argv, argc, to);
     return true;
 }
 
@@ -641,43 +664,45 @@ bool locks_take(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_ar
 /* Updates the in-memory lock state from the stored lock `held`, after a lock or unlock entry of `tx` was applied. Does
  * nothing unless `tx` is the latest transaction to request the lock. An earlier transaction may still hold the lock, if
  * the log refused the entry that releases it. */
-static void follow(nd_engine *e, uint32_t vshard, const nd_tx *tx, const nd_lock *held)
+static void sync_lock_state(nd_engine *e, uint32_t vshard, const nd_tx *tx, const nd_lock *held)
 {
     vshard_lock *v = &e->locks->v[vshard];
-    if (!e->locks->terms[group_number(e, vshard)] || v->state == STATE_UNLOCKED || nd_tx_cmp(&v->tx, tx) != 0)
+    if (!e->locks->terms[group_number_of_vshard(e, vshard)] || v->state == STATE_UNLOCKED || nd_tx_cmp(&v->tx, tx) != 0)
         return;
     if (held->open && nd_tx_cmp(&held->last, tx) != 0)
-        inherit(v, held);
-    v->covered = v->written;
-    set_state(e, vshard, held->open ? STATE_LOCKED : STATE_UNLOCKED);
+        adopt_stored_lock(v, held);
+    v->covered = v->keys;
+    set_lock_state(e, vshard, held->open ? STATE_LOCKED : STATE_UNLOCKED);
 }
 
 static void apply_lock(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32_t argc, const entry_time *when,
                        nd_reply *reply)
 {
     const nd_arg watches = argv[3], reads = argv[4];
-    const bool of_batch = argv[2].len >= 2;
+    const bool of_batch = lock_request_flags(&argv[2]) & TERMS_EACH_WATCH;
     nd_tx tx;
     run(e, e->lock_row, vshard, argv, argc, when, reply);
-    const nd_lock held = lock_of(e, vshard);
-    if (e->fatal || !nd_tx_take(&argv[1], &tx))
+    const nd_lock held = read_stored_lock(e, vshard);
+    if (e->fatal || !nd_tx_decode(&argv[1], &tx))
         return;
     const bool is_open = held.open && nd_tx_cmp(&held.last, &tx) == 0;
     if (e->locks->v[vshard].state == STATE_LOCKING)
-        follow(e, vshard, &tx, &held);
+        sync_lock_state(e, vshard, &tx, &held);
     if (reply->discard)
         return;
-    const txn_ask watched = {.watches = watches};
-    const bool holds = is_open && (of_batch || watches_hold(e, &watched, held.now_ms));
+    const txn_request watched = {.watches = watches};
+    const bool holds = is_open && (of_batch || watches_are_unchanged(e, &watched, held.now_ms));
     const bool busy = nd_tx_cmp(&held.last, &tx) < 0;
     const bool replaced = nd_tx_cmp(&held.last, &tx) > 0 && e->level >= LEVEL_BATCHES;
+    const int64_t locked_ms =
+        replaced ? nd_lock_timestamp_of_txn(e->store, vshard, &tx) : held.now_ms; /* the page is in memory */
     reply->len = 0;
-    const uint8_t granted = nd_store_fence(e->store, vshard) > 0 ? LOCK_FENCED : LOCK_HELD;
+    const uint8_t granted = nd_store_fence_state(e->store, vshard) > 0 ? LOCK_FENCED : LOCK_HELD;
     const uint8_t status = busy ? LOCK_BUSY : !is_open ? LOCK_OVER : holds ? granted : LOCK_WATCH_CHANGED;
     nd_reply_raw(reply, &status, 1);
-    nd_reply_raw(reply, (uint64_t[2]){replaced ? 0 : (uint64_t)held.now_ms, version(e, vshard)}, 16);
+    nd_reply_raw(reply, (uint64_t[2]){(uint64_t)locked_ms, vshard_version(e, vshard)}, 16);
     for (size_t at = 0; holds && of_batch && at < watches.len;) {
-        const int64_t until_ms = watch_holds_until(e, &watched, &at, held.now_ms);
+        const int64_t until_ms = watched_key_valid_until(e, &watched, &at, held.now_ms);
         nd_reply_raw(reply, &until_ms, sizeof until_ms);
     }
     e->place = vshard_group(e, vshard)->applied + 1; /* the index of the entry being applied */
@@ -685,14 +710,14 @@ static void apply_lock(nd_engine *e, uint32_t vshard, const nd_arg *argv, uint32
         run_commands(e, vshard, &reads, &(entry_time){when->stamp, held.now_ms, when->seed}, false, reply);
 }
 
-static void apply_slice(nd_engine *e, uint32_t vshard, const nd_arg *argv, const entry_time *when, nd_reply *reply)
+static void apply_txn_writes_and_unlock(nd_engine *e, uint32_t vshard, const nd_arg *argv, const entry_time *when,
+                                        nd_reply *reply)
 {
     const nd_arg commands = argv[2];
     nd_tx tx;
     entry_time then = *when;
-    int ended = nd_tx_take(&argv[1], &tx) ? nd_lock_end(e->store, vshard, &tx, &then.now_ms) : 0;
-    if (ended < 0)
-        e->fatal = ended;
+    int ended = nd_tx_decode(&argv[1], &tx) ? nd_lock_release(e->store, vshard, &tx, &then.now_ms) : 0;
+    store_failed(e, ended);
     reply->len = 0;
     const uint8_t status = ended ? LOCK_APPLIED : LOCK_OVER;
     nd_reply_raw(reply, &status, 1);
@@ -700,17 +725,17 @@ static void apply_slice(nd_engine *e, uint32_t vshard, const nd_arg *argv, const
         run_commands(e, vshard, &commands, &then, true, reply);
     nd_lock held = {0};
     if (!ended)
-        held = lock_of(e, vshard);
-    follow(e, vshard, &tx, &held);
+        held = read_stored_lock(e, vshard);
+    sync_lock_state(e, vshard, &tx, &held);
 }
 
-void locks_apply(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                 const entry_time *when, nd_reply *reply)
+void locks_apply_protocol_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                                  uint32_t argc, const entry_time *when, nd_reply *reply)
 {
     if (row == e->lock_row)
         apply_lock(e, vshard, argv, argc, when, reply);
     else if (row == e->slice_row)
-        apply_slice(e, vshard, argv, when, reply);
+        apply_txn_writes_and_unlock(e, vshard, argv, when, reply);
     else
         run(e, row, vshard, argv, argc, when, reply);
 }
@@ -722,7 +747,7 @@ void locks_tick(nd_engine *e)
     e->locks->counting -= e->locks->counting > 0;
     for (uint32_t v = e->vshard_first; v <= e->vshard_last && e->locked_n; v++) {
         vshard_lock *c = &e->locks->v[v];
-        const group *g = shared_group(e, v);
+        const group *g = replicated_group_of(e, v);
         if (c->state == STATE_UNLOCKED || (g && !(g->leads && g->lease_us)) ||
             e->now_us - c->since_us < ND_HOLD_MS * 1000ull)
             continue;
@@ -731,7 +756,7 @@ void locks_tick(nd_engine *e)
     }
 }
 
-void locks_note_change(nd_engine *e, uint32_t vshard)
+void locks_bump_change_counters(nd_engine *e, uint32_t vshard)
 {
     e->locks->changes[vshard]++;
     e->locks->unkeyed[vshard]++;

@@ -1,11 +1,13 @@
 /* locks.h: the vShard locks of distributed transactions (coordinator.h), at the worker that owns the rows.
  *
  * The command nd.claim takes a lock. From the time a lock is submitted to the log until the transaction's commands for
- * that vShard (its slice) are applied, nothing else writes the vShard. Its commands, and the next
- * lock, are queued here in order and resume afterwards. Only reads of keys that the transaction does not write may pass.
- * The request names those that it writes in a filter, which is not stored: a reloaded lock covers all keys. FLUSHALL waits until no vShard of the group is locked, and
- * later locks in the group wait behind it. Held locks are stored with the rows (commands/txn_records.h) and reloaded
- * after a start. If a lock is held for too long, the coordinator is asked for the transaction's outcome.
+ * that vShard (its slice) are applied, nothing else writes the keys that it uses, or reads those that it writes. Such
+ * commands, and the next lock, are queued here in order and resume afterwards. Commands on other keys pass. The request
+ * names the keys in filters (key_sets.h), which are not stored: a reloaded lock covers all keys.
+ *
+ * FLUSHALL waits until no vShard of the group is locked, and later locks in the group wait behind it. Held locks are
+ * stored with the rows (commands/txn_records.h) and reloaded after a start. If a lock is held for too long, the
+ * coordinator is asked for the transaction's outcome.
  *
  * In a cluster, the group's leader does all this. It loads the stored locks once its first log entry is applied, and
  * enforces them for as long as it leads in that term. Commands that still wait when it steps down go to the next
@@ -49,9 +51,10 @@ typedef struct vshard_lock { /* the in-memory lock state of one vShard */
      * the request is not in the log. Otherwise 0. */
     uint64_t unlogged;
     struct deferred_cmd *first, *last; /* queue of waiting commands, oldest first */
-    key_filter written;                /* the keys that `tx` writes */
-    key_filter covered;                /* those, and the keys of earlier locks that may still be open */
-    key_filter clients;                /* hashes of the clients that have had a command in the current queue */
+    lock_keys keys;                    /* the keys that `tx` locks */
+    lock_keys covered;                 /* `keys`, plus the keys of earlier locks that may still be open */
+    key_filter clients;                /* hashes of the clients that have a command in the queue */
+    bool slow;                         /* `tx` is making progress with large values (slow_locks.h) */
 } vshard_lock;
 
 #define LOCKS_ALONE UINT64_MAX
@@ -77,7 +80,7 @@ typedef struct locks { /* a worker's vShard locks and change counters */
     const nd_cmdrow *optimistic_read_row, *copy_row, *borrow_row;
 } locks;
 
-static inline uint32_t *locks_key_counter(const locks *k, const nd_arg *key)
+static inline uint32_t *locks_key_change_counter(const locks *k, const nd_arg *key)
 {
     return &k->by_key[nd_rowhash_key(key->ptr, key->len) % KEY_COUNTERS];
 }
@@ -86,18 +89,20 @@ void locks_init(nd_engine *e);
 void locks_free(nd_engine *e);
 
 /* Loads the stored locks of unreplicated groups. Must run after a start, before any command is served. */
-void locks_learn(nd_engine *e);
+void locks_load(nd_engine *e);
 /* Whether a lock request (nd.claim), apply request (nd.slice) or optimistic read (nd.glance) from another node is well
  * formed. */
-bool locks_are_whole(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
+bool locks_are_well_formed(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc);
 /* Applies a committed command of the distributed transaction protocol, such as a lock request (nd.claim). */
-void locks_apply(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                 const entry_time *when, nd_reply *reply);
-/* Like locks_keep, for a local transaction or script that has waited `waits` times before. */
-void locks_keep_txn(nd_engine *e, uint32_t vshard, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                    const dest *to, uint32_t waits);
+void locks_apply_protocol_command(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                                  uint32_t argc, const entry_time *when, nd_reply *reply);
+/* Whether a local transaction may rely on this watched key, although locks_blocking_vshard stops it at the key's vShard. */
+bool locks_allow_watched_key(const nd_engine *e, uint32_t vshard, const nd_arg *key);
+/* Like locks_enqueue, for a local transaction or script that has waited `waits` times before. */
+void locks_enqueue_txn(nd_engine *e, uint32_t vshard, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                       const dest *to, uint32_t waits);
 /* Call when a group got an entry that has only local transactions. `stamp` was the group's stamp before. */
-void locks_stay_unlogged(nd_engine *e, const group *g, uint64_t stamp);
-void locks_look(nd_engine *e); /* resumes the commands queued on vShards that are now unlocked */
+void locks_on_local_txn_entry(nd_engine *e, const group *g, uint64_t stamp);
+void locks_resume_waiting(nd_engine *e); /* resumes the commands queued on vShards that are now unlocked */
 void locks_tick(nd_engine *e); /* asks the coordinator for the outcome of transactions that hold locks too long */
 #endif

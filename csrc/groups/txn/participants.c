@@ -1,5 +1,6 @@
 /* participants.c: see participants.h. */
 #include "groups/txn/participants.h"
+#include "commands/cmd_staging.h"
 #include "groups/parking.h"
 
 #include "base/database.h"
@@ -9,6 +10,7 @@
 #include "groups/scripts/distributed.h"
 #include "groups/txn/batches.h"
 #include "groups/txn/locks.h"
+#include "groups/txn/transfer.h"
 
 static const char WITH_ONCE[] =
     "ERR ONCE and FLUSHALL cannot be in a transaction with a command whose keys span vShards: send them separately";
@@ -17,12 +19,13 @@ static const char WITH_ONCE[] =
 
 void coordinator_init(nd_engine *e)
 {
+    e->coordinator->stage_bytes = STAGING_CHUNK_BYTES;
     e->coordinator->due = e->groups[0].mine;
     if (e->groups[0].mine)
         e->coordinator->sequencer = nd_sequencer_new();
 }
 
-static void free_parts(nd_engine *e, dist_txn *s)
+static void free_participants(nd_engine *e, dist_txn *s)
 {
     for (uint32_t i = 0; i < s->n; i++) {
         free(s->parts[i].watches.p);
@@ -43,12 +46,13 @@ void coordinator_free(nd_engine *e)
     coordinator *all = e->coordinator;
     for (uint32_t i = 0; i < all->cap; i++)
         if (all->v[i]) {
-            free_parts(e, all->v[i]);
+            free_participants(e, all->v[i]);
             free(all->v[i]);
         }
     free(all->v);
-    distributed_free_all(e);
+    free(all->timed.v);
     txn_batches_free(e);
+    transfers_free(e);
     key_cache_free(&all->key_cache);
     workspace_free(&all->workspace);
     if (all->sequencer)
@@ -61,7 +65,7 @@ dist_txn *dist_txn_find(const nd_engine *e, uint32_t id)
     return s && s->id == id ? s : NULL;
 }
 
-static void grow(coordinator *all)
+static void grow_txn_table(coordinator *all)
 {
     uint32_t cap = all->cap ? all->cap * 2 : 64;
     dist_txn **v = calloc(cap, sizeof(dist_txn *));
@@ -74,18 +78,18 @@ static void grow(coordinator *all)
     all->cap = cap;
 }
 
-dist_txn *dist_txn_begin(nd_engine *e, const txn_ask *ask, bool writes, const dest *to)
+dist_txn *dist_txn_begin(nd_engine *e, const txn_request *ask, bool writes, const dest *to)
 {
     coordinator *all = e->coordinator;
     dist_txn *s = calloc(1, sizeof *s + ask->commands.len + ask->watches.len);
     ND_ASSERT(s);
     if (2 * all->n >= all->cap)
-        grow(all);
+        grow_txn_table(all);
     do
         all->last_id = all->last_id % (CONN_CALL - 1) + 1;
     while (all->v[all->last_id & (all->cap - 1)]);
     *s = (dist_txn){.id = all->last_id, .to = *to, .writes = writes, .began_ms = dist_txn_now(e)};
-    s->ask = txn_ask_copy(ask, (uint8_t *)(s + 1));
+    s->ask = txn_request_copy(ask, (uint8_t *)(s + 1));
     s->size = ask->commands.len + ask->watches.len;
     all->v[s->id & (all->cap - 1)] = s;
     all->n++;
@@ -94,7 +98,7 @@ dist_txn *dist_txn_begin(nd_engine *e, const txn_ask *ask, bool writes, const de
     return s;
 }
 
-void dist_txn_answered(nd_engine *e, dist_txn *s)
+void dist_txn_mark_answered(nd_engine *e, dist_txn *s)
 {
     ND_ASSERT(!s->answered);
     s->answered = true;
@@ -104,11 +108,11 @@ void dist_txn_answered(nd_engine *e, dist_txn *s)
 void dist_txn_forget(nd_engine *e, dist_txn *s)
 {
     if (!s->answered)
-        dist_txn_answered(e, s);
+        dist_txn_mark_answered(e, s);
     e->gathered_bytes -= s->size;
     e->coordinator->v[s->id & (e->coordinator->cap - 1)] = NULL;
     e->coordinator->n--;
-    free_parts(e, s);
+    free_participants(e, s);
     free(s);
 }
 
@@ -134,7 +138,7 @@ participant *participant_of(dist_txn *s, uint16_t *places, uint32_t vshard)
     return &s->parts[places[vshard] - 1u];
 }
 
-uint16_t *places_of(nd_engine *e, const dist_txn *s)
+uint16_t *participant_index_table(nd_engine *e, const dist_txn *s)
 {
     uint16_t *places = memset(e->coordinator->place, 0, sizeof e->coordinator->place);
     for (uint32_t i = 0; i < s->n; i++)
@@ -142,7 +146,7 @@ uint16_t *places_of(nd_engine *e, const dist_txn *s)
     return places;
 }
 
-static void take_commands_apart(nd_engine *e, dist_txn *s, uint16_t *places)
+static void split_commands_by_vshard(nd_engine *e, dist_txn *s, uint16_t *places)
 {
     command c;
     for (command_cursor at = {0}; next_vshard_command(e, &s->ask, &at, &c);) {
@@ -151,7 +155,7 @@ static void take_commands_apart(nd_engine *e, dist_txn *s, uint16_t *places)
     }
 }
 
-int64_t participants_time(const dist_txn *s)
+int64_t participants_latest_lock_time(const dist_txn *s)
 {
     int64_t latest = 0;
     for (uint32_t i = 0; i < s->n; i++)
@@ -162,11 +166,12 @@ int64_t participants_time(const dist_txn *s)
 void participants_set_time(const nd_engine *e, dist_txn *s)
 {
     char text[24];
-    const int n = snprintf(text, sizeof text, "%lld", (long long)participants_time(s));
+    const int n = snprintf(text, sizeof text, "%lld", (long long)participants_latest_lock_time(s));
     for (participant *p = s->parts; p < s->parts + s->n; p++) {
         if (!p->commands.len)
             continue;
-        const nd_arg argv[3] = {row_name(e->time_row), {(const uint8_t *)text, (uint32_t)n}, bytes_view(&p->counts)};
+        const nd_arg argv[3] = {
+            command_name_arg(e->time_row), {(const uint8_t *)text, (uint32_t)n}, bytes_view(&p->counts)};
         bytes slice = {0};
         log_encode(&slice, e->time_row->id, p->vshard, argv, 3);
         bytes_add(&slice, p->commands.p, p->commands.len);
@@ -176,44 +181,46 @@ void participants_set_time(const nd_engine *e, dist_txn *s)
     s->lacks_time = false;
 }
 
-void participants_add_watches(dist_txn *s, uint16_t *places, const txn_ask *ask)
+void participants_add_watches(dist_txn *s, uint16_t *places, const txn_request *ask)
 {
     for (size_t at = 0; at < ask->watches.len;) {
         uint64_t mark;
         uint32_t vshard;
         int existed;
         size_t begun = at;
-        next_watch(ask, &at, &mark, &vshard, &existed);
-        bytes_add(&participant_of(s, places, vshard)->watches, ask->watches.ptr + begun, at - begun);
+        const nd_arg key = next_watch(ask, &at, &mark, &vshard, &existed);
+        participant *p = participant_of(s, places, vshard);
+        lock_keys_add(&p->keys, &key, false);
+        bytes_add(&p->watches, ask->watches.ptr + begun, at - begun);
     }
 }
 
-size_t participants_split(nd_engine *e, dist_txn *s)
+size_t participants_assign_commands(nd_engine *e, dist_txn *s)
 {
-    uint16_t *places = places_of(e, s);
+    uint16_t *places = participant_index_table(e, s);
     bool once = false;
     command c;
     for (size_t at = 0; next_command(e, &s->ask, &at, &c);) {
         s->needs_space |= (c.row->flags & ND_CMD_DENYOOM) != 0;
         if (needs_workspace(&c))
-            s->kind = s->ask.single && element_move_is(&c, &s->move) ? KIND_ELEMENT_MOVE : KIND_WORKSPACE;
+            s->kind = s->ask.single && element_move_parse(&c, &s->move) ? KIND_ELEMENT_MOVE : KIND_WORKSPACE;
         once |= (c.row->flags & ND_CMD_ONCE) || c.row == e->empty_row;
     }
-    if (dist_txn_runs_here(s) && once)
+    if (dist_txn_runs_on_coordinator(s) && once)
         snprintf(s->error, sizeof s->error, "%s", WITH_ONCE);
     if (s->kind == KIND_ELEMENT_MOVE) {
         participant_of(s, places, nd_vshard_of_key(&s->move.from));
         participant_of(s, places, nd_vshard_of_key(&s->move.to));
-        element_move_ask(e, &s->move, 0, &s->parts[0].reads, &s->parts[1].reads);
+        element_move_add_reads(e, &s->move, 0, &s->parts[0].reads, &s->parts[1].reads);
     } else if (s->kind == KIND_WORKSPACE) {
         for (size_t at = 0; next_command(e, &s->ask, &at, &c);)
-            borrowed_add(e, &s->keys, c.row, c.argv, c.argc);
+            borrowed_add_command_keys(e, &s->keys, c.row, c.argv, c.argc);
         borrowed_drop_duplicates(&s->keys);
     } else {
-        take_commands_apart(e, s, places);
+        split_commands_by_vshard(e, s, places);
     }
     for (uint32_t i = 0; i < s->keys.n; i++)
-        workspace_request(e, &s->keys.v[i], &participant_of(s, places, s->keys.v[i].vshard)->reads);
+        workspace_request_value(e, &s->keys.v[i], &participant_of(s, places, s->keys.v[i].vshard)->reads);
     participants_add_watches(s, places, &s->ask);
     size_t size = 0;
     for (uint32_t i = 0; i < s->n; i++)
@@ -223,8 +230,8 @@ size_t participants_split(nd_engine *e, dist_txn *s)
 
 /* ---- requests ---- */
 
-void participants_ask(nd_engine *e, const dist_txn *s, uint32_t what, uint32_t number, const nd_cmdrow *row,
-                      uint32_t vshard, const nd_arg *argv, uint32_t argc)
+void participants_send_request(nd_engine *e, const dist_txn *s, uint32_t what, uint32_t number, const nd_cmdrow *row,
+                               uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
     const coordinator *all = e->coordinator;
     const uint32_t tried = (uint32_t)(s && dist_txn_is_sequenced(s) ? s->tx.count : s ? s->tries : 0);
@@ -235,60 +242,67 @@ void participants_ask(nd_engine *e, const dist_txn *s, uint32_t what, uint32_t n
                      .src = SRC_LOCAL,
                      .resp = s ? s->to.resp : 2,
                      .patient = !own};
-    uint32_t worker = nd_page_route(e->page, vshard).here - 1u;
-    if (worker == e->cfg.self && parking_holds(e, row, vshard, argv, argc, &to, NULL, NULL))
+    participants_send_with_reply_dest(e, row, vshard, argv, argc, &to);
+}
+
+void participants_send_with_reply_dest(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                                       uint32_t argc, const dest *to)
+{
+    uint32_t worker = nd_routing_table_lookup(e->page, vshard).here - 1u;
+    if (worker == e->cfg.self && parking_delays_command(e, row, vshard, argv, argc, to, NULL, NULL))
         return;
     if (worker == e->cfg.self)
-        submit(e, row, vshard, argv, argc, &to, NULL);
+        submit(e, row, vshard, argv, argc, to, NULL);
     else if (worker < e->cfg.workers)
-        e->coordinator->forward(e, worker, row, vshard, argv, argc, &to);
+        e->coordinator->forward(e, worker, row, vshard, argv, argc, to);
     else
-        deliver_text(e, &to, e->texts[ND_TEXT_TRYAGAIN]);
+        deliver_error(e, to, e->texts[ND_TEXT_TRYAGAIN]);
 }
 
 void coordinator_query_outcome(nd_engine *e, uint32_t vshard, const nd_tx *tx)
 {
     const nd_cmdrow *row = e->coordinator->outcome_row;
     const uint16_t about = (uint16_t)vshard;
-    participants_ask(e, NULL, ASK_OUTCOME, 0, row, ND_COORDINATOR_VSHARD,
-                     (nd_arg[]){row_name(row), {(const uint8_t *)tx, ND_TX_BYTES}, {(const uint8_t *)&about, 2}}, 3);
+    participants_send_request(
+        e, NULL, ASK_OUTCOME, vshard + 1, row, ND_COORDINATOR_VSHARD,
+        (nd_arg[]){command_name_arg(row), {(const uint8_t *)tx, ND_TX_BYTES}, {(const uint8_t *)&about, 2}}, 3);
 }
 
 /* ---- replies to the client ---- */
 
-void dist_txn_tell(nd_engine *e, dist_txn *s, const char *error)
+void dist_txn_fail(nd_engine *e, dist_txn *s, const char *error)
 {
-    deliver_text(e, &s->to, error);
-    dist_txn_answered(e, s);
+    deliver_error(e, &s->to, error);
+    dist_txn_mark_answered(e, s);
 }
 
-void dist_txn_tell_reply(nd_engine *e, dist_txn *s)
+void dist_txn_send_reply(nd_engine *e, dist_txn *s)
 {
-    deliver(e, &s->to, s->reply.p, s->reply.len);
-    dist_txn_answered(e, s);
+    deliver_reply(e, &s->to, s->reply.p, s->reply.len);
+    dist_txn_mark_answered(e, s);
 }
 
-bool result_is_left_out(const nd_arg *result)
+bool is_left_out_of_txn_error(const nd_arg *result)
 {
     static const char left_out[] = "-" TXN_LEFT_OUT "\r\n";
-    return nd_same(result, &(nd_arg){(const uint8_t *)left_out, sizeof left_out - 1});
+    return nd_bytes_equal(result, &(nd_arg){(const uint8_t *)left_out, sizeof left_out - 1});
 }
 
 bool result_is_refusal(const nd_arg *result)
 {
-    return result->len >= 3 && result->ptr[0] == '-' && !result_is_left_out(result);
+    return result->len >= 3 && result->ptr[0] == '-' && !is_left_out_of_txn_error(result);
 }
 
 void log_refused_write(nd_engine *e, uint32_t vshard, const nd_arg *stored_key)
 {
     char name[sizeof((nd_event *)0)->text] = "";
-    const nd_arg key = nd_db_name(stored_key);
+    const nd_arg key = nd_db_strip_prefix(stored_key);
     for (uint32_t i = 0; i < key.len && i + 1 < sizeof name; i++)
         name[i] = key.ptr[i] >= ' ' && key.ptr[i] < 127 ? (char)key.ptr[i] : '?';
-    nd_engine_note(e, ND_EVENT_WRITE_REFUSED, vshard, 0, name);
+    nd_engine_log_event(e, ND_EVENT_WRITE_REFUSED, vshard, 0, name);
 }
 
-const char *report_damage(nd_engine *e, const nd_arg *refusal, char text[DAMAGE_TEXT_BYTES])
+const char *report_partial_commit(nd_engine *e, const nd_arg *refusal, char text[DAMAGE_TEXT_BYTES])
 {
     e->m->transactions_damaged++;
     snprintf(text, DAMAGE_TEXT_BYTES, "ERR this transaction was applied only in part, and its keys are damaged: %.*s",
@@ -297,11 +311,11 @@ const char *report_damage(nd_engine *e, const nd_arg *refusal, char text[DAMAGE_
 }
 
 /* Returns how many writes the participants refused, and the last error in *error. Lost results count as accepted. */
-static uint32_t refused_writes(nd_engine *e, dist_txn *s, bool logs, nd_arg *error)
+static uint32_t count_refused_writes(nd_engine *e, dist_txn *s, bool logs, nd_arg *error)
 {
     uint32_t n = 0;
     for (participant *p = s->parts; p < s->parts + s->n; p++) {
-        const txn_ask slice = {.commands = bytes_view(&p->commands)};
+        const txn_request slice = {.commands = bytes_view(&p->commands)};
         command c;
         p->at = 0;
         for (size_t at = 0; p->applied && p->at < p->results.len && next_command(e, &slice, &at, &c);) {
@@ -313,39 +327,39 @@ static uint32_t refused_writes(nd_engine *e, dist_txn *s, bool logs, nd_arg *err
             n++;
             *error = result;
             if (logs)
-                log_refused_write(e, c.vshard, &c.argv[nd_cmdrow_key(c.row, c.argv, c.argc, 0)]);
+                log_refused_write(e, c.vshard, &c.argv[nd_cmdrow_nth_key_index(c.row, c.argv, c.argc, 0)]);
         }
     }
     return n;
 }
 
-void dist_txn_tell_applied(nd_engine *e, dist_txn *s)
+void dist_txn_reply_applied(nd_engine *e, dist_txn *s)
 {
     nd_arg error = {0};
     char text[DAMAGE_TEXT_BYTES];
-    if (refused_writes(e, s, false, &error) <= s->failing_writes) {
-        dist_txn_tell_reply(e, s);
+    if (count_refused_writes(e, s, false, &error) <= s->failing_writes) {
+        dist_txn_send_reply(e, s);
         return;
     }
-    refused_writes(e, s, true, &error);
-    dist_txn_tell(e, s, report_damage(e, &error, text));
+    count_refused_writes(e, s, true, &error);
+    dist_txn_fail(e, s, report_partial_commit(e, &error, text));
 }
 
-void participants_join(nd_engine *e, dist_txn *s)
+void participants_merge_replies(nd_engine *e, dist_txn *s)
 {
     bool lost = false;
     for (uint32_t i = 0; i < s->n; i++)
         lost |= s->parts[i].lost;
     if (lost) {
-        dist_txn_tell(e, s, e->texts[ND_TEXT_UNKNOWN]);
+        dist_txn_fail(e, s, e->texts[ND_TEXT_UNKNOWN]);
         return;
     }
-    (void)places_of(e, s); /* fills the table of participants by vShard, which coordinator_reply uses */
+    (void)participant_index_table(e, s); /* fills the table of participants by vShard, which coordinator_reply uses */
     e->coordinator->joined = s;
-    run_each(e, &s->ask, &s->to);
+    txn_run_commands(e, &s->ask, &s->to);
     e->coordinator->joined = NULL;
-    deliver(e, &s->to, e->reply.buf, e->reply.len);
-    dist_txn_answered(e, s);
+    deliver_reply(e, &s->to, e->reply.buf, e->reply.len);
+    dist_txn_mark_answered(e, s);
 }
 
 bool coordinator_reply(nd_engine *e, const command *c, nd_reply *reply)
@@ -353,7 +367,7 @@ bool coordinator_reply(nd_engine *e, const command *c, nd_reply *reply)
     dist_txn *s = e->coordinator->joined;
     if (!nd_cmdrow_has_keys(c->row) && !(c->row->flags & ND_CMD_ONCE))
         return false;
-    if (dist_txn_runs_here(s)) {
+    if (dist_txn_runs_on_coordinator(s)) {
         workspace_run(e, &e->coordinator->workspace, c->row, c->argv, c->argc, reply);
         return true;
     }
@@ -380,59 +394,56 @@ nd_arg next_result(participant *p)
 
 /* ---- commands that need several vShards at once ---- */
 
-static void keep_reply(const nd_engine *e, dist_txn *s)
+/* Whether this worker's rows of the vShard are still those that the optimistic read saw. */
+static bool rows_unchanged_since_read(const nd_engine *e, const participant *p)
 {
-    s->reply.len = 0;
-    bytes_add(&s->reply, e->reply.buf, e->reply.len);
+    const group *g = vshard_group(e, p->vshard);
+    return g->mine && !e->shared_n && e->locks->changes[p->vshard] == p->changes;
 }
 
-/* Runs the transaction at the coordinator, on the values fetched from the participants. Returns false if it failed, in
- * which case the client has been sent the error. */
-static bool run_on_values(nd_engine *e, dist_txn *s, const uint16_t *places)
+bool dist_txn_read_fetched_values(nd_engine *e, dist_txn *s)
 {
+    const uint16_t *places = participant_index_table(e, s);
     workspace *w = workspace_acquire(e, (int64_t)(e->stamp >> 16));
     const char *error = NULL;
     for (uint32_t i = 0; i < s->keys.n && !error && !e->fatal; i++) {
-        const nd_arg value = next_result(&s->parts[places[s->keys.v[i].vshard] - 1u]);
-        error = workspace_load(e, w, &s->keys.v[i], &value, s->error);
+        participant *p = &s->parts[places[s->keys.v[i].vshard] - 1u];
+        const nd_arg value = next_result(p);
+        error = workspace_load_fetched_value(e, w, &s->keys.v[i], &value, s->error);
+        if (s->keys.v[i].partial && !rows_unchanged_since_read(e, p))
+            w->partials.real = NULL;
     }
-    if (!error) {
+    /* The pages at hand often suffice, as for XREAD. But a transaction may publish, so it must not run in vain. */
+    bool readable = error || w->partials.real || s->ask.single;
+    if (readable && !error) {
         e->coordinator->joined = s;
-        run_each(e, &s->ask, &s->to);
+        txn_run_commands(e, &s->ask, &s->to);
         e->coordinator->joined = NULL;
-        keep_reply(e, s);
-    }
-    for (uint32_t i = 0; i < s->keys.n && !error; i++) {
-        const borrowed_key *k = &s->keys.v[i];
-        if (k->written)
-            error = workspace_write_back(e, w, k, &s->parts[places[k->vshard] - 1u].commands, s->error);
+        bytes_add(&s->reply, e->reply.buf, e->reply.len);
+        readable = w->partials.real || !w->partials.missed;
     }
     workspace_release(e, w);
     if (error)
-        dist_txn_tell(e, s, error);
-    return !error;
+        dist_txn_fail(e, s, error);
+    else if (readable)
+        dist_txn_send_reply(e, s);
+    return readable;
 }
 
-void dist_txn_try(nd_engine *e, dist_txn *s)
+void dist_txn_plan_element_move(nd_engine *e, dist_txn *s)
 {
-    const uint16_t *places = places_of(e, s);
+    participant *from = &s->parts[0], *to = &s->parts[1];
     size_t size = 0;
-    for (uint32_t i = 0; i < s->n; i++)
-        s->parts[i].commands.len = 0;
+    from->commands.len = to->commands.len = s->reply.len = 0;
     e->reply.resp = s->to.resp;
-    if (s->kind == KIND_ELEMENT_MOVE) {
-        participant *from = &s->parts[0], *to = &s->parts[1];
-        element_move_decide(e, &s->move, &from->results, &to->results, &from->commands, &to->commands);
-        keep_reply(e, s);
-    } else if (!run_on_values(e, s, places)) {
-        return;
-    }
+    element_move_compute_writes(e, &s->move, &from->results, &to->results, &from->commands, &to->commands);
+    bytes_add(&s->reply, e->reply.buf, e->reply.len);
     for (uint32_t i = 0; i < s->n; i++)
         size += s->parts[i].commands.len ? PART_HEADER + s->parts[i].commands.len : 0;
     if (size > TXN_BYTES_MAX)
-        dist_txn_tell(e, s, DIST_TXN_TOO_LARGE);
+        dist_txn_fail(e, s, DIST_TXN_TOO_LARGE);
     else if (size && s->fenced)
-        dist_txn_tell(e, s, FENCE_READONLY);
+        dist_txn_fail(e, s, FENCE_READONLY);
     else if (size == 0)
-        dist_txn_tell_reply(e, s);
+        dist_txn_send_reply(e, s);
 }

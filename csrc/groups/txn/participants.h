@@ -1,7 +1,7 @@
 /* participants.h: the state of one distributed transaction, and its requests to the participating vShards.
  *
  * coordinator.h describes the protocol and has the state diagram. Requests are internal commands, even those to this
- * worker. Their replies arrive at coordinator_answer: `to.conn` is CONN_CALL plus the transaction's id, and `to.seq`
+ * worker. Their replies arrive at coordinator_on_reply: `to.conn` is CONN_CALL plus the transaction's id, and `to.seq`
  * identifies the request as u16 attempt, u5 kind, u11 participant.
  */
 #ifndef ND_GROUPS_TXN_PARTICIPANTS_H
@@ -27,9 +27,10 @@ typedef struct participant { /* one vShard's share of a transaction */
     bool lost;    /* the vShard has applied its commands, but their results were lost */
     bool quiet;   /* the vShard is unchanged since the optimistic read began, so no validating read is needed */
     uint64_t seen[3];
+    uint32_t changes;     /* this worker's count of the vShard's writes when the optimistic read began */
     int64_t now_ms;       /* when the lock was taken, by the time that judges key expiry */
     uint64_t asked_ms;    /* since when lock requests have gone unanswered, or 0 */
-    key_filter written;   /* in a batch: the keys that it may write */
+    lock_keys keys;       /* the keys to lock, if the transaction locks by key */
     bytes counts;         /* in a batch: how many of `commands` each member has, as u32 values */
     uint64_t version;     /* version of the vShard's rows, to validate cached copies (scripts/key_cache.h) */
     bytes watches, reads; /* watched keys to check and commands to read, once the vShard is locked */
@@ -51,7 +52,7 @@ enum dist_txn_phase {
 /* Where a transaction's commands run. */
 enum dist_txn_kind {
     KIND_PER_VSHARD, /* each command runs at the participants that have its keys */
-    /* A command needs several vShards at once, so all run at the coordinator, on copies of the values (workspace.h). */
+    /* An optimistic read needs several vShards at once, so all commands run on copies of the values (workspace.h). */
     KIND_WORKSPACE,
     KIND_ELEMENT_MOVE, /* one LMOVE, SMOVE or similar command, described by `move` (element_move.h) */
     KIND_SCRIPTS       /* several scripts that commit together, in `scripts` (scripts/distributed.h) */
@@ -67,7 +68,7 @@ enum dist_txn_conflict {
 typedef struct dist_txn {
     uint32_t id;
     dest to;
-    txn_ask ask; /* the request; its buffers are allocated directly after this struct */
+    txn_request ask; /* the request; its buffers are allocated directly after this struct */
     nd_tx tx;
     enum dist_txn_phase phase;
     enum dist_txn_kind kind;
@@ -77,6 +78,10 @@ typedef struct dist_txn {
     bool fenced;      /* a participant is a read-only mirror, so the coordinator must refuse writes that it computes */
     bool answered;    /* the client was sent its reply, which may happen in any phase */
     bool lacks_time;  /* the slices have yet to get their common time (participants_set_time) */
+    /* The locks cover only the participants' `keys`, not their whole vShards. These keys must not grow within an attempt,
+     * because a mirror applies a slice ahead of the writes that have passed its lock. */
+    bool by_key;
+    uint16_t timekeeper; /* the vShard with the latest lock, or ND_VSHARD_NONE for any (lock_times.h) */
     uint16_t tries;
     uint32_t n, cap, left; /* participants: count, capacity, and replies outstanding */
     /* If the commands ran at the coordinator: how many of the writes sent to the participants are expected to reply
@@ -97,7 +102,8 @@ typedef struct dist_txn {
 
 static inline bool dist_txn_is_sequenced(const dist_txn *s) { return s->phase != PHASE_UNSEQUENCED; }
 static inline bool dist_txn_may_commit(const dist_txn *s) { return s->phase >= PHASE_LOGGING; }
-static inline bool dist_txn_runs_here(const dist_txn *s) { return s->kind != KIND_PER_VSHARD; }
+static inline bool dist_txn_runs_on_coordinator(const dist_txn *s) { return s->kind != KIND_PER_VSHARD; }
+static inline bool dist_txn_batches_commands(const dist_txn *s) { return s->batch && !s->scripts; }
 static inline uint64_t dist_txn_now(const nd_engine *e) { return e->now_us / 1000; }
 /* Returns the time by which a transaction must hold its locks. */
 static inline uint64_t dist_txn_deadline(const nd_engine *e, uint64_t began_ms)
@@ -106,45 +112,53 @@ static inline uint64_t dist_txn_deadline(const nd_engine *e, uint64_t began_ms)
 }
 
 /* Creates a transaction with a copy of `ask`. The transaction counts in e->pending until its client has a reply. */
-dist_txn *dist_txn_begin(nd_engine *e, const txn_ask *ask, bool writes, const dest *to);
+dist_txn *dist_txn_begin(nd_engine *e, const txn_request *ask, bool writes, const dest *to);
 dist_txn *dist_txn_find(const nd_engine *e, uint32_t id); /* returns NULL if the transaction was freed */
-void dist_txn_answered(nd_engine *e, dist_txn *s);        /* records that the client has received its reply */
+void dist_txn_mark_answered(nd_engine *e, dist_txn *s);   /* records that the client has received its reply */
 void dist_txn_forget(nd_engine *e, dist_txn *s);
 
 participant *participant_new(dist_txn *s, uint32_t vshard);
 /* Returns a table that maps each vShard to its participant's index + 1, or 0. Valid until the next call. */
-uint16_t *places_of(nd_engine *e, const dist_txn *s);
+uint16_t *participant_index_table(nd_engine *e, const dist_txn *s);
 /* Returns the vShard's participant, and adds one if there is none. */
 participant *participant_of(dist_txn *s, uint16_t *places, uint32_t vshard);
 /* Distributes the commands and watched keys among the participants. Returns the size of the commit record. */
-size_t participants_split(nd_engine *e, dist_txn *s);
+size_t participants_assign_commands(nd_engine *e, dist_txn *s);
 void participant_results(participant *p, const uint8_t *from, size_t n);
 nd_arg next_result(participant *p);
-bool result_is_left_out(const nd_arg *result); /* whether the result was dropped for its size */
-bool result_is_refusal(const nd_arg *result);  /* whether the result is any other error */
-int64_t participants_time(const dist_txn *s);  /* returns the latest time of the locks */
+bool result_is_retryable(const uint8_t *p, size_t n);     /* whether the result is a temporary error */
+bool is_left_out_of_txn_error(const nd_arg *result);      /* whether the result was dropped for its size */
+bool result_is_refusal(const nd_arg *result);             /* whether the result is any other error */
+int64_t participants_latest_lock_time(const dist_txn *s); /* returns the latest time of the locks */
 /* Makes every slice that has commands run at the latest time of the locks. */
 void participants_set_time(const nd_engine *e, dist_txn *s);
 void log_refused_write(nd_engine *e, uint32_t vshard, const nd_arg *key);
 /* Counts a transaction of which a participant has refused a write, and returns the client's error, in `text`. */
-const char *report_damage(nd_engine *e, const nd_arg *refusal, char text[DAMAGE_TEXT_BYTES]);
+const char *report_partial_commit(nd_engine *e, const nd_arg *refusal, char text[DAMAGE_TEXT_BYTES]);
 
 /* Gives each watched key to the participant for its vShard. */
-void participants_add_watches(dist_txn *s, uint16_t *places, const txn_ask *ask);
+void participants_add_watches(dist_txn *s, uint16_t *places, const txn_request *ask);
+/* Whether the transaction has a script, or another command that may use keys that it does not name. */
+bool transaction_may_use_unnamed_keys(nd_engine *e, const txn_request *ask);
 /* Hands the transaction to the sequencer for locking, or forwards it if this worker is not the coordinator. */
-void dist_txn_sequence(nd_engine *e, dist_txn *s);
+void dist_txn_submit_to_sequencer(nd_engine *e, dist_txn *s);
 /* Sends a request to the worker that owns the vShard. `s` is NULL if the request belongs to no transaction. */
-void participants_ask(nd_engine *e, const dist_txn *s, uint32_t what, uint32_t number, const nd_cmdrow *row,
-                      uint32_t vshard, const nd_arg *argv, uint32_t argc);
+void participants_send_request(nd_engine *e, const dist_txn *s, uint32_t what, uint32_t number, const nd_cmdrow *row,
+                               uint32_t vshard, const nd_arg *argv, uint32_t argc);
+/* Like participants_send_request, but the caller chooses where the reply goes. */
+void participants_send_with_reply_dest(nd_engine *e, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                                       uint32_t argc, const dest *to);
 
-void dist_txn_tell(nd_engine *e, dist_txn *s, const char *error);
-void dist_txn_tell_reply(nd_engine *e, dist_txn *s); /* sends s->reply to the client */
+void dist_txn_fail(nd_engine *e, dist_txn *s, const char *error);
+void dist_txn_send_reply(nd_engine *e, dist_txn *s); /* sends s->reply to the client */
 /* Sends s->reply once all participants have applied their writes. If one refused a write, sends an error that the
  * transaction was only partly applied instead. */
-void dist_txn_tell_applied(nd_engine *e, dist_txn *s);
+void dist_txn_reply_applied(nd_engine *e, dist_txn *s);
 /* Assembles the participants' results into one reply, and sends it to the client. */
-void participants_join(nd_engine *e, dist_txn *s);
-/* Runs, at the coordinator, commands that need several vShards at once, and turns their changes into writes for each
- * participant. Replies to the client at once if nothing changed or the transaction is refused. */
-void dist_txn_try(nd_engine *e, dist_txn *s);
+void participants_merge_replies(nd_engine *e, dist_txn *s);
+/* Runs a read on the values that the participants have sent, and replies. Returns false instead if it needs locks, to
+ * fetch pages of a large collection. */
+bool dist_txn_read_fetched_values(nd_engine *e, dist_txn *s);
+/* Turns an element move into writes for both participants. Replies at once if nothing changes or it is refused. */
+void dist_txn_plan_element_move(nd_engine *e, dist_txn *s);
 #endif

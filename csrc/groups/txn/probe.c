@@ -8,8 +8,10 @@
 #include "engine/group.h"
 #include "groups/apply.h"
 #include "groups/scripts/speculate.h"
+#include "groups/txn/coordinator.h"
 #include "groups/txn/locks.h"
 #include "groups/txn/txn.h"
+#include "store/pages.h"
 
 #define HITS_TRUSTED 255         /* a command's dry runs stop after this many in a row needed no disk read */
 #define TRIAL_LONG_NS 1000000    /* dry runs also stop after one that took this long and needed no disk read */
@@ -22,9 +24,9 @@
 #define ARGS_ON_STACK 16
 
 /* Whether this worker will run the vShard's commands, and may have to read its rows from disk. */
-static bool matters(const probe *p, uint32_t vshard)
+static bool may_read_from_disk(const probe *p, uint32_t vshard)
 {
-    if (!nd_store_is_cold(p->e->store, vshard))
+    if (!nd_store_vshard_has_cold_data(p->e->store, vshard))
         return false;
     const group *g = vshard_group(p->e, vshard);
     return !g->halted && !g->damaged && (p->follows || p->stale || !g->shared || g->leads);
@@ -33,29 +35,29 @@ static bool matters(const probe *p, uint32_t vshard)
 /* Schedules the key's row for prefetching if it is only on disk. Returns the row's type if it is a collection whose
  * pages may be on disk, and otherwise 0. Keys are fetched only once: if memory is too small to keep them all, fetching
  * them again would not help. */
-static uint8_t look_up(const probe *p, uint32_t vshard, const nd_arg *key)
+static uint8_t prefetch_row(const probe *p, uint32_t vshard, const nd_arg *key)
 {
     nd_store *s = p->e->store;
     nd_row row;
-    if (key->len > ND_KEY_BYTES_MAX || !matters(p, vshard))
+    if (key->len > ND_KEY_BYTES_MAX || !may_read_from_disk(p, vshard))
         return 0;
     if (p->progress->rounds && !nd_store_has_cold_pages(s, vshard))
         return 0;
-    nd_store_defer(s, p->progress->rounds == 0);
+    nd_store_set_defer_reads(s, p->progress->rounds == 0);
     const int found = nd_store_get(s, vshard, key, INT64_MIN, false, &row);
-    nd_store_defer(s, true);
+    nd_store_set_defer_reads(s, true);
     const bool paged = found == 1 && row.type >= ND_TYPE_HASH && nd_store_has_cold_pages(s, vshard) &&
-                       nd_store_residence(s, vshard, key, nd_store_prefetch(s, vshard, key)) == ND_ROW_PAGED;
+                       nd_store_locate_row(s, vshard, key, nd_store_prefetch(s, vshard, key)) == ND_ROW_PAGED;
     return paged ? row.type : 0;
 }
 
-void probe_key(const probe *p, const nd_arg *key) { (void)look_up(p, nd_vshard_of_key(key), key); }
+void probe_key(const probe *p, const nd_arg *key) { (void)prefetch_row(p, nd_vshard_of_key(key), key); }
 
 /* ---- dry runs, which find the pages that a command needs from disk ---- */
 
 /* Returns the counter of consecutive dry runs of this command on this key that needed no disk read, or NULL if the
  * count is high enough to skip the dry run. */
-static probe_credit *credit_of(const probe *p, uint32_t use, uint32_t vshard, const nd_arg *key)
+static probe_credit *dry_run_hit_streak(const probe *p, uint32_t use, uint32_t vshard, const nd_arg *key)
 {
     nd_store *s = p->e->store;
     const uint64_t hash = nd_mix64(nd_store_prefetch(s, vshard, key) + use);
@@ -66,18 +68,18 @@ static probe_credit *credit_of(const probe *p, uint32_t use, uint32_t vshard, co
     return credit->hits < HITS_TRUSTED ? credit : NULL;
 }
 
-static void run_trial(const probe *p, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
+static void dry_run(const probe *p, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc)
 {
     nd_engine *e = p->e;
     nd_reply *reply = &p->state->reply;
     const bool writes = (row->flags & ND_CMD_WRITE) != 0;
     const group *g = vshard_group(e, vshard);
-    nd_guard guard = {.counts = true, .changes = nd_store_changes(e->store)};
+    nd_guard guard = {.counts = true, .changes = nd_store_change_count(e->store)};
     nd_cmd c = {.store = e->store,
                 .tab = e->tab,
                 .vshard = vshard,
-                .vshard_first = reads_group(row) ? g->first : vshard,
-                .vshard_last = reads_group(row) ? g->last : vshard,
+                .vshard_first = reads_whole_group(row) ? g->first : vshard,
+                .vshard_last = reads_whole_group(row) ? g->last : vshard,
                 .stamp = p->progress->stamp,
                 .now_ms = (int64_t)(p->progress->stamp >> 16),
                 .seed = nd_mix64(p->progress->stamp),
@@ -85,17 +87,17 @@ static void run_trial(const probe *p, const nd_cmdrow *row, uint32_t vshard, con
                 .argv = argv,
                 .argc = argc,
                 .reply = reply,
-                .reply_max = reply_max(e),
+                .max_reply_size = max_reply_size(e),
                 .reads = !writes,
                 .guard = &guard};
     reply->len = 0;
     reply->resp = 2;
-    const size_t mark = nd_store_try(e->store);
+    const size_t mark = nd_store_savepoint(e->store);
     row->fn(&c);
-    nd_store_bar(e->store, false); /* ignore corrupt data here; the real run of the command reports it */
-    nd_store_defer(e->store, false);
-    const int rc = nd_store_take_back(e->store, mark);
-    nd_store_defer(e->store, true);
+    nd_store_forbid_writes(e->store, false); /* ignore corrupt data here; the real run of the command reports it */
+    nd_store_set_defer_reads(e->store, false);
+    const int rc = nd_store_rollback(e->store, mark);
+    nd_store_set_defer_reads(e->store, true);
     if (rc < 0 && !e->fatal)
         e->fatal = rc;
     if (reply->cap > REPLY_KEEP)
@@ -104,7 +106,8 @@ static void run_trial(const probe *p, const nd_cmdrow *row, uint32_t vshard, con
 
 /* Looks up every argument as if it were a member of the collection, to prefetch the members' leaf pages together. A dry
  * run finds only one missing page at a time. */
-static void guess_members(const probe *p, uint32_t vshard, uint8_t type, const nd_arg *key, const nd_arg *end)
+static void prefetch_args_as_members(const probe *p, uint32_t vshard, uint8_t type, const nd_arg *key,
+                                     const nd_arg *end)
 {
     if (type != ND_TYPE_HASH && type != ND_TYPE_TIMED && type != ND_TYPE_SET && type != ND_TYPE_ZSET)
         return;
@@ -119,61 +122,62 @@ static void guess_members(const probe *p, uint32_t vshard, uint8_t type, const n
 
 /* Does a dry run of the command to find the pages that it needs from disk. `key` points into argv, and names a
  * collection of this type that is stored in pages. */
-static void probe_pages(const probe *p, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv, uint32_t argc,
-                        const nd_arg *key, uint8_t type)
+static void find_cold_pages_by_dry_run(const probe *p, const nd_cmdrow *row, uint32_t vshard, const nd_arg *argv,
+                                       uint32_t argc, const nd_arg *key, uint8_t type)
 {
     nd_store *s = p->e->store;
-    probe_credit *credit = credit_of(p, row->id, vshard, key);
+    probe_credit *credit = dry_run_hit_streak(p, row->id, vshard, key);
     if (!credit)
         return;
-    const uint32_t noted = nd_store_deferred(s);
+    const uint32_t noted = nd_store_deferred_read_count(s);
     const uint64_t began_ns = nd_clock_ns(CLOCK_MONOTONIC);
-    run_trial(p, row, vshard, argv, argc);
-    if (nd_store_deferred(s) == noted) {
+    dry_run(p, row, vshard, argv, argc);
+    if (nd_store_deferred_read_count(s) == noted) {
         credit->hits = nd_clock_ns(CLOCK_MONOTONIC) - began_ns > TRIAL_LONG_NS ? HITS_TRUSTED : credit->hits + 1;
         return;
     }
     credit->hits = 0;
-    if (p->progress->rounds >= ROUNDS_BEFORE_GUESSING && nd_cmdrow_has_one_key(row))
-        guess_members(p, vshard, type, key, argv + argc);
+    const bool may_name_several = argc > 4;
+    if ((p->ahead ? may_name_several : p->progress->rounds >= ROUNDS_BEFORE_GUESSING) && nd_cmdrow_has_one_key(row))
+        prefetch_args_as_members(p, vshard, type, key, argv + argc);
 }
 
 /* Whether the command can have a dry run on a collection of this type. Internal writes cannot, as they may change more
  * than rows. Nor can VSIM, as a separate process searches large vector sets. */
-static bool has_trial(const probe *p, const nd_cmdrow *row, uint8_t type)
+static bool supports_dry_run(const probe *p, const nd_cmdrow *row, uint8_t type)
 {
     const bool internal_write = (row->flags & ND_CMD_WRITE) && (row->flags & ND_CMD_INTERNAL);
     return row->fn && !internal_write && !(row->flags & ND_CMD_SPLIT) && row != p->e->vsim_row &&
            row->level <= p->e->level && type != ND_TYPE_COLD;
 }
 
-static void probe_keyed(const probe *p, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
+static void probe_keyed_command(const probe *p, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc)
 {
-    const uint32_t noted = nd_store_deferred(p->e->store);
+    const uint32_t noted = nd_store_deferred_read_count(p->e->store);
     uint32_t vshard = ND_VSHARD_NONE, paged = 0;
     uint8_t type = 0;
     bool several = false;
-    for (uint32_t n = 0, k; (k = nd_cmdrow_key(row, argv, argc, n)) != 0; n++) {
+    for (uint32_t n = 0, k; (k = nd_cmdrow_nth_key_index(row, argv, argc, n)) != 0; n++) {
         const uint32_t of_key = nd_vshard_of_key(&argv[k]);
-        const uint8_t found = look_up(p, of_key, &argv[k]);
+        const uint8_t found = prefetch_row(p, of_key, &argv[k]);
         several |= (n > 0 && of_key != vshard) || argv[k].len > ND_KEY_BYTES_MAX;
         vshard = of_key;
         paged = found && !type ? k : paged;
         type = type ? type : found;
     }
-    if (type && !several && nd_store_deferred(p->e->store) == noted && has_trial(p, row, type))
-        probe_pages(p, row, vshard, argv, argc, &argv[paged], type);
+    if (type && !several && nd_store_deferred_read_count(p->e->store) == noted && supports_dry_run(p, row, type))
+        find_cold_pages_by_dry_run(p, row, vshard, argv, argc, &argv[paged], type);
 }
 
 /* ---- scripts ---- */
 
 /* Prefetches the first and last pages of a collection that a script declares as a key. Scripts get no dry run to find
  * their pages, but those that implement queues and logs typically use the two ends. */
-static void probe_ends(const probe *p, uint32_t vshard, const nd_arg *key, uint8_t type)
+static void prefetch_end_pages(const probe *p, uint32_t vshard, const nd_arg *key, uint8_t type)
 {
     nd_store *s = p->e->store;
-    probe_credit *credit = credit_of(p, ND_CMD_IDS_MAX, vshard, key);
-    const uint32_t noted = nd_store_deferred(s);
+    probe_credit *credit = dry_run_hit_streak(p, ND_CMD_IDS_MAX, vshard, key);
+    const uint32_t noted = nd_store_deferred_read_count(s);
     nd_coll h;
     int failure = 0;
     if (!credit || nd_coll_open(&h, s, vshard, key, type, INT64_MIN, (nd_origin){0}, &failure) != 1)
@@ -182,7 +186,7 @@ static void probe_ends(const probe *p, uint32_t vshard, const nd_arg *key, uint8
         nd_coll_read_ahead(&h, tree, 0, UINT64_MAX, false, SCRIPT_PAGES);
         nd_coll_read_ahead(&h, tree, 0, UINT64_MAX, true, SCRIPT_PAGES);
     }
-    credit->hits = nd_store_deferred(s) == noted ? HITS_TRUSTED : 0;
+    credit->hits = nd_store_deferred_read_count(s) == noted ? HITS_TRUSTED : 0;
 }
 
 void probe_declared_keys(const probe *p, uint32_t db, const nd_arg *keys, uint32_t n)
@@ -193,13 +197,13 @@ void probe_declared_keys(const probe *p, uint32_t db, const nd_arg *keys, uint32
         const uint32_t vshard = nd_vshard_of_key(&key);
         if (db) {
             named.len = 0;
-            named.len = nd_db_begin(bytes_room(&named, ND_DB_PREFIX_BYTES), db, key.len);
+            named.len = nd_db_write_prefix(bytes_reserve(&named, ND_DB_PREFIX_BYTES), db, key.len);
             bytes_add(&named, key.ptr, key.len);
             key = bytes_view(&named);
         }
-        const uint8_t type = look_up(p, vshard, &key);
+        const uint8_t type = prefetch_row(p, vshard, &key);
         if (type)
-            probe_ends(p, vshard, &key, type);
+            prefetch_end_pages(p, vshard, &key, type);
     }
     free(named.p);
 }
@@ -218,7 +222,7 @@ void probe_watches(const probe *p, const nd_arg *watches)
 }
 
 /* Decodes argc arguments at offset *at into argv, and advances *at. Returns false if they overrun the buffer. */
-static bool take_arguments(const nd_arg *commands, size_t *at, nd_arg *argv, uint32_t argc)
+static bool decode_arguments(const nd_arg *commands, size_t *at, nd_arg *argv, uint32_t argc)
 {
     for (uint32_t i = 0; i < argc; i++) {
         if (commands->len - *at < 4 || commands->len - *at - 4 < get32(commands->ptr + *at))
@@ -241,11 +245,27 @@ void probe_commands(const probe *p, const nd_arg *commands)
             return;
         nd_arg few[ARGS_ON_STACK], *argv = argc <= ARGS_ON_STACK ? few : malloc(argc * sizeof *argv);
         ND_ASSERT(argv);
-        whole = take_arguments(commands, &at, argv, argc);
+        whole = decode_arguments(commands, &at, argv, argc);
         if (whole)
             probe_command(p, row, vshard, argv, argc);
         if (argv != few)
             free(argv);
+    }
+}
+
+/* Prefetches the pages that a request for pages (lending.h) names by their numbers. */
+static void probe_numbered_pages(const probe *p, const nd_arg *key, const nd_arg *numbers)
+{
+    const uint32_t vshard = nd_vshard_of_key(key);
+    nd_coll h;
+    nd_row row;
+    int failure = 0;
+    if (!prefetch_row(p, vshard, key) || p->progress->rounds ||
+        !nd_coll_open_paged(&h, p->e->store, vshard, key, &failure))
+        return;
+    for (size_t at = 0; at + 8 <= numbers->len; at += 8) {
+        const nd_page_id id = {h.pages.stamp, h.pages.number, get64(numbers->ptr + at)};
+        (void)nd_page_get(h.store, vshard, &id, &row);
     }
 }
 
@@ -260,19 +280,22 @@ static void probe_request(const probe *p, const nd_cmdrow *row, const nd_arg *ar
         probe_commands(p, &argv[4]);
     } else if (row == e->slice_row || row == e->locks->optimistic_read_row) {
         probe_commands(p, &argv[2]);
-    } else if (row == e->script->call_row && call_is_whole(argv, argc)) {
+    } else if (row == e->script->call_row && call_is_well_formed(argv, argc)) {
         probe_declared_keys(p, argv[1].ptr[4], argv + CALL_FIXED, get32(argv[1].ptr));
+    } else if (row == e->coordinator->pages_row) {
+        probe_numbered_pages(p, &argv[2], &argv[4]);
+        probe_commands(p, &argv[3]);
     } else if (row == e->txns->watch_row) {
         for (uint32_t i = 1; i < argc; i++)
             probe_key(p, &argv[i]);
     }
 }
 
-static bool group_matters(const probe *p, uint32_t vshard)
+static bool group_may_read_from_disk(const probe *p, uint32_t vshard)
 {
     const group *g = vshard_group(p->e, vshard);
     for (uint32_t v = g->first; v <= g->last; v++)
-        if (matters(p, v))
+        if (may_read_from_disk(p, v))
             return true;
     return false;
 }
@@ -283,22 +306,24 @@ void probe_command(const probe *p, const nd_cmdrow *row, uint32_t vshard, const 
     if (!nd_cmdrow_arity_fits(row, argc))
         return;
     if (row->flags & ND_CMD_ONCE)
-        row = nd_cmdtab_inner(p->e->tab, row, argv, argc, &at);
+        row = nd_cmdtab_unwrap_once(p->e->tab, row, argv, argc, &at);
     if (!row || !nd_cmdrow_arity_fits(row, argc - at))
         return;
     if (row->flags & ND_CMD_TXN) {
         probe_request(p, row, argv + at, argc - at);
     } else if (row == p->e->free_row) {
-        if (matters(p, vshard))
+        if (may_read_from_disk(p, vshard))
             nd_coll_read_ahead_orphan(p->e->store, vshard, ORPHAN_PAGES);
+    } else if (row == p->e->coordinator->export_row) {
+        probe_numbered_pages(p, &argv[1], &argv[2]);
     } else if (row == p->e->scan_row) {
-        if (vshard < ND_VSHARDS && group_matters(p, vshard))
-            run_trial(p, row, vshard, argv, argc);
+        if (vshard < ND_VSHARDS && group_may_read_from_disk(p, vshard))
+            dry_run(p, row, vshard, argv, argc);
     } else if (at == 0 && (row == p->e->locks->copy_row || row == p->e->locks->borrow_row)) {
         nd_cmdrow keyed = *row; /* the command table does not mark the first argument as a key */
         keyed.key_first = keyed.key_last = keyed.key_step = 1;
-        probe_keyed(p, &keyed, argv, argc);
+        probe_keyed_command(p, &keyed, argv, argc);
     } else if (nd_cmdrow_has_keys(row)) {
-        probe_keyed(p, row, argv + at, argc - at);
+        probe_keyed_command(p, row, argv + at, argc - at);
     }
 }

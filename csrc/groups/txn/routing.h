@@ -9,15 +9,15 @@
 extern const char TXN_DISTRIBUTED[];
 
 /* Finds the transaction's groups and its size in the log. Returns NULL, or the error that prevents it from running. */
-const char *txn_measure(nd_engine *e, txn *t);
+const char *txn_find_groups_and_size(nd_engine *e, txn *t);
 /* Finds the leader for a script's first key. Returns NULL, or the error that prevents the script from running. The
  * other keys become known when the script runs. */
-const char *txn_measure_call(nd_engine *e, txn *t, const struct script_call *call);
+const char *txn_find_script_leader(nd_engine *e, txn *t, const struct script_call *call);
 /* Checks which node leads the command's group. Returns NULL if this worker does, or if the transaction can be forwarded
  * (which sets t->away). Otherwise returns an error, such as a redirection to the leader, or TXN_DISTRIBUTED. */
 const char *txn_find_leader(nd_engine *e, txn *t, const command *c);
 /* Whether the transaction may be forwarded to its leader. Until all nodes support that, the client is redirected. */
-bool txn_travels(const nd_engine *e, const dest *to);
+bool txn_may_forward(const nd_engine *e, const dest *to);
 /* Sends the error to the client or, if it is TXN_DISTRIBUTED, submits the transaction to the coordinator. */
 void txn_refuse_or_distribute(nd_engine *e, const txn *t, const char *error);
 #endif

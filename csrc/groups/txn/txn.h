@@ -15,7 +15,7 @@
  * the transaction waits for a later append.
  *
  * Progress: while a transaction waits for a group, later transactions that need the group queue behind it, and so do
- * the group's other writes (txns_hold). So the writes in flight drain, and no new ones start. If the group gets
+ * the group's other writes (txns_block_group). So the writes in flight drain, and no new ones start. If the group gets
  * an entry in the append anyway, its other writes go along. Other groups are unaffected.
  *
  * A transaction that has waited for a vShard's lock goes before the next lock, which stays out of the log until then.
@@ -35,17 +35,17 @@
 #include "groups/watch.h"
 
 #define TXN_BYTES_MAX (ND_ENTRY_BYTES_MAX - 65536) /* most bytes that a transaction may log, to fit one WAL append */
-#define TXN_HEAD_BYTES 5                           /* request header: u32 number of commands, u8 txn_ask.single */
-#define WATCH_HEADER 16                            /* size of the fields before each key in txn_ask.watches */
+#define TXN_HEAD_BYTES 5                           /* request header: u32 number of commands, u8 txn_request.single */
+#define WATCH_HEADER 16                            /* size of the fields before each key in txn_request.watches */
 
 /* A request to run a transaction; the buffers belong to the caller. `commands` is encoded as in a log entry (batch.c),
  * with vShard ND_VSHARD_NONE for a command that has no key, or keys in several vShards. `watches` has, for each watched
  * key: u64 version at the time of WATCH (watch.h), u16 vShard, u8 whether the key existed, u8 0, u32 length, key. */
-typedef struct txn_ask {
+typedef struct txn_request {
     nd_arg commands, watches;
     uint32_t n;
     bool single; /* a single command, whose reply is not wrapped in an array */
-} txn_ask;
+} txn_request;
 
 typedef struct lock_waits { /* how long a transaction or script has been waiting for locks */
     uint32_t n;             /* how many times it was queued behind a lock */
@@ -55,12 +55,11 @@ typedef struct lock_waits { /* how long a transaction or script has been waiting
 typedef struct txn {
     struct txn *next;
     dest to;
-    txn_ask ask; /* the request; its buffers are allocated directly after this struct */
-    size_t size; /* size of its commands in the log, in bytes; an estimate for scripts */
+    txn_request ask; /* the request; its buffers are allocated directly after this struct */
+    size_t size;     /* size of its commands in the log, in bytes; an estimate for scripts */
     uint32_t group;
     uint32_t locked; /* a vShard whose lock the transaction must wait for, or ND_VSHARD_NONE */
     uint32_t away;   /* a vShard to whose leader the transaction must be forwarded, or ND_VSHARD_NONE */
-    uint32_t passed; /* a locked vShard whose lock the transaction may pass if it only reads, or ND_VSHARD_NONE */
     lock_waits waits;
     bool writes, needs_space;
     bool wide;        /* the transaction writes to more than one group */
@@ -70,7 +69,7 @@ typedef struct txn {
      * scripts, transactions with scripts, and element moves between vShards (scripts/speculate.h). */
     struct script_call *call; /* the script to run; NULL if the commands are in `ask` */
     bool tried;
-    bytes effects, answer; /* the speculative run's writes, encoded like txn_ask.commands, and its reply */
+    bytes effects, answer; /* the speculative run's writes, encoded like txn_request.commands, and its reply */
 } txn;
 
 typedef struct txn_append { /* tracks the transactions added to the WAL append being assembled */
@@ -85,7 +84,7 @@ typedef struct txn_state {  /* a worker's state for its local transactions */
     txn *first, *last;      /* queue of transactions waiting for the next WAL append */
     group_set held;         /* groups that a waiting transaction needs; their other writes queue behind it */
     bool left;              /* scripts were left queued for lack of time, so the next WAL append is due at once */
-    lock_waits resumed;     /* of the request that is leaving a lock's queue; zero at other times */
+    lock_waits resumed;     /* the lock waits of the request that is leaving a lock's queue; zero at other times */
     bool leased;            /* the running transaction has checked the leader leases of all its groups */
     nd_reply part;          /* buffer for one key's reply when a command such as MGET runs key by key */
     char text[MOVED_BYTES]; /* scratch space for a MOVED error */
@@ -102,7 +101,7 @@ typedef struct command { /* one decoded command of a transaction */
 
 /* Decodes the command at offset *at and advances *at. Returns false at the end. The arguments stay valid until the next
  * command is decoded. */
-bool next_command(nd_engine *e, const txn_ask *ask, size_t *at, command *c);
+bool next_command(nd_engine *e, const txn_request *ask, size_t *at, command *c);
 
 typedef struct command_cursor { /* the position of next_vshard_command; begins as zero */
     size_t at;
@@ -113,46 +112,50 @@ typedef struct command_cursor { /* the position of next_vshard_command; begins a
 
 /* Like next_command, but gives only commands on one vShard, and takes apart those that run key by key. No other command
  * may be decoded between two calls. */
-bool next_vshard_command(nd_engine *e, const txn_ask *ask, command_cursor *at, command *c);
+bool next_vshard_command(nd_engine *e, const txn_request *ask, command_cursor *at, command *c);
 /* Copies the request's buffers to `room`, which must hold both, and returns a request that uses the copies. */
-txn_ask txn_ask_copy(const txn_ask *ask, uint8_t *room);
-bool is_split(const command *c); /* whether the command spans several vShards and runs key by key */
+txn_request txn_request_copy(const txn_request *ask, uint8_t *room);
+bool is_split_across_vshards(const command *c); /* whether the command spans several vShards and runs key by key */
 /* Whether the command spans several vShards and needs all its keys at once (workspace.h). */
 bool needs_workspace(const command *c);
 static inline bool is_script(const command *c) { return (c->row->flags & ND_CMD_TXN) != 0; }
+/* Whether the command begins an operation of a merged pipeline (turn/pipeline_merge.c). */
+bool is_pipeline_separator(const command *c);
 /* Whether the command may read keys that it does not name, outside this vShard, and all nodes support running it like a
  * distributed script. Applies to SORT with patterns, and to time series reads with the LATEST option whose keys span
  * vShards. */
-bool finds_other_keys(const nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t vshard);
+bool reads_unnamed_remote_keys(const nd_engine *e, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                               uint32_t vshard);
 /* Builds the single-key command for argv[i] of a command that runs key by key, such as MSET. Returns the number of
  * arguments in `part`. */
-uint32_t take_key(const command *c, uint32_t i, nd_arg part[ND_CMD_PART_ARGS], uint32_t *vshard);
-uint32_t keys_end(const command *c); /* returns the argv index just past the last key and its values */
+uint32_t single_key_command(const command *c, uint32_t i, nd_arg part[ND_CMD_PART_ARGS], uint32_t *vshard);
+uint32_t key_args_end_index(const command *c); /* returns the argv index just past the last key and its values */
 /* Decodes and returns the watched key at offset *at, and advances *at. *mark is the key's version at WATCH. */
-nd_arg next_watch(const txn_ask *ask, size_t *at, uint64_t *mark, uint32_t *vshard, int *existed);
+nd_arg next_watch(const txn_request *ask, size_t *at, uint64_t *mark, uint32_t *vshard, int *existed);
 /* Judges the watched key at offset *at by the applied state, and advances *at. Returns 0 if the key has changed or
  * expired, and otherwise the time at which it will expire, or INT64_MAX. */
-int64_t watch_holds_until(nd_engine *e, const txn_ask *ask, size_t *at, int64_t now_ms);
+int64_t watched_key_valid_until(nd_engine *e, const txn_request *ask, size_t *at, int64_t now_ms);
 /* Returns true if no watched key has changed or expired, judging by the applied state. */
-bool watches_hold(nd_engine *e, const txn_ask *ask, int64_t now_ms);
+bool watches_are_unchanged(nd_engine *e, const txn_request *ask, int64_t now_ms);
 /* Runs the transaction's commands or, for a distributed transaction, merges the participants' results (coordinator.h).
  * Leaves the complete reply in e->reply. */
-void run_each(nd_engine *e, const txn_ask *ask, const dest *to);
-/* Runs the transaction's commands with run_each, and sends the reply to the client. Used by txn.c. */
-void txn_run(nd_engine *e, const txn_ask *ask, const dest *to);
+void txn_run_commands(nd_engine *e, const txn_request *ask, const dest *to);
+/* Runs the transaction's commands with txn_run_commands, and sends the reply to the client. Used by txn.c. */
+void txn_run(nd_engine *e, const txn_request *ask, const dest *to);
 /* Applies the writes that a speculative run recorded, and then sends the reply that the run produced. */
 void txn_run_effects(nd_engine *e, txn *t);
-txn_ask txn_logged(const txn *t); /* returns the commands to log: after a speculative run, only its writes */
+txn_request
+txn_commands_to_log(const txn *t); /* returns the commands to log: after a speculative run, only its writes */
 
 void txn_init(nd_engine *e);
 void txn_free(nd_engine *e);
 /* Starts a transaction. Its reply goes to `to`, either at once or after the commit. */
-void txn_submit(nd_engine *e, const txn_ask *ask, const dest *to);
+void txn_submit(nd_engine *e, const txn_request *ask, const dest *to);
 /* Encodes the transaction as a request to another worker, and returns the request's entry in the command table. `argv`
  * points into `head` and the buffers of `ask`. */
-const nd_cmdrow *txn_command(const nd_engine *e, const txn_ask *ask, bool writes, uint8_t head[TXN_HEAD_BYTES],
-                             nd_arg argv[4]);
-bool watches_are_whole(const nd_arg *watches);
+const nd_cmdrow *txn_encode_request(const nd_engine *e, const txn_request *ask, bool writes,
+                                    uint8_t head[TXN_HEAD_BYTES], nd_arg argv[4]);
+bool watches_are_well_formed(const nd_arg *watches);
 
 /* Starts a script. A script that is probably read-only is tried at once; others wait for the next WAL append. */
 void txn_submit_script(nd_engine *e, const struct script_call *call, const dest *to);

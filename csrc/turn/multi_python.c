@@ -1,5 +1,5 @@
-/* asked.c: see asked.h. */
-#include "turn/asked.h"
+/* multi_python.c: see multi_python.h. */
+#include "turn/multi_python.h"
 
 #include <string.h>
 
@@ -10,63 +10,66 @@
 
 #define NAME_BYTES 8 /* a hash tag: numbers below a million are enough to find one for each vShard */
 
-void asked_add(asked *all, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t how, uint32_t place)
+void python_queue_add(python_queue *all, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc, uint32_t flags,
+                      uint32_t position)
 {
-    uint8_t *p = bytes_room(&all->commands, 8);
-    put32(p, how);
-    put32(p + 4, place);
+    uint8_t *p = bytes_reserve(&all->commands, 8);
+    put32(p, flags);
+    put32(p + 4, position);
     all->commands.len += 8;
     log_encode(&all->commands, row->id, 0, argv, argc);
     all->n++;
 }
 
-const nd_cmdrow *asked_next(nd_engine *e, const asked *all, size_t *at, uint32_t *how, uint32_t *place, uint32_t *argc)
+const nd_cmdrow *python_queue_next(nd_engine *e, const python_queue *all, size_t *at, uint32_t *flags,
+                                   uint32_t *position, uint32_t *argc)
 {
     if (*at == all->commands.len)
         return NULL;
     const uint8_t *p = all->commands.p + *at;
-    *how = get32(p);
-    *place = get32(p + 4);
+    *flags = get32(p);
+    *position = get32(p + 4);
     const nd_cmdrow *row = nd_cmdtab_by_id(e->tab, get16(p + 8));
     *at += 12;
     *argc = decode_args(e, all->commands.p, all->commands.len, at);
     return row;
 }
 
-/* EXEC, the worker, a vShard, how the worker is asked; then of each command its row, how, place and number of arguments, and those. */
-void asked_exec(nd_engine *e, conn *c, const asked *all, const nd_cmdrow *row, const nd_arg argv[4], uint32_t worker,
-                uint32_t vshard)
+/* Python gets these arguments: EXEC, the worker and vShard, the request for that worker, and the number of commands.
+ * Then, for each command, it gets a header (id, flags, position, argc) and the arguments. */
+void python_queue_exec(nd_engine *e, conn *c, const python_queue *all, const nd_cmdrow *row, const nd_arg argv[4],
+                       uint32_t worker, uint32_t vshard)
 {
-    uint32_t how, place, argc, n = 7, cap = 64, heads_n = 0;
+    uint32_t flags, position, argc, n = 7, cap = 64, heads_n = 0;
     uint32_t (*heads)[4] = malloc((all->n + 1) * sizeof *heads);
     nd_arg *out = malloc(cap * sizeof *out);
     ND_ASSERT(heads && out);
     uint32_t where[2] = {worker, vshard};
     out[0] = (nd_arg){(const uint8_t *)"exec", 4};
     out[1] = (nd_arg){(const uint8_t *)where, sizeof where};
-    out[2] = row_name(row);
+    out[2] = command_name_arg(row);
     memcpy(out + 3, argv + 1, 3 * sizeof *out);
     out[6] = (nd_arg){(const uint8_t *)&all->n, sizeof all->n};
     const nd_cmdrow *one;
-    for (size_t at = 0; (one = asked_next(e, all, &at, &how, &place, &argc)); n += argc + 1) {
+    for (size_t at = 0; (one = python_queue_next(e, all, &at, &flags, &position, &argc)); n += argc + 1) {
         while (cap < n + argc + 1)
             cap *= 2;
         nd_arg *more = realloc(out, cap * sizeof *out);
         ND_ASSERT(more);
         out = more;
         uint32_t *head = heads[heads_n++];
-        memcpy(head, (uint32_t[4]){one->id, how, place, argc}, sizeof *heads);
+        memcpy(head, (uint32_t[4]){one->id, flags, position, argc}, sizeof *heads);
         out[n] = (nd_arg){(const uint8_t *)head, sizeof *heads};
         memcpy(out + n + 1, e->argv, argc * sizeof *out);
     }
-    conn_python(e, c, nd_cmdtab_find(e->tab, out, 1), out, n);
+    conn_defer_to_python(e, c, nd_cmdtab_find(e->tab, out, 1), out, n);
     free(out);
     free(heads);
 }
 
 /* ---- FLUSHALL, FLUSHDB ---- */
 
-/* A key of each vShard. */
+/* Returns one key for each vShard. */
 static const char (*names_of_vshards(void)) [NAME_BYTES + 1] {
     static char names[ND_VSHARDS][NAME_BYTES + 1];
     static uint32_t found;
@@ -81,21 +84,21 @@ static const char (*names_of_vshards(void)) [NAME_BYTES + 1] {
     return (const char (*)[NAME_BYTES + 1]) names;
 }
 
-uint32_t asked_flush(nd_engine *e, const conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
-                     nd_arg out[FLUSH_ARGS])
+uint32_t rewrite_flush(nd_engine *e, const conn *c, const nd_cmdrow *row, const nd_arg *argv, uint32_t argc,
+                       nd_arg out[FLUSH_ARGS])
 {
     static const char *const numbers[ND_DATABASES + 1] = {"0", "1",  "2",  "3",  "4",  "5",  "6",  "7", "8",
                                                           "9", "10", "11", "12", "13", "14", "15", "16"};
     const char (*names)[NAME_BYTES + 1] = names_of_vshards();
-    const bool own = !conn_port_forwards(e, c);
+    const bool own = !conn_port_allows_forwarding(e, c);
     const bool flushes = strcmp(row->name, "flushall") == 0 || strcmp(row->name, "flushdb") == 0;
-    const bool fits = argc == 1 || (argc == 2 && (cmd_word(&argv[1], "sync") || cmd_word(&argv[1], "async")));
+    const bool fits = argc == 1 || (argc == 2 && (cmd_is_word(&argv[1], "sync") || cmd_is_word(&argv[1], "async")));
     uint32_t n = 1;
     if (!flushes || !fits)
         return 0;
     out[0] = argv[0];
     for (uint32_t v = 0; v < ND_VSHARDS; v++)
-        if (!own || nd_page_route(e->page, v).here == e->cfg.self + 1)
+        if (!own || nd_routing_table_lookup(e->page, v).here == e->cfg.self + 1)
             out[n++] = (nd_arg){(const uint8_t *)names[v], (uint32_t)strlen(names[v])};
     if (n == 1)
         return 0;

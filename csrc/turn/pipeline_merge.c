@@ -1,0 +1,272 @@
+/* pipeline_merge.c: runs queued operations as one transaction, and divides its reply among them (pipeline.h).
+ *
+ * The transaction is an ordinary one, with the operations' commands in order. If it has scripts, a MULTI command
+ * precedes each operation. The run may stop there when it has taken long, and the reply then ends early.
+ *
+ * A PUBLISH runs at the client's worker while the reply is divided. It is sent along only if a later operation may
+ * publish too, which would overtake it.
+ *
+ * All replies together must fit output_bytes_max. So only a limited number of operations that return stored data are
+ * merged, and that allowance follows the size of the connection's replies. A read whose reply is left out anyway runs
+ * again, unless a later operation has written its keys.
+ */
+#define _GNU_SOURCE 1 /* memmem */
+#include "engine/entry.h"
+#include "engine/group.h"
+#include "turn/pipeline_impl.h"
+
+#define LEVEL_MERGED_SCRIPTS 10 /* from this level on, a run can stop between two operations */
+#define OPERATIONS_MAX 2048
+#define DISTRIBUTED_ROUNDS 3 /* most rounds that a distributed transaction takes */
+#define LOCAL_ROUNDS 8       /* a local transaction that saves so many rounds is not extended to a distributed one */
+#define PARALLEL_MAX 64      /* so many operations in a row that add no round are better left out */
+#define REPLY_BYTES 4194304  /* the size of a merged reply that the allowance aims at */
+#define FIRST_ALLOWANCE 32
+#define ALLOWANCE_GROWTH 4
+#define WRITE_WEIGHT 8 /* a write counts as so many reads, as it cannot run again */
+
+/* ---- choosing operations ---- */
+
+static uint32_t merge_weight_limit(const conn *c) { return c->merge_allowance ? c->merge_allowance : FIRST_ALLOWANCE; }
+
+static uint32_t reply_weight(const operation *o)
+{
+    return !(o->traits & TRAIT_RETURNS_DATA) ? 0 : operation_writes(o) ? WRITE_WEIGHT : 1;
+}
+
+static bool may_combine(const nd_engine *e, uint32_t traits)
+{
+    if ((traits & TRAIT_ALONE) || ((traits & TRAIT_DISTRIBUTED) && !distributed_txns_enabled(e)))
+        return false;
+    return !(traits & TRAIT_SCRIPTS) || (!(traits & TRAIT_NO_SCRIPTS) && e->level >= LEVEL_MERGED_SCRIPTS);
+}
+
+/* Whether the operation, run by itself, waits for a log or for another node. */
+static bool needs_round_trip(const nd_engine *e, const operation *o)
+{
+    return operation_writes(o) || (o->kind == OPERATION_TRANSACTION && e->shared_n);
+}
+
+static bool vshards_commit_together(const nd_engine *e, uint32_t a, uint32_t b)
+{
+    return e->shared_n ? group_number_of_vshard(e, a) == group_number_of_vshard(e, b)
+                       : nd_routing_table_lookup(e->page, a).here == nd_routing_table_lookup(e->page, b).here;
+}
+
+merge choose_operations_to_merge(const nd_engine *e, const conn *c)
+{
+    const pipeline *p = c->pipeline;
+    const operation *first = p->first;
+    merge m = {0}, best = {0};
+    parallel_step step = {0};
+    uint32_t rounds = 0, last_round = 0, weight = 0; /* rounds: what the operations would take without merging */
+    bool is_counted = false;                         /* `rounds` includes `step` */
+    size_t size = 0;
+    if (!needs_round_trip(e, first))
+        return best;
+    for (const operation *o = first; o && seq_before(o->seq, p->settled_end); o = o->next) {
+        const bool is_near = o->kind == OPERATION_PUBLISH || vshards_commit_together(e, first->vshard, o->vshard);
+        const uint32_t traits = m.traits | o->traits | (is_near ? 0 : TRAIT_DISTRIBUTED);
+        size += o->size;
+        weight += reply_weight(o);
+        if (!may_combine(e, traits) || m.n == OPERATIONS_MAX || size > PIPELINE_BYTES_MAX ||
+            weight > merge_weight_limit(c))
+            break;
+        if (m.n - last_round == PARALLEL_MAX || ((traits & ~m.traits & TRAIT_DISTRIBUTED) && rounds >= LOCAL_ROUNDS))
+            break;
+        if (!parallel_step_add(e, &step, o)) {
+            step = (parallel_step){0};
+            parallel_step_add(e, &step, o);
+            is_counted = false;
+        }
+        if (!is_counted && needs_round_trip(e, o)) {
+            rounds += o->traits & TRAIT_DISTRIBUTED ? DISTRIBUTED_ROUNDS : 1;
+            last_round = m.n;
+            is_counted = true;
+        }
+        m = (merge){m.n + 1, traits};
+        if (is_counted && rounds > (traits & TRAIT_DISTRIBUTED ? DISTRIBUTED_ROUNDS : 1))
+            best = m;
+    }
+    return best;
+}
+
+txn_request merge_encode_transaction(const nd_engine *e, const conn *c, const merge *m, bytes *commands)
+{
+    const nd_arg name = {(const uint8_t *)"multi", 5};
+    const nd_cmdrow *separator = m->traits & TRAIT_SCRIPTS ? nd_cmdtab_find(e->tab, &name, 1) : NULL;
+    uint32_t n = 0, last_publisher = 0;
+    operation *o = c->pipeline->first;
+    for (uint32_t i = 0; i < m->n; i++, o = o->next)
+        last_publisher = o->traits & TRAIT_PUBLISHES ? i : last_publisher;
+    o = c->pipeline->first;
+    for (uint32_t i = 0; i < m->n; i++, o = o->next) {
+        o->is_sent = o->kind != OPERATION_PUBLISH || i < last_publisher;
+        if (!o->is_sent)
+            continue;
+        if (separator)
+            log_encode(commands, separator->id, ND_VSHARD_NONE, &name, 1);
+        bytes_add(commands, o->request.commands.ptr, o->request.commands.len);
+        n += o->request.n + (separator != NULL);
+    }
+    return (txn_request){.commands = bytes_view(commands), .watches = {commands->p, 0}, .n = n};
+}
+
+/* ---- a transaction that has failed as a whole ---- */
+
+static bool starts_with(const nd_arg *reply, const char *text)
+{
+    return reply->len >= strlen(text) && memcmp(reply->ptr, text, strlen(text)) == 0;
+}
+
+/* Whether nothing was applied, and no late reply can follow. */
+static bool is_refusal(const nd_arg *error)
+{
+    if (starts_with(error, "-ERR "))
+        return !memmem(error->ptr, error->len, " applied", 8) && !starts_with(error, "-ERR this reply exceeds ");
+    return !starts_with(error, "-UNKNOWN ") && !starts_with(error, "-DEADLINE ");
+}
+
+static void fail_operations(nd_engine *e, conn *c, const merge *m, const nd_arg *error)
+{
+    const bool runs_again = is_refusal(error);
+    operation *o = c->pipeline->first;
+    for (uint32_t i = 0; i < m->n; i++) {
+        operation *next = o->next;
+        if (runs_again || !o->is_sent)
+            o->traits |= TRAIT_ALONE;
+        else if (operation_writes(o) || o->kind == OPERATION_PUBLISH || !(m->traits & TRAIT_WRITES))
+            operation_answer(e, c, o, error->ptr, error->len);
+        else
+            operation_refuse(e, c, o, e->texts[ND_TEXT_TRYAGAIN]);
+        o = next;
+    }
+}
+
+/* ---- dividing the reply ---- */
+
+static void skip_bytes(nd_arg *rest, size_t n)
+{
+    ND_ASSERT(n <= rest->len);
+    rest->ptr += n;
+    rest->len -= (uint32_t)n;
+}
+
+static void skip_line(nd_arg *rest)
+{
+    const uint8_t *end = memchr(rest->ptr, '\n', rest->len);
+    ND_ASSERT(end);
+    skip_bytes(rest, (size_t)(end + 1 - rest->ptr));
+}
+
+/* Removes n RESP values from the front of `rest`, and returns them. Sets *left_out if one was dropped for its size. */
+static nd_arg consume_resp_values(nd_arg *rest, int64_t n, bool *left_out)
+{
+    const uint8_t *begin = rest->ptr;
+    for (; n > 0; n--) {
+        const nd_arg line = *rest;
+        skip_line(rest);
+        const uint8_t type = line.ptr[0];
+        const bool is_string = type == '$' || type == '=', is_aggregate = type == '*' || type == '~' || type == '%';
+        const int64_t count = is_string || is_aggregate ? strtoll((const char *)line.ptr + 1, NULL, 10) : -1;
+        if (count < 0)
+            *left_out |= type == '-' && starts_with(&line, "-" TXN_LEFT_OUT);
+        else if (is_string)
+            skip_bytes(rest, (size_t)count + 2);
+        else
+            n += type == '%' ? 2 * count : count;
+    }
+    return (nd_arg){begin, (uint32_t)(rest->ptr - begin)};
+}
+
+static bool may_write_key(nd_engine *e, const operation *o, const nd_arg *key)
+{
+    command c;
+    for (size_t at = 0; operation_writes(o) && next_command(e, &o->request, &at, &c);) {
+        if (!(c.row->flags & ND_CMD_WRITE))
+            continue;
+        if (!touches_only_named_keys(c.row))
+            return true;
+        for (uint32_t n = 0, k; (k = nd_cmdrow_nth_key_index(c.row, c.argv, c.argc, n)) != 0; n++)
+            if (nd_bytes_equal(&c.argv[k], key))
+                return true;
+    }
+    return false;
+}
+
+/* Whether the operation only reads, and the `later` operations behind it leave its keys alone. */
+static bool may_run_again(nd_engine *e, const operation *o, uint32_t later)
+{
+    bytes keys = {0};
+    command c;
+    for (size_t at = 0; next_command(e, &o->request, &at, &c);)
+        for (uint32_t n = 0, k; (k = nd_cmdrow_nth_key_index(c.row, c.argv, c.argc, n)) != 0; n++)
+            bytes_add(&keys, &c.argv[k], sizeof(nd_arg));
+    bool may = !(o->traits & (TRAIT_WRITES | TRAIT_PUBLISHES));
+    for (; may && later; later--) {
+        o = o->next;
+        for (size_t at = 0; may && at < keys.len; at += sizeof(nd_arg))
+            may = !may_write_key(e, o, (const nd_arg *)(keys.p + at));
+    }
+    free(keys.p);
+    return may;
+}
+
+static void answer_from_values(nd_engine *e, conn *c, operation *o, const nd_arg *values)
+{
+    nd_reply *r = &e->reply;
+    r->len = 0;
+    if (!o->request.single)
+        nd_reply_array(r, o->request.n);
+    nd_reply_raw(r, values->ptr, values->len);
+    operation_answer(e, c, o, r->buf, r->len);
+}
+
+/* Sets the next allowance from the weight of the operations that returned data, and from their largest reply. */
+static void adapt_merge_limit(conn *c, uint32_t weight, size_t largest)
+{
+    const uint32_t grown =
+        ALLOWANCE_GROWTH * weight > merge_weight_limit(c) ? ALLOWANCE_GROWTH * weight : merge_weight_limit(c);
+    const size_t fitting = REPLY_BYTES / largest > WRITE_WEIGHT ? REPLY_BYTES / largest : WRITE_WEIGHT;
+    c->merge_allowance = grown < fitting ? grown : (uint32_t)fitting;
+}
+
+static void divide_reply_among_operations(nd_engine *e, conn *c, const merge *m, nd_arg rest)
+{
+    uint32_t weight = 0;
+    size_t largest = 1;
+    operation *next = c->pipeline->first;
+    skip_line(&rest);
+    for (uint32_t i = 0; i < m->n && rest.len; i++) {
+        operation *o = next;
+        bool left_out = false;
+        next = o->next;
+        if (!o->is_sent) {
+            run_queued_publish(e, c, o);
+            continue;
+        }
+        if (m->traits & TRAIT_SCRIPTS) /* the separator's reply */
+            skip_line(&rest);
+        const nd_arg values = consume_resp_values(&rest, o->request.n, &left_out);
+        weight += reply_weight(o);
+        largest = values.len > largest ? values.len : largest;
+        if (left_out && o->kind != OPERATION_PUBLISH && may_run_again(e, o, m->n - i - 1))
+            o->traits |= TRAIT_ALONE;
+        else
+            answer_from_values(e, c, o, &values);
+    }
+    adapt_merge_limit(c, weight, largest);
+}
+
+void finish_merged_transaction(nd_engine *e, conn *c)
+{
+    pipeline *p = c->pipeline;
+    const nd_arg reply = bytes_view(&p->reply);
+    if (starts_with(&reply, "*"))
+        divide_reply_among_operations(e, c, &p->merged, reply);
+    else
+        fail_operations(e, c, &p->merged, &reply);
+    free(p->reply.p);
+    p->reply = (bytes){0};
+    p->merged = (merge){0};
+}
