@@ -1,7 +1,8 @@
 """Random tables with constraints, and statements on them whose outcome in PostgreSQL does not depend on its plan."""
 
+import copy
 import random
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 ID = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a1"
@@ -70,7 +71,8 @@ class Script:
             yield Statement(f"CREATE TABLE {self.name}p (id {self.columns['c0']} PRIMARY KEY)")
             for _ in range(3):
                 yield Statement(f"INSERT INTO {self.name}p VALUES ({self.value('c0')})")
-            parts.append(f"FOREIGN KEY (c0) REFERENCES {self.name}p")
+            action = self.rng.choice(["NO ACTION", "CASCADE", "SET NULL"])
+            parts.append(f"FOREIGN KEY (c0) REFERENCES {self.name}p ON DELETE {action}")
         yield Statement(f"CREATE TABLE {self.name} ({', '.join(parts)})")
 
     def insert(self) -> Statement:
@@ -126,6 +128,15 @@ class Script:
                 return Statement(f"ALTER TABLE {self.name} DROP COLUMN {column}")
         return Statement(f"TRUNCATE {self.name}")
 
+    def undone_changes(self, kinds: list[Callable[[], Statement]]) -> Iterator[Statement]:
+        before = copy.deepcopy({name: value for name, value in vars(self).items() if name != "rng"})
+        yield Statement("SAVEPOINT s")
+        for _ in range(2):
+            yield self.change()
+            yield self.rng.choice(kinds)()
+        yield Statement("ROLLBACK TO s")
+        vars(self).update(before)
+
     def statements(self, count: int) -> Iterator[Statement]:
         yield from self.creation()
         kinds = [*[self.insert] * 5, *[self.update] * 3, self.delete, self.select, self.select]
@@ -135,8 +146,35 @@ class Script:
             elif chance < 0.16:
                 yield Statement("BEGIN")
                 yield from (self.rng.choice(kinds)() for _ in range(3))
+                yield from self.undone_changes(kinds)
                 yield Statement(self.rng.choice(["COMMIT", "ROLLBACK"]))
             else:
                 yield self.rng.choice(kinds)()
         yield Statement(f"SELECT * FROM {self.name}")
         yield Statement(f"DROP TABLE IF EXISTS {self.name}, {self.name}p")
+
+
+def numeric_script(seed: int, count: int) -> Iterator[str]:
+    """Arithmetic on a table of numerics. A quotient is rounded at once, since its number of places may differ."""
+    rng, name = random.Random(seed), f"n{seed}"
+
+    def number(places: int) -> str:
+        return f"({rng.randint(-9_999, 9_999) / 10**places:.{places}f})"
+
+    def expression(depth: int) -> str:
+        if not depth:
+            return rng.choice([*"abcd", number(rng.randint(1, 3)), "2::bigint"])
+        one, other, places = expression(depth - 1), expression(rng.randrange(depth)), rng.randint(0, 3)
+        forms = [f"({one} {sign} {other})" for sign in "+-*"] + [f"({one} % nullif({other}, 0))"]
+        forms += [f"round({one}::numeric / nullif({other}, 0), {places})", f"trunc({one} * 0.5, {places})"]
+        forms += [f"coalesce({one}, {other})", f"greatest({one}, {other})", f"abs({one})::numeric(20, {places})"]
+        return rng.choice([*forms, f"(CASE WHEN {one} > {other} THEN {other} ELSE -{one} END)"])
+
+    columns = "id serial PRIMARY KEY, a numeric(8, 2), b numeric(12, 4), c numeric, d bigint, r numeric(30, 2)"
+    yield f"CREATE TABLE {name} ({columns})"
+    rows = ", ".join(f"({number(2)}, {number(4)}, {number(3)}, {number(0)})" for _ in range(20))
+    yield f"INSERT INTO {name} (a, b, c, d) VALUES {rows}, (0, NULL, 0, NULL)"
+    for value in (expression(2) for _ in range(count)):
+        forms = [f"SELECT {value} FROM {name} ORDER BY id", f"SELECT round(avg({value}), 3), sum({value}) FROM {name}"]
+        yield rng.choice([*forms, f"UPDATE {name} SET r = {value}; SELECT r FROM {name} ORDER BY id"])
+    yield f"DROP TABLE {name}"

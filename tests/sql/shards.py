@@ -15,14 +15,14 @@ import pyarrow as pa
 
 from nodedb_node.partition import VSHARDS
 from tests.clients.command_harness import Harness
-from workers.engines.sql import fragments
-from workers.engines.sql.database import open_database
-from workers.engines.sql.exchange import SCANS_MAX
-from workers.engines.sql.execute import Query
-from workers.engines.sql.peers import Home
-from workers.engines.sql.table import Column, Table
-from workers.engines.sql.tables import Tables
-from workers.engines.sql.wire import DUCKDB, Fragment, Gather, Question, Scan, Series, Told, Visible
+from workers.engines.sql.memory.tables import TableCache
+from workers.engines.sql.run import fragments
+from workers.engines.sql.run.database import open_database
+from workers.engines.sql.run.exchange import SCANS_MAX
+from workers.engines.sql.run.execute import Query
+from workers.engines.sql.run.peers import LocalProcess
+from workers.engines.sql.schema.table import Column, Table
+from workers.engines.sql.wire import DUCKDB, Fragment, Gather, PeerReply, Question, Scan, Series, Visible
 
 KINDS = {"string": "VARCHAR", "int64": "BIGINT", "int32": "INTEGER", "double": "DOUBLE", "date32[day]": "DATE"}
 DB = open_database(256 << 20)
@@ -50,14 +50,14 @@ class Shards:
     def __init__(self, tables: list[Table], count: int, bytes_max: int = 1 << 30) -> None:
         self.now_ms = 1000
         self.tables = tables
-        self.shelves = [Tables(bytes_max, bytes(16), lambda: self.now_ms) for _ in range(count)]
-        self.homes = [Home((node, 0), DB, shelf, self) for node, shelf in enumerate(self.shelves)]
+        self.shelves = [TableCache(bytes_max, bytes(16), lambda: self.now_ms) for _ in range(count)]
+        self.homes = [LocalProcess((node, 0), DB, shelf, self) for node, shelf in enumerate(self.shelves)]
         self.stores: Sequence[Harness] = ()  # with time series: each has an equal run of the vShards
         self.serving = self.homes  # those that answer for vShards
         self.asked = list[Any]()  # what processes have asked each other, and the stores, for the last statement
         self.ways = Counter[str]()  # of all statements
         for shelf in self.shelves:
-            shelf.open(dict(enumerate(table for table in tables if table.kept)))
+            shelf.open(dict(enumerate(table for table in tables if table.is_kept_in_memory)))
 
     def ask(self, text: str, hidden: list[str] | None = None, parameters=(), dialect=DUCKDB) -> Any:
         """The answer as a table of Arrow; raises SqlError."""
@@ -106,12 +106,14 @@ class Shards:
             return self._series(question)
         self.asked.append(msgspec.msgpack.decode(question.question, type=Question))
         homes = [self.homes[share.node] for share in question.shares] or self.serving
-        return [Told(*home.place, msgspec.msgpack.encode(await self.said(home, question.question))) for home in homes]
+        return [
+            PeerReply(*home.place, msgspec.msgpack.encode(await self.said(home, question.question))) for home in homes
+        ]
 
-    async def said(self, home: Home, question: bytes) -> Any:
+    async def said(self, home: LocalProcess, question: bytes) -> Any:
         vshards = self.vshards(home.place[0]) if self.stores else range(VSHARDS)
         bits = (1 << vshards.stop) - (1 << vshards.start)
-        found = fragments.answer(home, question, bits.to_bytes(VSHARDS // 8, "little"))
+        found = fragments.handle_peer_request(home, question, bits.to_bytes(VSHARDS // 8, "little"))
         return await found if isinstance(found, Awaitable) else found
 
     def _series(self, asked: Series) -> bytes:
@@ -140,5 +142,5 @@ def holding(whole: dict[str, pa.Table], count: int, choose: Any) -> Shards:
         for key, *values in zip(*(column.to_pylist() for column in table.columns), strict=True):
             fields = {number: str(value) for number, value in enumerate(values) if value is not None}
             at = choose(range(count))
-            shards.shelves[at].take(record(key, fields, shards.vshards(at).start, place=place))
+            shards.shelves[at].buffer_changes(record(key, fields, shards.vshards(at).start, place=place))
     return shards

@@ -3,12 +3,12 @@
 import pytest
 
 from tests.sql.shards import Shards, record
-from workers.engines.sql import execute
-from workers.engines.sql.column_types import canonical, owned_type
-from workers.engines.sql.lexer import SqlError
-from workers.engines.sql.pgwire.rows import cells
-from workers.engines.sql.pgwire.types import type_of
-from workers.engines.sql.table import Column, Table
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.pgwire.rows import encode_column
+from workers.engines.sql.pgwire.types import postgres_type_for_arrow
+from workers.engines.sql.run import execute
+from workers.engines.sql.schema.column_types import canonical_text, owned_column_type
+from workers.engines.sql.schema.table import Column, Table
 from workers.engines.sql.wire import Dialect
 
 ID = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"
@@ -17,21 +17,26 @@ GIVEN = {"u": ID.upper(), "j": '{"b":1, "a":2}', "jb": '{"b":1, "a":[2]}', "b": 
 
 
 def column(name: str) -> Column:
-    kind, chars_max = owned_type(*TYPES[name])
+    kind, chars_max = owned_column_type(*TYPES[name])
     return Column(name, kind, name, chars_max=chars_max)
 
 
 @pytest.fixture(scope="module")
 def shards() -> Shards:
     found = Shards([Table("t", 1, "hash", "t:", [*map(column, TYPES)])], 2)
-    found.shelves[1].take(record("t:1", {at: canonical(GIVEN[name], column(name)) for at, name in enumerate(TYPES)}))
-    found.shelves[0].take(record("t:2", {4: "x"}))
+    found.shelves[1].buffer_changes(
+        record("t:1", {at: canonical_text(GIVEN[name], column(name)) for at, name in enumerate(TYPES)})
+    )
+    found.shelves[0].buffer_changes(record("t:2", {4: "x"}))
     return found
 
 
 def sent(shards: Shards, text: str, binary: bool = False) -> list[tuple[str, list[bytes | None]]]:
     rows = shards.ask(text, dialect=Dialect(postgres=True))
-    return [(type_of(one.type).name, cells(one.combine_chunks(), binary).to_pylist()) for one in rows.columns]
+    return [
+        (postgres_type_for_arrow(one.type).name, encode_column(one.combine_chunks(), binary).to_pylist())
+        for one in rows.columns
+    ]
 
 
 @pytest.mark.parametrize("split_bytes", [0, 1 << 30], ids=["split", "pulled"])
@@ -64,13 +69,6 @@ def test_a_string_beside_bytea_is_read_as_bytea(shards: Shards, expression: str)
     assert sent(shards, f"SELECT {expression} FROM t ORDER BY key") == [("bytea", [b"\\x6100", b"\\x00ff"])]
 
 
-@pytest.mark.parametrize("expression", ["jb || '{}'", "jb - 'a'", "jb @> '{}'", "jb < '1'"])
-def test_missing_operators_of_jsonb_are_refused(shards: Shards, expression: str) -> None:
-    with pytest.raises(SqlError) as refused:
-        sent(shards, f"SELECT {expression} FROM t")
-    assert refused.value.code == "0A000"
-
-
 @pytest.mark.parametrize(
     ("name", "text", "code"),
     [("u", "1", "22P02"), ("j", "NaN", "22P02"), ("jb", '"\\u0000"', "22P05"), ("jb", "1e99999", "22003"),
@@ -80,5 +78,5 @@ def test_missing_operators_of_jsonb_are_refused(shards: Shards, expression: str)
 )  # fmt: skip
 def test_wrong_values_are_refused(name: str, text: str, code: str) -> None:
     with pytest.raises(SqlError) as refused:
-        canonical(text, column(name))
+        canonical_text(text, column(name))
     assert refused.value.code == code

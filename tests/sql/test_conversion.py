@@ -9,9 +9,9 @@ import pytest
 
 from tests.sql.shards import Shards, record
 from tests.sql.statements import rows_of
-from workers.engines.sql.conversion import converted
-from workers.engines.sql.ddl import parse
-from workers.engines.sql.table import Column, Table
+from workers.engines.sql.memory.conversion import convert_texts
+from workers.engines.sql.parse.ddl import parse
+from workers.engines.sql.schema.table import Column, Table
 
 TEN = datetime(2026, 3, 1, 10)
 UNIX = 1_772_359_200  # the same time
@@ -64,22 +64,22 @@ def test_a_value_is_exact_or_null_whatever_else_is_in_its_batch(declared: str) -
     kind, _, unit = declared.partition(" ")
     wanted = VALUES[declared] | dict.fromkeys([*MISFITS[declared], "", "soon", None])
     for texts in ([*wanted], [*VALUES[declared]], [], *([text] for text in wanted)):
-        found = converted(pa.array(texts, pa.string()), kind, unit).to_pylist()
+        found = convert_texts(pa.array(texts, pa.string()), kind, unit).to_pylist()
         assert dict(zip(texts, found, strict=True)) == {text: wanted[text] for text in texts}
 
 
 def test_an_unquoted_name_with_capitals_reads_the_field_as_typed_or_in_lower_case() -> None:
     table = parse("CREATE TABLE t (userId bigint, \"Name\" text, at timestamptz UNIT 's') WITH (prefix = 't:')").table
-    assert table.paths == ["userid", "Name", "at", "userId"]
+    assert table.field_paths == ["userid", "Name", "at", "userId"]
     shards = Shards([table], 1)
-    shards.shelves[0].take(record("t:1", {3: "7", 0: "1", 2: str(UNIX)}) + record("t:2", {0: "8"}))
+    shards.shelves[0].buffer_changes(record("t:1", {3: "7", 0: "1", 2: str(UNIX)}) + record("t:2", {0: "8"}))
     assert rows_of(shards.ask('SELECT userId, hour("at") FROM t ORDER BY key')) == [(7, 10), (8, None)]
 
 
 def test_text_that_is_not_utf8_is_counted() -> None:
     tables = Shards([Table("t", 1, "hash", "t:", [Column("a", "VARCHAR", "a")])], 1).shelves[0]
-    tables.take(record("t:1", {0: "fine"}) + record("t:2", {0: "??"}).replace(b"??", b"\xff\xfe"))
-    assert (tables.figure(1).rows, tables.figure(1).refused) == (2, 1)
+    tables.buffer_changes(record("t:1", {0: "fine"}) + record("t:2", {0: "??"}).replace(b"??", b"\xff\xfe"))
+    assert (tables.table_statistics(1).rows, tables.table_statistics(1).refused) == (2, 1)
 
 
 def test_a_declaration_of_the_previous_release_opens() -> None:

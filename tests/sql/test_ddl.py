@@ -2,9 +2,12 @@
 
 import pytest
 
-from workers.engines.sql.ddl import Create, Drop, parse
-from workers.engines.sql.lexer import Pieces, SqlError, pieces, unqualified
-from workers.engines.sql.table import Column
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse.ddl import Create, Drop, parse
+from workers.engines.sql.parse.duckdb_text import strip_public_schema
+from workers.engines.sql.parse.postgres import split_statements
+from workers.engines.sql.parse.scanner import tokens
+from workers.engines.sql.schema.table import Column
 
 
 def test_a_table_has_the_types_of_postgresql() -> None:
@@ -58,22 +61,23 @@ def test_what_cannot_be_declared_says_why(text: str, code: str) -> None:
 def test_what_has_no_end_takes_no_time(begun: str) -> None:
     """One that looked for each end anew would take an hour."""
     with pytest.raises(SqlError, match="unterminated"):
-        pieces("SELECT " + begun * 300_001 + " $end$")
+        tokens("SELECT " + begun * 300_001 + " $end$")
 
 
 @pytest.mark.parametrize("rest", ["/* a/*.csv */ WHERE n", "/*/", "'a''", '"a', "E'a\\'", "$$ a", "$a$ $b$"])
 def test_what_has_no_end_is_a_syntax_error(rest: str) -> None:
     with pytest.raises(SqlError, match="unterminated") as refused:
-        pieces(f"DELETE FROM t {rest}")
+        tokens(f"DELETE FROM t {rest}")
     assert refused.value.code == "42601"
 
 
 def test_a_second_statement_is_seen() -> None:
     texts = {"SELECT 1;": False, "SELECT ';' /* ; */ ; ;": False, "SELECT 1; SELECT 2": True, "SELECT 1 --\r; x": True}
     texts |= {"SELECT 1 /* /* */ ; */": False, "SELECT 1 /* /* */ ' */; SELECT 2 --'": True}
-    assert {text: Pieces(text).several for text in texts} == texts
+    assert {text: len(split_statements(text)) > 1 for text in texts} == texts
 
 
 def test_the_schema_public_needs_no_name() -> None:
-    assert unqualified('SELECT public.a.b, "public".a FROM public . a') == "SELECT a.b, a FROM   a"
-    assert unqualified("SELECT 'public.a', a.public.b, public") == "SELECT 'public.a', a.public.b, public"
+    assert strip_public_schema('SELECT public.a.b, "public".a FROM public . a') == 'SELECT a.b, "public".a FROM a'
+    assert strip_public_schema("FROM public.a SELECT public.a.b") == "FROM a SELECT a.b"
+    assert strip_public_schema("SELECT 'public.a', a.public.b, public") == "SELECT 'public.a', a.public.b, public"

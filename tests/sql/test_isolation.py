@@ -6,8 +6,8 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from workers.engines.sql.isolation import between_transactions, serve_pause
-from workers.engines.sql.service import Sql
+from workers.engines.sql.run.isolation import handle_sequencer_pause, run_between_transactions
+from workers.engines.sql.service import SqlService
 from workers.engines.sql.wire import AskTables
 from workers.resp import ReplyError
 from workers.sidecar.wire import Share
@@ -31,7 +31,7 @@ class Sequencer:
 def snapshot_at(sequencer, fails=False, deadline_ms=4000):
     async def ask(worker, request):
         assert request.share == SHARES[1]
-        return msgspec.msgpack.encode(await serve_pause(sequencer, request))
+        return msgspec.msgpack.encode(await handle_sequencer_pause(sequencer, request))
 
     async def snapshot():
         assert sequencer.paused
@@ -39,7 +39,7 @@ def snapshot_at(sequencer, fails=False, deadline_ms=4000):
             raise ReplyError("TRYAGAIN a process died")
         return "rows"
 
-    return asyncio.run(between_transactions(ask, SHARES, deadline_ms, snapshot))
+    return asyncio.run(run_between_transactions(ask, SHARES, deadline_ms, snapshot))
 
 
 def test_the_snapshot_waits_for_transactions_under_way() -> None:
@@ -63,26 +63,28 @@ class BusySidecar:
     """While a request waits for earlier changes, a transaction of 600 rows is applied and partly sent."""
 
     def __init__(self) -> None:
-        self.behind, self.arrivals, self.full = 0, [600, 0], False
+        self.unsent_changes, self.arrivals, self.full = 0, [600, 0], False
 
-    def left(self, table):
+    def vshards_left_to_scan(self, table):
         return 0
 
-    def pump(self):
-        self.behind = self.behind if self.full else max(0, self.behind - 256)
+    def send_changes(self):
+        self.unsent_changes = self.unsent_changes if self.full else max(0, self.unsent_changes - 256)
         self.full = bool(self.arrivals)  # the stream takes one piece, and more only after another wait
 
-    async def fresh(self, tables, vshards):
-        self.behind += self.arrivals.pop(0)
+    async def wait_caught_up(self, tables, vshards):
+        self.unsent_changes += self.arrivals.pop(0)
         self.full = False
         return self
 
     async def call(self, question, kind):
-        return msgspec.msgpack.encode(self.behind)
+        return msgspec.msgpack.encode(self.unsent_changes)
 
 
 def test_a_process_takes_its_snapshot_only_when_it_has_been_sent_every_change() -> None:
-    service = Sql(Mock(), Mock(), Mock())
+    host = Mock()
+    host.boot.config.clients.deadline_ms = 4_000
+    service = SqlService(host, Mock(), Mock())
     service.sidecar = BusySidecar()
     unsent = asyncio.run(service.answer(AskTables([1], b"", SHARES[0])))
     assert msgspec.msgpack.decode(unsent) == 0

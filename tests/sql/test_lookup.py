@@ -3,20 +3,22 @@
 import asyncio
 import itertools
 import random
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pyarrow as pa
 import pytest
 
 from tests.seeds import run_seed
 from tests.sql.shards import LOOP, Shards, emptied, record
-from workers.engines.sql import columns, execute, reply, session
-from workers.engines.sql.ddl import parse
-from workers.engines.sql.lexer import SqlError
-from workers.engines.sql.lookup_shape import ByShape
+from workers.engines.sql import reply, session
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.memory import columns
+from workers.engines.sql.parse.ddl import parse
 from workers.engines.sql.pgwire import rows
-from workers.engines.sql.table import Column, Table
-from workers.engines.sql.wire import DUCKDB, Dialect, Hold, Pick, Visible
+from workers.engines.sql.plan.plans import PlanCache
+from workers.engines.sql.run import execute
+from workers.engines.sql.schema.table import Column, Table
+from workers.engines.sql.wire import DUCKDB, Dialect, FetchByKey, TakeSnapshot, Visible
 
 VALUES = {
     '"Name" text': ["", "O'Neil", "é\\"],
@@ -46,18 +48,20 @@ LOOKUPS = [
     "SELECT * FROM t WHERE key IN ('t:0', 't:1', 't:2', 't:3', 't:é\\', 't:$1', 't:0', 'none')",
     'SELECT NAME, "Name", name AS "f(x)", n AS Key, n, n FROM t WHERE key = $1',
     "SELECT a.*, a.key, A.N FROM t AS a WHERE a.key IN ($1::VARCHAR, $2::text, $3, 't:2')",
-    "SELECT user, current_date, n AS big, big FROM t WHERE t.key IN ($2) LIMIT 1",
+    "SELECT t.user, t.current_date, n AS big, big FROM t WHERE t.key IN ($2) LIMIT 1",
     "SELECT key /* a */ FROM t WHERE key = 't:1'limit 0 -- b",
-]
-RESTRICTED = [
-    "SELECT n + 1, count(*) FROM t WHERE key = 't:1' GROUP BY ALL",
     "SELECT key FROM t WHERE n > 0 AND ('t:1' = key AND big IS NOT NULL)",
-    "SELECT DISTINCT ok FROM t WHERE key IN ($1, $2) ORDER BY 1",
-    "SELECT * EXCLUDE (n) FROM t WHERE key = 't:1'",
-    "SELECT t FROM t WHERE key = 't:0'",
     "SELECT key FROM t WHERE key = 't:1' OFFSET 1",
     "SELECT key FROM t WHERE key = 't:'\n'1'",
     "SELECT key FROM t WHERE key = E't:\\x31'",
+    "SELECT small, big, price, ok, day, since FROM t WHERE key = 't:0'",
+]
+RESTRICTED = [
+    "SELECT user, current_date FROM t WHERE key = $2",
+    "SELECT n + 1, count(*) FROM t WHERE key = 't:1' GROUP BY ALL",
+    "SELECT DISTINCT ok FROM t WHERE key IN ($1, $2) ORDER BY 1",
+    "SELECT * EXCLUDE (n) FROM t WHERE key = 't:1'",
+    "SELECT t FROM t WHERE key = 't:0'",
     "SELECT a.key, ref FROM other FULL JOIN t a ON ref = a.key WHERE a.key IN ('t:1', 't:2')",
     "SELECT key FROM t WHERE key = 't:0' UNION ALL SELECT key FROM (FROM t WHERE key = 't:1')",
 ]
@@ -90,22 +94,25 @@ SCANS = [
 class Node:
     """A process that leads all keys."""
 
-    timeout_ms, fences = 60_000, None
+    timeout_ms, fences, locks = 60_000, None, MagicMock()
 
     def __init__(self) -> None:
-        self.shards, self.plans, self.connections, self.lookups = Shards([TABLE, OTHER], 1), ByShape(), Mock(), 0
+        self.shards, self.plans, self.connections, self.lookups = Shards([TABLE, OTHER], 1), PlanCache(), Mock(), 0
         self.home = self.shards.homes[0]
+        self.stored, self.connections.take = {}, AsyncMock(return_value=self)
         for number, key in enumerate(KEYS):
             fields = {place: values[number % len(values)] for place, values in enumerate(VALUES.values())}
-            self.home.shelf.take(record(key, fields if number != 3 else {2: "3"}))
-            self.home.shelf.take(record(f"o:{number}", {0: f"t:{number}"}, place=1))
+            self.home.shelf.buffer_changes(record(key, fields := fields if number != 3 else {2: "3"}))
+            self.stored[key] = [fields[at].encode() if at in fields else None for at in range(len(VALUES))]
+            self.home.shelf.buffer_changes(record(f"o:{number}", {0: f"t:{number}"}, place=1))
 
-    async def visible(self, *_):
+    async def visible_tables(self, *_):
         return Visible([TABLE, OTHER], [])
 
-    async def look_up(self, asked):
+    async def run_pipeline(self, commands):
+        """It is also the connection to the worker."""
         self.lookups += 1
-        return self.home.shelf.pick(Pick(asked.table.number, asked.keys, asked.columns), EVERYWHERE)
+        return [self.stored.get(one[1].decode()) if one[0] == b"HMGET" else b"" for one in commands]
 
     def answer(self, text: str, dialect: Dialect):
         """The error, or the schema and the sorted rows as both ports encode them. Sets `way`."""
@@ -114,7 +121,7 @@ class Node:
             client = session.Session(self, b"ann")
             client.dialect = dialect
             try:
-                return await client.answer(text, PARAMETERS)
+                return await client.run_statement(text, PARAMETERS)
             finally:
                 await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
 
@@ -123,12 +130,13 @@ class Node:
             answer = LOOP.run(run())
         except SqlError as error:
             return error.code, error.message
-        if self.lookups or any(TABLE.number in one.keys for one in self.shards.asked if isinstance(one, Hold)):
+        if self.lookups or any(TABLE.number in one.keys for one in self.shards.asked if isinstance(one, TakeSnapshot)):
             self.way = "lookup" if self.lookups else "restricted"
         lines = [answer.table.slice(at, 1) for at in range(answer.table.num_rows)]
         forms = [[binary] * answer.table.num_columns for binary in (False, True)]
-        encoded = [[*rows.messages(line, form)] for line in lines for form in forms]
-        encoded += [[reply.encoded(session.Answer("", line), 3, 1 << 20)] for line in lines]
+        encoded = [[*rows.data_row_messages(line, form)] for line in lines for form in forms]
+        assert b"".join(rows.data_row_messages(answer.table, forms[0])) == b"".join(one for (one,) in encoded[::2])
+        encoded += [[reply.encode_result(session.StatementResult("", line), 3, 1 << 20)] for line in lines]
         return answer.tag, answer.table.schema, sorted(encoded)
 
 
@@ -140,8 +148,8 @@ def test_fixed_keys_change_nothing_but_the_work(dialect: Dialect, monkeypatch: p
             found = node.answer(text, dialect)
             assert node.way == way, (text, found)
             with monkeypatch.context() as general:
-                general.setattr(session, "shape_and_keys", lambda *_: None)
-                general.setattr(execute, "may_fix_keys", lambda *_: False)
+                general.setattr(session, "queried_table", lambda *_: None)
+                general.setattr(execute, "may_restrict_keys", lambda *_: False)
                 assert found == node.answer(text, dialect), text
 
 
@@ -155,8 +163,8 @@ def test_few_rows_are_encoded_like_many() -> None:
     stored = Node().shards.ask("SELECT *, [n], n::UBIGINT, NULL, TIMESTAMP_NS '2026-01-01 00:00:00.000000001' FROM t")
     for table, binary in itertools.product((stored, drawn), (False, True)):
         forms = [binary] * table.num_columns
-        few = b"".join(one for at in range(table.num_rows) for one in rows.messages(table.slice(at, 1), forms))
-        assert few * 3 == b"".join(rows.messages(pa.concat_tables([table] * 3), forms))
+        few = b"".join(one for at in range(table.num_rows) for one in rows.data_row_messages(table.slice(at, 1), forms))
+        assert few * 3 == b"".join(rows.data_row_messages(pa.concat_tables([table] * 3), forms))
 
 
 def test_picked_rows_follow_changes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -168,11 +176,11 @@ def test_picked_rows_follow_changes(monkeypatch: pytest.MonkeyPatch) -> None:
     for _ in range(300):
         for number in rng.choices(range(60), k=rng.randrange(6)):
             value, expires = next(values) * (rng.random() < 0.8), rng.choice((0, 0, shards.now_ms, shards.now_ms + 1))
-            shelf.take(record(f"o:{number}", {0: value} if value else {}, number % 4, expires))
+            shelf.buffer_changes(record(f"o:{number}", {0: value} if value else {}, number % 4, expires))
             model[number] = value if expires != shards.now_ms and number % 4 < 3 else ""
         if rng.random() < 0.03:
-            shelf.take(emptied(1))
+            shelf.buffer_changes(emptied(1))
             model = {number: value for number, value in model.items() if number % 4 != 1}
         wanted = rng.sample(range(60), 8)
-        found = shelf.pick(Pick(OTHER.number, [f"o:{number}" for number in wanted], [1]), served)
+        found = shelf.rows_for_keys(FetchByKey(OTHER.number, [f"o:{number}" for number in wanted], [1]), served)
         assert [value for one in found for value in one["ref"].to_pylist()] == [*filter(None, map(model.get, wanted))]

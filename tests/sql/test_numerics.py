@@ -6,9 +6,9 @@ import pytest
 
 from tests.sql.shards import Shards, record
 from tests.sql.statements import rows_of
-from workers.engines.sql import execute
-from workers.engines.sql.lexer import SqlError
-from workers.engines.sql.table import Column, Table
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.run import execute
+from workers.engines.sql.schema.table import Column, Table
 from workers.engines.sql.wire import Dialect
 
 PRECISE = Context(prec=80, rounding=ROUND_HALF_UP)
@@ -20,7 +20,7 @@ def shards() -> Shards:
     columns = [Column("n", "INTEGER", "n"), Column("price", "DECIMAL(10,2)", "p"), Column("x", "DECIMAL(38,15)", "x")]
     found = Shards([Table("t", 1, "hash", "t:", columns)], 2)
     for number, row in enumerate([*ROWS, ("9",)]):
-        found.shelves[number % 2].take(record(f"t:{number}", dict(enumerate(row))))
+        found.shelves[number % 2].buffer_changes(record(f"t:{number}", dict(enumerate(row))))
     return found
 
 

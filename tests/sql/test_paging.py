@@ -7,11 +7,11 @@ import pyarrow as pa
 import pytest
 
 from workers.engines.sql import paging
-from workers.engines.sql.lexer import SqlError
+from workers.engines.sql.errors import SqlError
 
 
 def test_a_late_page_may_be_fetched_again():
-    rows, cursors = pa.table({"n": [1]}), paging.Cursors()
+    rows, cursors = pa.table({"n": [1]}), paging.CursorRegistry()
 
     async def run():
         released = asyncio.Queue()
@@ -25,11 +25,13 @@ def test_a_late_page_may_be_fetched_again():
                 await declaring.take(rows)
 
         def ask(text, timeout_ms=60_000):
-            return cursors.answer(SimpleNamespace(timeout_max_ms=timeout_ms), b"user", text, lambda found: found.table)
+            return cursors.run_statement(
+                SimpleNamespace(timeout_max_ms=timeout_ms), b"user", text, lambda found: found.table
+            )
 
-        declaring = SimpleNamespace(timeout_max_ms=60_000, describe=describe, answer=answer)
+        declaring = SimpleNamespace(timeout_max_ms=60_000, describe=describe, run_statement=answer)
         released.put_nowait(None)
-        await cursors.answer(declaring, b"user", "DECLARE c CURSOR FOR SELECT 1", lambda found: None)
+        await cursors.run_statement(declaring, b"user", "DECLARE c CURSOR FOR SELECT 1", lambda found: None)
         assert await ask("FETCH 5 FROM c") == rows
         for _ in range(2):
             released.put_nowait(None)

@@ -11,12 +11,13 @@ import pytest
 
 from tests.sql.shards import DB, Shards, holding, record
 from tests.sql.statements import agree, rows_of
-from workers.engines.sql import exchange, execute, fragments, tables
-from workers.engines.sql.database import ENGINE
-from workers.engines.sql.lexer import SqlError
-from workers.engines.sql.peers import Home
-from workers.engines.sql.table import Column, Table
-from workers.engines.sql.wire import Counted, Fragment, Hold, Input, Piece, Question, Release, Scan
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.memory import tables
+from workers.engines.sql.run import exchange, execute, fragments
+from workers.engines.sql.run.database import ENGINE
+from workers.engines.sql.run.peers import LocalProcess
+from workers.engines.sql.schema.table import Column, Table
+from workers.engines.sql.wire import Fragment, Input, Piece, Question, Release, RowCounts, Scan, TakeSnapshot
 from workers.sidecar.link import Refused
 
 KINDS = {"plan": "VARCHAR", "age": "BIGINT", "rate": "FLOAT", "price": "DECIMAL(12,2)", "seen": "TIMESTAMP"}
@@ -83,7 +84,7 @@ def users() -> Shards:
     for n in range(300):
         seen = f"{date(2026, 1, 1 + n % 9)} {n % 24:02}:00:00"
         fields = {0: f"p{n % 7}", 1: str(n % 50), 2: f"{n / 8}", 3: f"{n}.25", 4: seen}
-        shards.shelves[n % 2].take(record(f"u:{n:03}", {k: v for k, v in fields.items() if (n + k) % 11}))
+        shards.shelves[n % 2].buffer_changes(record(f"u:{n:03}", {k: v for k, v in fields.items() if (n + k) % 11}))
     return shards
 
 
@@ -179,13 +180,13 @@ def test_a_join_may_have_more_rows_than_one_process_takes(joined: Shards, monkey
 @pytest.mark.parametrize("split", [False, True])
 def test_the_smaller_side_of_a_join_is_read_first(joined: Shards, split: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """duckdb keeps the side that it reads first in memory."""
-    read, scan = list[str](), exchange.Exchange._kept
+    read, scan = list[str](), exchange.RowExchange._scan_rows
 
-    def noting(self: exchange.Exchange, wanted: Input, *rest: Any) -> Any:
+    def noting(self: exchange.RowExchange, wanted: Input, *rest: Any) -> Any:
         read.append(wanted.table.name)
         return scan(self, wanted, *rest)
 
-    monkeypatch.setattr(exchange.Exchange, "_kept", noting)
+    monkeypatch.setattr(exchange.RowExchange, "_scan_rows", noting)
     for text in ("SELECT count(*) FROM small JOIN big USING (n)", "SELECT count(*) FROM big JOIN small USING (n)"):
         read.clear()
         answers(joined, text, split, monkeypatch)
@@ -226,7 +227,7 @@ def test_groups_that_are_larger_than_their_rows_do_no_harm(users: Shards, monkey
 def test_without_one_process_there_is_no_answer(joined: Shards, lost: type, monkeypatch: pytest.MonkeyPatch) -> None:
     """The process that took the statement may hear of it, or one that wants its bucket."""
 
-    async def said(home: Home, question: bytes) -> Any:
+    async def said(home: LocalProcess, question: bytes) -> Any:
         if home is joined.homes[2] and isinstance(msgspec.msgpack.decode(question, type=Question), lost):
             raise Refused("TRYAGAIN the process has ended")
         return await Shards.said(joined, home, question)
@@ -241,7 +242,7 @@ def test_rows_are_let_go_although_not_all_processes_held_theirs(users: Shards, m
     """Such a statement is tried many times a second, and a process holds rows for only so many."""
     monkeypatch.setattr(tables, "MOMENTS_MAX", 2)
 
-    async def said(home: Home, question: bytes) -> Any:
+    async def said(home: LocalProcess, question: bytes) -> Any:
         if home is users.homes[2]:
             raise Refused("TRYAGAIN the process starts")
         return await Shards.said(users, home, question)
@@ -252,18 +253,18 @@ def test_rows_are_let_go_although_not_all_processes_held_theirs(users: Shards, m
             users.ask("SELECT count(*) FROM users")
 
 
-@pytest.mark.parametrize("older", [[400], Counted([400])])
+@pytest.mark.parametrize("older", [[400], RowCounts([400])])
 def test_processes_of_other_versions_get_no_fragments(
     users: Shards, older: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def said(home: Home, question: bytes) -> Any:
+    async def said(home: LocalProcess, question: bytes) -> Any:
         found = await Shards.said(users, home, question)
-        return older if home is users.homes[1] and isinstance(found, Counted) else found
+        return older if home is users.homes[1] and isinstance(found, RowCounts) else found
 
     monkeypatch.setattr(users, "said", said)
     check(users, "SELECT count(*) FROM users", "pulled", monkeypatch)
-    assert users.shelves[2].answer(Hold(1, [1], 0), bytes(128)) == [0], "and they are told to send none"
-    users.shelves[2].answer(Release(1), bytes(128))
+    assert users.shelves[2].handle_request(TakeSnapshot(1, [1], 0), bytes(128)) == [0], "and they are told to send none"
+    users.shelves[2].handle_request(Release(1), bytes(128))
 
 
 def test_a_query_asks_again_until_there_are_rows(joined: Shards, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -284,9 +285,9 @@ def test_a_fragment_ends_with_its_query(users: Shards, released: bool, monkeypat
         return await users.said(home, msgspec.msgpack.encode(question))
 
     async def work() -> None:
-        await ask(Hold(1, [1], 1000, ENGINE))
+        await ask(TakeSnapshot(1, [1], 1000, ENGINE))
         assert await ask(Fragment(1, 1, endless, [], [home.place])) == Piece(b"", True)
-        rows = home.shelf.moment(1).working[1].rows
+        rows = home.shelf.snapshot_rows(1).working[1].rows
         if released:
             await ask(Release(1))
         await asyncio.wait_for(rows, 60)

@@ -9,8 +9,9 @@ import pytest
 from tests.seeds import run_seed
 from tests.sql import statements
 from tests.sql.shards import holding
-from workers.engines.sql import execute, series, snapshot
-from workers.engines.sql.statement import default_name
+from workers.engines.sql.memory import series, snapshot
+from workers.engines.sql.parse.statement import default_column_name
+from workers.engines.sql.run import execute
 
 
 @pytest.mark.slow
@@ -28,7 +29,9 @@ def test_random_statements_answer_what_duckdb_does_on_all_rows(tmp_path: Path, m
             text = statements.statement(rng)
             monkeypatch.setattr(execute, "SPLIT_BYTES", rng.choice((0, 0, 0, 0, 1 << 30)))
             found, wanted = shards.ask(text), plain.sql(text).to_arrow_table()
-            assert found.schema.equals(wanted.rename_columns([*map(default_name, wanted.column_names)]).schema), text
+            assert found.schema.equals(
+                wanted.rename_columns([*map(default_column_name, wanted.column_names)]).schema
+            ), text
             assert statements.agree(text, statements.rows_of(found), statements.rows_of(wanted)), text
             assert shards.way != "again", text
     assert all(shards.ways[way] > 10 for way in ("pulled", "split", "broadcast", "shuffled")), shards.ways

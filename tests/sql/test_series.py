@@ -5,16 +5,22 @@ from collections.abc import Iterator
 from typing import Any
 
 import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
 import pytest
 
 from tests.sql.shards import Shards
 from tests.sql.statements import BEGIN_MS, rows_of
 from workers import resp
-from workers.engines.sql import exchange, execute, series
-from workers.engines.sql.lexer import SqlError
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.memory import series
+from workers.engines.sql.memory.filters import filter_terms
+from workers.engines.sql.run import exchange, execute
 from workers.engines.sql.wire import Series
 
 HOSTS, MINUTES = 12, 100
+TS, HOST, VALUE = map(pc.field, ("ts", "host", "value"))
+BEGIN, LATER = (pa.scalar(BEGIN_MS * 1000 + micros, pa.timestamp("us")) for micros in (0, 10_500))
 ANY = 0, series.TIME_MAX
 
 
@@ -100,18 +106,18 @@ def test_series_are_listed_some_at_a_time(tmp_path: Any) -> None:
 @pytest.mark.parametrize(
     ("condition", "found"),
     [
-        ("(ts > 2026-01-01 00:00:00.000000)", (BEGIN_MS, series.TIME_MAX)),
-        ("((ts >= 2026-01-01 00:00:00.500000) and (ts <= 2026-01-01 00:00:10.000000))", (BEGIN_MS, BEGIN_MS + 11_000)),
-        ("(is_valid(host) and (ts == 2026-01-01 00:00:00.000000))", (BEGIN_MS, BEGIN_MS + 1000)),
-        ("(ts > 0000-01-01 00:00:00.000000)", ANY),
-        ('((ts > 2026-01-01 00:00:00.000000) or (host == "a"))', ANY),
-        ('(((ts > 2026-01-01 00:00:00.000000) and (value < 1)) or (host == "a"))', ANY),
-        ("invert(((ts > 2026-01-01 00:00:00.000000) and (value < 1)))", ANY),
-        ('(host == "a\\") and (ts > 2026-01-01 00:00:00.000000) and (\\"")', ANY),
+        (TS > BEGIN, (BEGIN_MS, series.TIME_MAX)),
+        ((TS >= BEGIN) & (TS <= LATER), (BEGIN_MS, BEGIN_MS + 10)),
+        (HOST.isin(["a"]) & (TS == BEGIN), (BEGIN_MS, BEGIN_MS)),
+        (pc.greater(TS, pa.scalar(-(2**62), pa.timestamp("us"))), ANY),
+        ((TS > BEGIN) | (HOST == "a"), ANY),
+        (((TS > BEGIN) & (VALUE < 1)) | (HOST == "a"), ANY),
+        (~((TS > BEGIN) & (VALUE < 1)), ANY),
+        (HOST == 'a") and (ts > 2026-01-01 00:00:00.000000) and ("', ANY),
     ],
 )
-def test_only_what_must_hold_bounds_the_times(condition: str, found: tuple[int, int]) -> None:
-    assert series.bounds(condition) == found
+def test_only_what_must_hold_bounds_the_times(condition: pc.Expression, found: tuple[int, int]) -> None:
+    assert series.time_bounds(filter_terms(condition)) == found
 
 
 def test_series_without_labels_have_rows_and_stale_markers_are_null(tmp_path) -> None:

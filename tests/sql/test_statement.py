@@ -7,10 +7,10 @@ import pytest
 
 from tests.sql.shards import DB, Shards, record
 from tests.sql.statements import rows_of
-from workers.engines.sql import execute
-from workers.engines.sql.lexer import SqlError
-from workers.engines.sql.statement import FORBIDDEN
-from workers.engines.sql.table import Column, Table
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse.statement import FORBIDDEN
+from workers.engines.sql.run import execute
+from workers.engines.sql.schema.table import Column, Table
 from workers.engines.sql.wire import Dialect
 
 BERLIN = Dialect(True, "Europe/Berlin")
@@ -23,8 +23,8 @@ def shards() -> Shards:
     columns = [Column("n", "BIGINT", "n"), Column("seen", "TIMESTAMP WITH TIME ZONE", "seen")]
     found = Shards([Table("t", 1, "hash", "t:", [*columns, Column("price(eur)", "DOUBLE", "p")])], 2)
     for n in range(1, 9):
-        found.shelves[n % 2].take(record(f"t:{n}", {0: str(n), 1: f"2026-01-15T{15 + n}:30:00Z"}))
-    found.shelves[1].take(record("t:none", {2: "1"}))
+        found.shelves[n % 2].buffer_changes(record(f"t:{n}", {0: str(n), 1: f"2026-01-15T{15 + n}:30:00Z"}))
+    found.shelves[1].buffer_changes(record("t:none", {2: "1"}))
     return found
 
 

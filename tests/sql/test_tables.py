@@ -4,7 +4,7 @@ import asyncio
 import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import duckdb
 import pyarrow as pa
@@ -13,12 +13,14 @@ import pytest
 from tests.seeds import run_seed
 from tests.sql.shards import LOOP, Shards, emptied, record
 from workers import resp
-from workers.engines.sql import cancellation, columns, reply
-from workers.engines.sql.database import open_database
-from workers.engines.sql.lexer import SqlError
-from workers.engines.sql.pgwire.rows import messages
-from workers.engines.sql.session import Answer, Session
-from workers.engines.sql.table import Column, Table
+from workers.engines.sql import reply
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.memory import columns
+from workers.engines.sql.pgwire.rows import data_row_messages
+from workers.engines.sql.run import cancellation
+from workers.engines.sql.run.database import open_database
+from workers.engines.sql.schema.table import Column, Table
+from workers.engines.sql.session import Session, StatementResult
 from workers.engines.sql.wire import Visible
 
 PEOPLE = [Column("name", "VARCHAR", "name"), Column("age", "BIGINT", "age"), Column("seen", "DATE", "seen")]
@@ -47,7 +49,7 @@ def test_rows_follow_changes(monkeypatch: pytest.MonkeyPatch) -> None:
                 age, expire_ms = rng.randrange(100), rng.choice((0, 0, 900, 1100))
                 changes += record(f"p:{key}", {0: "x", 1: str(age)}, vshard, expire_ms)
                 held[f"p:{key}"] = vshard, age, expire_ms
-        shards.shelves[0].take(changes)
+        shards.shelves[0].buffer_changes(changes)
         if rng.random() < 0.3:
             found = shards.ask("SELECT key, age FROM people")
             wanted = {key: age for key, (_, age, expire_ms) in held.items() if expire_ms != 900}
@@ -57,7 +59,7 @@ def test_rows_follow_changes(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_value_that_does_not_fit_is_null() -> None:
     shards = Shards([people()], 1)
     rows = {"a": {0: "x", 1: "7"}, "b": {1: "seven"}, "c": {2: "2026-01-31"}, "d": {1: "1e2", 2: "soon"}}
-    shards.shelves[0].take(b"".join(record(f"p:{key}", fields) for key, fields in rows.items()))
+    shards.shelves[0].buffer_changes(b"".join(record(f"p:{key}", fields) for key, fields in rows.items()))
     found = shards.ask("SELECT name, age, seen::text FROM people ORDER BY key").to_pylist()
     assert [[*row.values()] for row in found] == [
         ["x", 7, None],
@@ -69,20 +71,20 @@ def test_a_value_that_does_not_fit_is_null() -> None:
 
 def test_emptied_vshards_convert_no_columns(monkeypatch: pytest.MonkeyPatch) -> None:
     shelf = Shards([people()], 1).shelves[0]
-    shelf.take(record("p:1", {1: "7"}))
-    assert shelf.figure(1).rows == 1
-    monkeypatch.setattr("workers.engines.sql.tables.converted", convert := Mock())
-    shelf.take(b"".join(map(emptied, range(8))))
-    assert shelf.figure(1).rows == 0 and not convert.called
+    shelf.buffer_changes(record("p:1", {1: "7"}))
+    assert shelf.table_statistics(1).rows == 1
+    monkeypatch.setattr("workers.engines.sql.memory.tables.convert_texts", convert := Mock())
+    shelf.buffer_changes(b"".join(map(emptied, range(8))))
+    assert shelf.table_statistics(1).rows == 0 and not convert.called
 
 
 def test_refused_values_are_those_of_rows_that_are_there(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(columns, "SEGMENT_ROWS", 10)
     shelf = Shards([people()], 1).shelves[0]
-    shelf.take(b"".join(record(f"p:{n}", {1: "seven" if n % 2 else "7", 2: "soon"}) for n in range(25)))
-    assert (shelf.figure(1).rows, shelf.figure(1).refused) == (25, 25 + 12)
-    shelf.take(record("p:1", {1: "8"}) + record("p:2", {}) + record("p:24", {1: "x"}))
-    assert (shelf.figure(1).rows, shelf.figure(1).refused) == (24, 37 - 2 - 1)
+    shelf.buffer_changes(b"".join(record(f"p:{n}", {1: "seven" if n % 2 else "7", 2: "soon"}) for n in range(25)))
+    assert (shelf.table_statistics(1).rows, shelf.table_statistics(1).refused) == (25, 25 + 12)
+    shelf.buffer_changes(record("p:1", {1: "8"}) + record("p:2", {}) + record("p:24", {1: "x"}))
+    assert (shelf.table_statistics(1).rows, shelf.table_statistics(1).refused) == (24, 37 - 2 - 1)
 
 
 def test_errors_have_the_codes_of_postgresql() -> None:
@@ -111,10 +113,10 @@ def test_a_client_cannot_raise_its_timeout_above_the_node_s(monkeypatch: pytest.
         return Visible([], [])
 
     async def run() -> None:
-        session = Session(Mock(home=Shards([], 1).homes[0], timeout_ms=50, visible=visible), b"ann")
+        session = Session(MagicMock(home=Shards([], 1).homes[0], timeout_ms=50, visible_tables=visible), b"ann")
         session.timeout_ms = 999_999_999
         with pytest.raises(SqlError, match="statement timeout"):
-            await session.answer("SELECT count(*) FROM range(10000000000) a(x), range(1000) b(y) WHERE x%7=y%13")
+            await session.run_statement("SELECT count(*) FROM range(10000000000) a(x), range(1000) b(y) WHERE x%7=y%13")
         await asyncio.to_thread(threads.shutdown)
 
     LOOP.run(run())
@@ -129,7 +131,7 @@ def test_an_error_is_short_whatever_duckdb_says() -> None:
 def test_tables_are_known_by_names_of_any_case_and_joined_by_their_keys() -> None:
     shards = Shards([people()], 2)
     for shelf, key in zip(shards.shelves, "ab", strict=True):
-        shelf.take(record(f"p:{key}", {0: key}))
+        shelf.buffer_changes(record(f"p:{key}", {0: key}))
     found = shards.ask('SELECT count(*) FROM PEOPLE JOIN "people" AS p USING (key)')
     assert found["count"].to_pylist() == [2]
 
@@ -141,34 +143,34 @@ def wide_rows(numbers, place=0) -> bytes:
 def test_a_table_without_room_stops_no_other_and_comes_back() -> None:
     shards = Shards([people(), Table("few", 2, "hash", "p:", PEOPLE)], 1, bytes_max=5000)
     (shelf,) = shards.shelves
-    shelf.take(wide_rows(range(25), place=1) + wide_rows(range(100)))
+    shelf.buffer_changes(wide_rows(range(25), place=1) + wide_rows(range(100)))
     for pause_ms in (1000, 2000):
         with pytest.raises(SqlError, match=r'"people" is out of memory.*memory_bytes_max') as refused:
             shards.ask("SELECT count(*) FROM people")
         assert refused.value.code == "53200" and shards.ask("FROM few").num_rows == 25
         shards.now_ms += pause_ms - 1
-        assert not shelf.figure(1).wants_reload
+        assert not shelf.table_statistics(1).wants_reload
         shards.now_ms += 1
-        assert shelf.figure(1).wants_reload
+        assert shelf.table_statistics(1).wants_reload
         shelf.reload(1)
-        shelf.take(wide_rows(range(20)))  # it gives way again, although the other table is now the larger one
-    assert shelf.figure(1).full
+        shelf.buffer_changes(wide_rows(range(20)))  # it gives way again, although the other table is now the larger one
+    assert shelf.table_statistics(1).full
     shards.now_ms += 60_000
-    assert not shelf.figure(1).wants_reload
-    shelf.take(record("p:3", {}))
-    assert shelf.figure(1).wants_reload
+    assert not shelf.table_statistics(1).wants_reload
+    shelf.buffer_changes(record("p:3", {}))
+    assert shelf.table_statistics(1).wants_reload
     shelf.reload(1)
-    shelf.take(wide_rows(range(3)))
+    shelf.buffer_changes(wide_rows(range(3)))
     assert shards.ask("FROM people").num_rows == 3
 
 
 def test_old_versions_of_rows_do_not_fill_a_table(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(columns, "SEGMENT_ROWS", 32)
     shards = Shards([people()], 1, bytes_max=6000)
-    shards.shelves[0].take(wide_rows(range(35)))
+    shards.shelves[0].buffer_changes(wide_rows(range(35)))
     for turn in range(20):
-        shards.shelves[0].take(wide_rows(range(turn, turn + 5)))
-        assert shards.shelves[0].figure(1).rows == 35
+        shards.shelves[0].buffer_changes(wide_rows(range(turn, turn + 5)))
+        assert shards.shelves[0].table_statistics(1).rows == 35
     assert sorted(shards.ask("FROM people")["key"].to_pylist()) == sorted(f"p:{n}" for n in range(35))
 
 
@@ -188,15 +190,15 @@ def test_times_do_not_depend_on_the_zone_of_the_node(monkeypatch: pytest.MonkeyP
 
 
 def test_a_date_behind_the_year_9999_is_shown() -> None:
-    answer = Answer("SELECT 1", duckdb.sql("SELECT DATE '20260-01-05' AS day, 1 AS n").to_arrow_table())
-    assert resp.decode(reply.encoded(answer, 2, 1000)) == [[b"day", b"n"], [b"20260-01-05", 1]]
+    answer = StatementResult("SELECT 1", duckdb.sql("SELECT DATE '20260-01-05' AS day, 1 AS n").to_arrow_table())
+    assert resp.decode(reply.encode_result(answer, 2, 1000)) == [[b"day", b"n"], [b"20260-01-05", 1]]
 
 
 def test_a_question_that_hears_nothing_ends_its_process(monkeypatch: pytest.MonkeyPatch) -> None:
     begun, ended = threading.Event(), threading.Event()
     monkeypatch.setattr(cancellation, "AGAIN_S", 0.001)
-    monkeypatch.setattr(cancellation, "begin_anew", lambda why: ended.set())
-    question, cursor = cancellation.Stoppable(), Mock()
+    monkeypatch.setattr(cancellation, "exit_for_restart", lambda why: ended.set())
+    question, cursor = cancellation.CancellableTask(), Mock()
 
     def run() -> None:
         with question.running(cursor):
@@ -217,6 +219,6 @@ def test_a_question_that_hears_nothing_ends_its_process(monkeypatch: pytest.Monk
 def test_a_nested_date_that_python_cannot_hold_is_a_clear_error(value):
     table = pa.table(duckdb.sql(f"SELECT {value} AS v").arrow())
     with pytest.raises(SqlError, match="years 1 to 9999"):
-        reply.encoded(Answer("", table), 2, 1 << 20)
+        reply.encode_result(StatementResult("", table), 2, 1 << 20)
     with pytest.raises(SqlError, match="years 1 to 9999"):
-        list(messages(table, [False]))
+        list(data_row_messages(table, [False]))

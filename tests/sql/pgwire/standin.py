@@ -8,12 +8,15 @@ import sys
 import duckdb
 
 from nodedb_node.config import ClientsSection
-from workers.engines.sql.lexer import SqlError, unqualified
-from workers.engines.sql.pgwire.catalog import Catalogs
-from workers.engines.sql.pgwire.dispatch import Asker
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.locks.client import LockClient
+from workers.engines.sql.locks.session_locks import SessionLocks
+from workers.engines.sql.parse.duckdb_text import strip_public_schema
+from workers.engines.sql.pgwire.catalog import CatalogCache
+from workers.engines.sql.pgwire.dispatch import Dispatcher
 from workers.engines.sql.pgwire.server import Server
 from workers.engines.sql.pgwire.tls import Certificate
-from workers.engines.sql.session import Answer, Listed
+from workers.engines.sql.session import ListedTable, StatementResult
 from workers.engines.sql.wire import Dialect
 
 SCRIPT = """
@@ -30,11 +33,12 @@ class Session:
 
     def __init__(self, db):
         self.db, self.dialect, self.timeout_max_ms = db.cursor(), Dialect(True), 60_000
+        self.locks = SessionLocks(LockClient((0, 0), None), 0)
 
     now = None
     running = 0  # questions of all clients
 
-    async def answer(self, text, parameters=()):
+    async def run_statement(self, text, parameters=()):
         Session.running += 1
         try:
             return await asyncio.to_thread(self.run, text, parameters)
@@ -42,7 +46,7 @@ class Session:
             Session.running -= 1
 
     def run(self, text, parameters):
-        text = unqualified(text)
+        text = strip_public_schema(text)
         try:
             found = self.db.sql(text, params=list(parameters) or None)
             table = None if found is None else found.to_arrow_table()
@@ -51,22 +55,22 @@ class Session:
         except duckdb.Error as error:
             raise SqlError(STATES.get(type(error).__name__, "XX000"), str(error).partition("\n")[0]) from None
         if found is None:
-            return Answer("CREATE TABLE", None)
-        return Answer(f"SELECT {table.num_rows}", table)
+            return StatementResult("CREATE TABLE", None)
+        return StatementResult(f"SELECT {table.num_rows}", table)
 
     async def describe(self, text):
         return self.run(f"SELECT * FROM ({text}) LIMIT 0", ()).table.schema
 
-    def isolate(self, isolation):
+    def set_isolation(self, isolation):
         """Its rows never change."""
 
     async def commit(self):
         """It defers no writes."""
 
-    def roll_back(self):
+    async def close(self):
         """Likewise."""
 
-    abort = roll_back
+    abort = close
 
     async def note_failure(self, error, client):
         """It has no ACL LOG."""
@@ -76,7 +80,7 @@ class Session:
 
     async def tables(self):
         names = [name for (name,) in self.db.execute("SELECT table_name FROM duckdb_tables()").fetchall()]
-        return [Listed(name, [], self.db.table(name).limit(0).to_arrow_table().schema) for name in names]
+        return [ListedTable(name, [], self.db.table(name).limit(0).to_arrow_table().schema) for name in names]
 
 
 def database():
@@ -87,14 +91,14 @@ def database():
 
 async def serve(port, db=None, tls=lambda: None, password=None, only_tls=False, connections_max=100, login_s=10.0):
     """A server that lets everybody in, or those with the password."""
-    db, catalogs = db or database(), Catalogs()
+    db, catalogs = db or database(), CatalogCache()
 
     async def enter(user, database, given, address, local):
         if password is not None and given is None:
             return None
         if password is not None and given != password:
             raise SqlError("28P01", f'password authentication failed for user "{user}"')
-        return Asker(user, database, Session(db), catalogs)
+        return Dispatcher(user, database, Session(db), catalogs)
 
     listening = socket.create_server(("127.0.0.1", port))
     server = Server(enter, connections_max, login_s, tls, only_tls)

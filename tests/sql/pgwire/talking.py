@@ -4,10 +4,19 @@ import struct
 
 import pyarrow as pa
 
-from workers.engines.sql.lexer import SqlError
-from workers.engines.sql.pgwire.protocol import Peer, Protocol
-from workers.engines.sql.pgwire.requests import Ask, Cancel, Describe, Infer, Login, More, Secure, Sent
-from workers.engines.sql.session import Answer
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.pgwire.protocol import ConnectionSecurity, Protocol
+from workers.engines.sql.pgwire.requests import (
+    AwaitDrain,
+    AwaitInput,
+    Cancel,
+    Describe,
+    InferTypes,
+    Login,
+    RunStatement,
+    StartTls,
+)
+from workers.engines.sql.session import StatementResult
 
 ROWS = pa.table({"n": [1, 2, 3], "t": ["a", None, "c"]})
 
@@ -47,18 +56,18 @@ class Talk:
     def __init__(self, answer=lambda text, values: ROWS, local=True, tls=False, only=False, password=None):
         self.answer, self.password = answer, password
         self.asked, self.over, self.secured = [], False, False
-        self.protocol = Protocol(Peer(local, tls, only), b"12345678")
-        self.talk = self.protocol.talk()
+        self.protocol = Protocol(ConnectionSecurity(local, tls, only), b"12345678")
+        self.talk = self.protocol.run_connection()
         self.next = next(self.talk)
 
     def say(self, *data):
         """The messages that come back, as (kind, body)."""
-        self.protocol.take(b"".join(data))
+        self.protocol.feed_bytes(b"".join(data))
         send, said = self.talk.send, None
         try:
             while True:
                 self.next = send(said)
-                if isinstance(self.next, More):
+                if isinstance(self.next, AwaitInput):
                     break
                 try:
                     send, said = self.talk.send, self.done(self.next)
@@ -90,16 +99,16 @@ class Talk:
                 if password is None:
                     return None
                 raise SqlError("28P01", "no")
-            case Ask(text, values, _):
+            case RunStatement(text, values, _):
                 table = self.answer(text, values)
-                return Answer("CREATE TABLE" if table is None else f"SELECT {table.num_rows}", table)
+                return StatementResult("CREATE TABLE" if table is None else f"SELECT {table.num_rows}", table)
             case Describe(text):
                 return self.answer(text, ()).schema
-            case Infer(_, count):
+            case InferTypes(_, count):
                 return [20] * count
-            case Secure():
+            case StartTls():
                 self.secured = True
-            case Cancel() | Sent():
+            case Cancel() | AwaitDrain():
                 pass
         return None
 

@@ -4,14 +4,14 @@ import pyarrow as pa
 import pytest
 from msgspec import msgpack
 
-from workers.engines.sql.lexer import SqlError
+from workers.engines.sql.errors import SqlError
 from workers.engines.sql.pgwire import catalog_rows
-from workers.engines.sql.pgwire.catalog import Catalogs
-from workers.engines.sql.pgwire.dialect import about, looks_around
-from workers.engines.sql.pgwire.parameter_types import inferred
-from workers.engines.sql.pgwire.settings import Settings
-from workers.engines.sql.result_types import DEFINITION
-from workers.engines.sql.table import PRIMARY, REFERENCE, Column, ForeignKey, Index, Table
+from workers.engines.sql.pgwire.catalog import CatalogCache
+from workers.engines.sql.pgwire.dialect import as_catalog_query, may_query_catalog
+from workers.engines.sql.pgwire.parameter_types import infer_types
+from workers.engines.sql.pgwire.settings import SessionSettings
+from workers.engines.sql.rewrite.result_types import DEFINITION
+from workers.engines.sql.schema.table import PRIMARY, REFERENCE, Column, ForeignKey, Index, Table
 
 TABLES = {
     "users": pa.schema([("key", pa.string()), ("age", pa.int64()), ("seen", pa.timestamp("us", "UTC"))]),
@@ -58,11 +58,13 @@ ASKED = {
 
 @pytest.fixture(scope="module")
 def ask():
-    catalogs = Catalogs()
+    catalogs = CatalogCache()
 
     def asked(text, parameters=()):
-        assert looks_around(text)
-        table = catalogs.view(TABLES, "ann", "shop", Settings("ann", {})).answer(about(text, TABLES), parameters)
+        assert may_query_catalog(text)
+        table = catalogs.view_for_user(TABLES, "ann", "shop", SessionSettings("ann", {})).run_query(
+            as_catalog_query(text, TABLES), parameters
+        )
         return [tuple(row.values()) for row in table.to_pylist()]
 
     return asked
@@ -74,10 +76,10 @@ def test_the_catalog_answers_what_clients_ask(ask) -> None:
 
 
 def test_questions_about_tables_are_not_for_the_catalog(ask) -> None:
-    assert not looks_around("SELECT * FROM users")
-    assert about("SELECT pg_typeof(age) FROM users", TABLES) is None
+    assert not may_query_catalog("SELECT * FROM users")
+    assert as_catalog_query("SELECT pg_typeof(age) FROM users", TABLES) is None
     with pytest.raises(SqlError) as error:
-        about("SELECT * FROM users, pg_class", TABLES)
+        as_catalog_query("SELECT * FROM users, pg_class", TABLES)
     assert error.value.code == "0A000"
 
 
@@ -109,7 +111,7 @@ def test_the_catalog_reaches_nothing_else(ask, text) -> None:
     ],
 )
 def test_a_parameter_has_the_type_of_what_it_stands_beside(text, wanted) -> None:
-    assert inferred(text, len(wanted), TABLES) == wanted
+    assert infer_types(text, len(wanted), TABLES) == wanted
 
 
 def test_a_key_that_is_not_built_is_not_listed_as_validated() -> None:
@@ -117,5 +119,5 @@ def test_a_key_that_is_not_built_is_not_listed_as_validated() -> None:
     indexes = [Index("pk", 0, ["a"], PRIMARY, True), Index("fk", 1, ["a"], REFERENCE, is_ready=False)]
     table = Table("t", 1, "hash", "t:", [Column("a", "BIGINT", "a")], version=1, indexes=indexes, foreign_keys=[key])
     schema = pa.schema([("a", pa.int64())], {DEFINITION: msgpack.encode(table)})
-    found = [row for name, row in catalog_rows.rows({"t": schema}) if name == "pg_constraint"]
+    found = [row for name, row in catalog_rows.build_catalog_rows({"t": schema}) if name == "pg_constraint"]
     assert {row["conname"]: row["convalidated"] for row in found} == {"pk": True, "fk": False}

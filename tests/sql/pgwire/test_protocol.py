@@ -6,8 +6,8 @@ import pytest
 
 from tests.seeds import rounds
 from tests.sql.pgwire.talking import SYNC, Talk, bind, code, execute, greeting, kinds, message, parse, query
-from workers.engines.sql.lexer import SqlError
-from workers.engines.sql.pgwire.requests import Ask, Cancel
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.pgwire.requests import Cancel, RunStatement
 
 
 def refusing(text, values):
@@ -71,7 +71,7 @@ def test_nothing_behind_an_error_runs() -> None:
     talk = Talk(refusing).come()
     said = talk.say(query("select 1; select 2"))
     assert (kinds(said), code(said)) == ("EZ", "42P01")
-    assert len([one for one in talk.asked if isinstance(one, Ask)]) == 1
+    assert len([one for one in talk.asked if isinstance(one, RunStatement)]) == 1
     talk.answer = Talk().answer
     assert kinds(talk.say(query("select 1"))) == "TDDDCZ"
 
@@ -98,7 +98,7 @@ def test_rows_are_fetched_in_pieces() -> None:
 def test_parameters_have_the_types_that_the_client_gives() -> None:
     talk = Talk().come()
     talk.say(parse("select '$1', $1, $2", oids=(23, 0)), bind(b"\0\0\0\7", b"x", binary=1), execute(), SYNC)
-    assert talk.asked[-1] == Ask("select '$1', CAST($1 AS INTEGER), $2", ["7", "x"], 0)
+    assert talk.asked[-1] == RunStatement("select '$1', CAST($1 AS INTEGER), $2", ["7", "x"], 0)
 
 
 def test_a_transaction_that_failed_takes_nothing_but_its_end() -> None:
@@ -197,7 +197,7 @@ def test_no_bytes_bring_it_to_a_fault() -> None:
 def test_no_statement_runs_if_a_comment_of_the_message_has_no_end() -> None:
     talk = Talk().come()
     assert code(talk.say(query("delete from a; commit; delete from b /* c/*.csv */ where n = 1"))) == "42601"
-    assert not any(isinstance(one, Ask) for one in talk.asked)
+    assert not any(isinstance(one, RunStatement) for one in talk.asked)
 
 
 def test_portals_end_with_their_transaction() -> None:

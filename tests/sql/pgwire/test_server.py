@@ -105,7 +105,7 @@ def test_a_reader_that_pauses_gets_all_rows() -> None:
 
 
 def test_a_revoked_certificate_ends_its_connection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("workers.engines.sql.pgwire.tls.LOOK_S", 0)
+    monkeypatch.setattr("workers.engines.sql.pgwire.tls.RECHECK_S", 0)
     monkeypatch.setattr("workers.engines.sql.pgwire.server.REVOCATIONS_S", 0.01)
     authority = Authority(tmp_path)
     leaves = {name: authority.leaf(name) for name in ("localhost", "stolen", "honest")}

@@ -8,10 +8,10 @@ import pyarrow as pa
 import pytest
 
 from tests.seeds import rounds
-from workers.engines.sql.lexer import SqlError
+from workers.engines.sql.errors import SqlError
 from workers.engines.sql.pgwire import rows, types
-from workers.engines.sql.pgwire.statements import parameters, split
-from workers.engines.sql.pgwire.values import text_of
+from workers.engines.sql.pgwire.statements import count_parameters, split_statements
+from workers.engines.sql.pgwire.values import parameter_to_text
 
 TEXTS = {
     "true": b"t",
@@ -39,7 +39,7 @@ TEXTS = {
 
 def cell(text, binary):
     table = duckdb.connect().sql(f"SELECT {text} AS v").to_arrow_table()
-    return rows.cells(table["v"].chunk(0), binary)[0].as_py(), types.oid_of(table["v"].type)
+    return rows.encode_column(table["v"].chunk(0), binary)[0].as_py(), types.oid_for_arrow_type(table["v"].type)
 
 
 @pytest.mark.parametrize(("text", "wanted"), TEXTS.items())
@@ -51,7 +51,7 @@ def test_values_are_written_as_postgresql_writes_them(text, wanted) -> None:
 def test_a_value_in_binary_form_comes_back_the_same(text) -> None:
     """As a parameter, which duckdb casts to the type that the value had."""
     data, oid = cell(text, True)
-    back, kind = text_of(oid, True, data), types.duck_of(oid)
+    back, kind = parameter_to_text(oid, True, data), types.duckdb_cast_type(oid)
     kind = "DECIMAL(38, 10)" if kind == "DECIMAL" else kind  # a statement gets the size from the value
     same = duckdb.connect().execute(f"SELECT CAST($1 AS {kind or 'VARCHAR'}) = {text}", [back]).fetchone()
     assert same in [(True,), (None,)] or "NULL" in text, back
@@ -61,15 +61,15 @@ def test_numbers_of_any_length_come_back_the_same() -> None:
     for draw in rounds(500):
         digits = draw.randrange(-(10 ** draw.randrange(1, 38)), 10 ** draw.randrange(1, 38))
         value = Decimal(digits).scaleb(-draw.randrange(0, 38))
-        assert Decimal(text_of(types.NUMERIC.oid, True, rows.numeric(value))) == value
+        assert Decimal(parameter_to_text(types.NUMERIC.oid, True, rows.encode_binary_numeric(value))) == value
 
 
 def test_rows_are_the_same_in_one_piece_and_in_many(monkeypatch) -> None:
     table = duckdb.connect().sql("SELECT i, repeat('x', i) t, NULL n FROM range(300) r(i)").to_arrow_table()
-    whole = b"".join(rows.messages(table, [False] * 3))
+    whole = b"".join(rows.data_row_messages(table, [False] * 3))
     monkeypatch.setattr(rows, "ROWS", 70)
     monkeypatch.setattr(rows, "BYTES", 1000)
-    assert b"".join(rows.messages(table, [False] * 3)) == whole
+    assert b"".join(rows.data_row_messages(table, [False] * 3)) == whole
     at, seen = 0, 0
     while at < len(whole):
         size, columns, length = struct.unpack_from(">ihi", whole, at + 1)
@@ -84,16 +84,16 @@ def test_rows_are_the_same_in_one_piece_and_in_many(monkeypatch) -> None:
 )
 def test_parameters_that_are_not_what_they_say_are_refused(oid, data) -> None:
     with pytest.raises(SqlError):
-        text_of(oid, True, data)
+        parameter_to_text(oid, True, data)
 
 
 def test_statements_end_where_a_semicolon_is_none_of_a_text() -> None:
     text = """select ';', ";", $$;$$ /* ; */ -- ;
       ; ;select $2 || '$3';"""
-    assert split(text) == ["""select ';', ";", $$;$$ /* ; */ -- ;""", "select $2 || '$3'"]
-    assert parameters(text) == 2
+    assert split_statements(text) == ["""select ';', ";", $$;$$ /* ; */ -- ;""", "select $2 || '$3'"]
+    assert count_parameters(text) == 2
 
 
 def test_columns_without_rows_have_a_type() -> None:
-    assert types.oid_of(pa.null()) == types.TEXT.oid
-    assert list(rows.messages(pa.table({"a": pa.array([], pa.int64())}), [True])) == []
+    assert types.oid_for_arrow_type(pa.null()) == types.TEXT.oid
+    assert list(rows.data_row_messages(pa.table({"a": pa.array([], pa.int64())}), [True])) == []

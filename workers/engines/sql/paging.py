@@ -7,26 +7,26 @@ but NOT_READY closes the cursor, so no row is skipped unnoticed.
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Callable
 
 import pyarrow as pa
 
-from workers.engines.sql.cancellation import unheard
-from workers.engines.sql.execute import QUERIES_MAX
-from workers.engines.sql.lexer import QUERY_STARTS, Pieces, SqlError
-from workers.engines.sql.session import TIMED_OUT, Answer, Session
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse.around_queries import parse_declare, parse_fetch
+from workers.engines.sql.parse.postgres import parse
+from workers.engines.sql.parse.scanner import QUERY_STARTS
+from workers.engines.sql.run.cancellation import silence_errors
+from workers.engines.sql.run.execute import QUERIES_MAX
+from workers.engines.sql.session import TIMED_OUT, Session, StatementResult
 
-CURSORS_MAX = QUERIES_MAX // 2  # of a process; each occupies one of the threads for queries
+CURSORS_MAX = QUERIES_MAX // 2  # per process; each cursor occupies a query thread
 IDLE_S = 60
 LIFE_MS = 3_600_000
 PAGE_BYTES = 4 << 20
-LATE_MAX = 4  # time limits in a row that may pass without a page, so that a busy moment does not end a long export
+COUNT_MAX = 999_999_999  # FETCH ALL is refused, because one page may not hold all rows
+LATE_MAX = 4  # consecutive FETCH timeouts that a cursor survives
 NOT_READY = "40001", "the next page is not ready", "FETCH again"
-VERB = re.compile(r"\s*(DECLARE|FETCH|CLOSE)\b", re.IGNORECASE)
-_DECLARE = re.compile(r"\s*DECLARE\s+(\w{1,63})\s+CURSOR\s+FOR\b(.*)", re.IGNORECASE | re.DOTALL)
-_FETCH = re.compile(r"\s*FETCH\s+([1-9][0-9]{0,8})\s+FROM\s+(\w+)[\s;]*", re.IGNORECASE)
-_CLOSE = re.compile(r"\s*CLOSE\s+(\w+)[\s;]*", re.IGNORECASE)
+VERBS = ("DECLARE", "FETCH", "CLOSE")
 
 
 class _Cursor:
@@ -34,25 +34,25 @@ class _Cursor:
 
     def __init__(self, session: Session, query: str, expire: Callable[[], object]) -> None:
         self._expire, self._idle = expire, asyncio.get_running_loop().call_later(IDLE_S, expire)
-        self._batches = asyncio.Queue[pa.Table | Exception | None](1)  # None ends them
+        self._batches = asyncio.Queue[pa.Table | Exception | None](1)  # None marks the end
         self._names: list[str] = []
         self._left = pa.table({})
         self._ended = False
         self.late = 0
         self.lock = asyncio.Lock()
         session.timeout_max_ms, session.take = LIFE_MS, self._batches.put
-        self._work = unheard(asyncio.create_task(self._run(session, query)))
+        self._work = silence_errors(asyncio.create_task(self._run(session, query)))
 
     async def _run(self, session: Session, query: str) -> None:
         try:
             schema = await session.describe(query)
             self._names = schema.names if schema is not None else []
-            await self._batches.put((await session.answer(query)).table)
+            await self._batches.put((await session.run_statement(query)).table)
             await self._batches.put(None)
         except Exception as error:  # noqa: BLE001 - the next FETCH raises it
             await self._batches.put(error)
 
-    async def wait(self, timeout_s: float) -> None:
+    async def wait_for_rows(self, timeout_s: float) -> None:
         """Returns when there are rows to take, or none will come. Raises the query's error."""
         self._idle.cancel()
         self._idle = asyncio.get_running_loop().call_later(timeout_s + IDLE_S, self._expire)
@@ -64,7 +64,7 @@ class _Cursor:
             self._left = self._left if batch is None else batch.rename_columns(self._names)
         self.late = 0
 
-    def take(self, count: int) -> pa.Table:
+    def take_page(self, count: int) -> pa.Table:
         page = self._left.slice(0, min(count, self._left.num_rows))
         while page.num_rows > 1 and page.nbytes > PAGE_BYTES:
             page = page.slice(0, page.num_rows // 2)
@@ -76,33 +76,36 @@ class _Cursor:
         self._work.cancel()
 
 
-class Cursors:
+class CursorRegistry:
     """The cursors of one SQL process, by user and name."""
 
     def __init__(self) -> None:
         self._open = dict[tuple[bytes, str], _Cursor]()
 
-    async def answer(self, session: Session, user: bytes, text: str, encode: Callable[[Answer], bytes]) -> bytes:
-        """The reply to a statement that begins with VERB. Raises SqlError."""
+    async def run_statement(
+        self, session: Session, user: bytes, text: str, encode: Callable[[StatementResult], bytes]
+    ) -> bytes:
+        """The reply to a statement that begins with one of VERBS. Raises SqlError."""
         timeout_s, count = session.timeout_max_ms / 1000, 0
-        if found := _DECLARE.fullmatch(text):
-            key = user, found[1].lower()
-            self._declare(key, session, found[2])
-        elif found := _FETCH.fullmatch(text):
-            key, count = (user, found[2].lower()), int(found[1])
-        elif found := _CLOSE.fullmatch(text):
-            self._find((user, found[1].lower()))
-            self._close((user, found[1].lower()))
-            return encode(Answer("CLOSE CURSOR", None))
+        statement = parse(text)
+        if statement.verb == "DECLARE":
+            name, query, _ = parse_declare(statement)
+            self._declare(key := (user, name), session, query)
+        elif statement.verb == "FETCH" and 0 < (fetch := parse_fetch(statement))[1] <= COUNT_MAX:
+            key, count = (user, fetch[0]), fetch[1]
+        elif statement.verb == "CLOSE" and "portalname" in statement.fields:
+            self._find(key := (user, statement.fields["portalname"]))
+            self._close(key)
+            return encode(StatementResult("CLOSE CURSOR", None))
         else:
             raise SqlError("42601", "use DECLARE name CURSOR FOR query, FETCH count FROM name, or CLOSE name")
         cursor, stays_open = self._find(key), False
         try:
             async with asyncio.timeout(timeout_s), cursor.lock:
                 self._find(key)  # an earlier FETCH may have failed meanwhile
-                await cursor.wait(timeout_s)
-                page = cursor.take(count) if count else None
-            reply = await asyncio.to_thread(encode, Answer("", page))
+                await cursor.wait_for_rows(timeout_s)
+                page = cursor.take_page(count) if count else None
+            reply = await asyncio.to_thread(encode, StatementResult("", page))
             stays_open = page is None or page.num_rows > 0
             return reply
         except TimeoutError:
@@ -115,7 +118,7 @@ class Cursors:
                 self._close(key)
 
     def _declare(self, key: tuple[bytes, str], session: Session, query: str) -> None:
-        if Pieces(query).peek() not in (*QUERY_STARTS, "DESCRIBE", "SUMMARIZE"):
+        if parse(query).verb not in (*QUERY_STARTS, "DESCRIBE", "SUMMARIZE"):
             raise SqlError("42601", "a cursor needs a query")
         if key in self._open:
             raise SqlError("42P03", f'cursor "{key[1]}" already exists')

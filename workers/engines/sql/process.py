@@ -1,59 +1,57 @@
-"""An SQL process: holds the tables' rows of one worker, and answers what clients and other SQL processes ask.
+"""An SQL process holds one worker's table rows, and serves clients and other SQL processes.
 
-Invariant: changes and questions come by one stream, in their order, so an answer knows what was changed before the
-question. It ends with its worker. Does I/O: it is a process, with a clock.
+Invariant: changes and requests arrive in order on one stream, so a reply reflects all earlier changes. The process
+exits with its worker. Does I/O: sockets and clocks.
 """
 
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import resource
 import socket
-from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar, cast
 
-import pyarrow as pa
-
 from nodedb_node.clocks.system import wall_ms
 from workers import resp
-from workers.engines.sql import fragments, paging, reply
-from workers.engines.sql.cancellation import begin_anew
-from workers.engines.sql.connection import Connection
-from workers.engines.sql.database import explained, open_database, refusal
-from workers.engines.sql.fences import Fences
-from workers.engines.sql.lexer import names_in
-from workers.engines.sql.lookup import Plan
-from workers.engines.sql.lookup_shape import ByShape
-from workers.engines.sql.marks import Connections
-from workers.engines.sql.peers import Home
+from workers.engines.sql import paging, reply
+from workers.engines.sql.locks.client import LockClient
+from workers.engines.sql.locks.leases import LockReply
+from workers.engines.sql.memory.tables import TableCache
+from workers.engines.sql.parse.postgres import parse
+from workers.engines.sql.parse.scanner import identifiers_in_text
 from workers.engines.sql.pgwire.server import Server
-from workers.engines.sql.pgwire.service import served
-from workers.engines.sql.session import Answer, Mode, Session, SqlError
-from workers.engines.sql.snapshot import decoded
-from workers.engines.sql.table import Table
-from workers.engines.sql.tables import Tables
+from workers.engines.sql.pgwire.service import serve_port
+from workers.engines.sql.plan.plans import PlanCache
+from workers.engines.sql.rights_cache import RightsCache
+from workers.engines.sql.run import fragments
+from workers.engines.sql.run.cancellation import exit_for_restart
+from workers.engines.sql.run.database import open_database, to_redis_error, to_sql_error
+from workers.engines.sql.run.peers import LocalProcess
+from workers.engines.sql.schema.claims import TableClaimedError
+from workers.engines.sql.schema.table import Table
+from workers.engines.sql.session import CommitMode, Session, SqlError, StatementResult
+from workers.engines.sql.txn.connection import Connection
+from workers.engines.sql.txn.fences import SchemaFenceCache
+from workers.engines.sql.txn.marks import ConnectionPool
 from workers.engines.sql.wire import (
-    Ask,
-    Declare,
+    CatalogChange,
+    Changes,
     Denied,
     Disconnect,
-    FinishLookUp,
-    Look,
-    LookUp,
+    GetDefinitions,
+    GetTableStats,
+    ListChanges,
+    ListVisible,
     MayWrite,
-    Measure,
-    Newest,
-    Open,
-    Part,
-    Pick,
-    Picked,
-    Piece,
-    Redefine,
+    OpenTables,
+    PeerRequest,
     Reload,
+    RunCommand,
     ToSql,
     Visible,
 )
@@ -62,132 +60,115 @@ from workers.sidecar.link import Link, Refused, decode
 from workers.sidecar.wire import Begin
 
 SPARE_BYTES = 1 << 30
-OUTLINES_MAX = 256
-PICKED = Picked | None
+FEW_ROWS, FEW_BYTES = 16, 1 << 16  # a smaller reply is encoded on the event loop instead of in a thread
+LOCK_REPLY = LockReply | None
+CHANGE_REPLY: Any = list[str] | int
 T = TypeVar("T")
 
 
-def _with_all_rows(work: Callable[..., Any], *messages: Any) -> Any:
-    """Does work that takes in the waiting rows, or ends the process."""
+def _exit_on_memory_error(work: Callable[..., Any], *messages: Any) -> Any:
+    """Runs work that may apply buffered rows. The process exits if memory runs out, since rows could be lost."""
     try:
         return work(*messages)
     except MemoryError:
-        begin_anew("memory ran out: rows that came may be missing")
+        exit_for_restart("memory ran out: rows that came may be missing")
 
 
 class Process:
-    """One SQL process; also what its sessions know of the node."""
+    """The state of an SQL process, which its sessions share."""
 
     def __init__(self, begin: Begin) -> None:
         db = open_database(begin.bytes_max // 4)
         self.timeout_ms = begin.deadline_ms
-        self.connections = Connections(lambda: Connection.over(client.connect(begin)))
-        self.shelf = Tables(begin.bytes_max, os.urandom(16), wall_ms)
+        self.connections = ConnectionPool(lambda: Connection.from_socket(client.connect(begin)))
+        self.shelf = TableCache(begin.bytes_max, os.urandom(16), wall_ms)
         self.port: Server | None = None  # for PostgreSQL's clients
         self.ended = asyncio.Event()
-        self.link = Link(partial(_with_all_rows, self._answer), self.shelf.take, self.ended.set)
-        self.home = Home((begin.node, begin.worker), db, self.shelf, self.link)
-        self.plans = ByShape[Plan | None]()
-        self.valid_outlines = deque[str](maxlen=OUTLINES_MAX)
-        self.fences = Fences(self.newest)
-        self._cursors = paging.Cursors()
+        self.link = Link(
+            partial(_exit_on_memory_error, self._handle_request), self.shelf.buffer_changes, self.ended.set
+        )
+        self.home = LocalProcess((begin.node, begin.worker), db, self.shelf, self.link)
+        self.plans, self._rights = PlanCache(), RightsCache(begin.shared)
+        self.fences = SchemaFenceCache(self.latest_definitions)
+        self.locks = LockClient(self.home.place, lambda call: self.link.call(call, LOCK_REPLY))
+        self.versions = dict[int, int]()
+        self._cursors = paging.CursorRegistry()
 
-    def _answer(self, body: bytes) -> Any:
+    def _handle_request(self, body: bytes) -> Any:
         match decode(body, ToSql):
-            case FinishLookUp() as asked:
-                return self._finish_lookup(asked)
-            case Open(tables):
+            case OpenTables(tables):
+                self.versions = {table.number: table.version for table in tables.values()}
                 return self.shelf.open(tables)
-            case Ask() as asked:
-                return self._command(asked)
+            case RunCommand() as asked:
+                return self._run_sql_command(asked)
             case Disconnect() as wanted:
                 return 0 if self.port is None else self.port.disconnect(wanted)
-            case Measure(table, is_filled):
-                return self.shelf.figure(table, is_filled)
+            case GetTableStats(table, is_filled):
+                return self.shelf.table_statistics(table, is_filled)
             case Reload(table):
                 return self.shelf.reload(table)
-            case Part(raw, vshards):
-                return fragments.answer(self.home, raw, vshards)
+            case PeerRequest(raw, vshards):
+                return fragments.handle_peer_request(self.home, raw, vshards)
 
-    def _finish_lookup(self, asked: FinishLookUp) -> bytes | None:
-        plan = self.plans.get(asked.lookup.shape)
-        if plan is not None and plan.table == asked.lookup.table:
-            with suppress(Refused, SqlError):
-                if (found := self._rows(asked.lookup, asked.picked)) is not None:
-                    return reply.encoded(Answer("", plan.result(found)), asked.resp, asked.bytes_max)
-        return None
-
-    async def _command(self, asked: Ask) -> bytes:
+    async def _run_sql_command(self, asked: RunCommand) -> bytes:
         """The reply to the command SQL."""
         session = Session(self, asked.user)
         if asked.begun:
-            session.mode = Mode.READ_ONLY if "only" in names_in(asked.begun) else Mode.REFUSED
-        session.timeout_max_ms -= asked.spent_ms
-        encode = partial(reply.encoded, version=asked.resp, bytes_max=asked.bytes_max)
-        session.check_result = lambda result: encode(Answer("", result))
+            session.mode = CommitMode.READ_ONLY if "only" in identifiers_in_text(asked.begun) else CommitMode.REFUSED
+        session.locks.timeout_ms = self.timeout_ms  # the SQL command can neither set a timeout nor cancel
+        encode = partial(reply.encode_result, version=asked.resp, bytes_max=asked.bytes_max)
+        session.check_result = lambda result: encode(StatementResult("", result))
         try:
-            if paging.VERB.match(asked.text):
-                return await self._cursors.answer(session, asked.user, asked.text, encode)
-            answer = await session.answer(asked.text)
-            if answer.table is None:
+            if parse(asked.text).verb in paging.VERBS:
+                return await self._cursors.run_statement(session, asked.user, asked.text, encode)
+            answer = await session.run_statement(asked.text)
+            if (rows := answer.table) is None or (
+                rows.num_rows <= FEW_ROWS and rows.get_total_buffer_size() < FEW_BYTES
+            ):
                 return encode(answer)
             return await asyncio.to_thread(encode, answer)
         except SqlError as error:
             await session.note_failure(error, asked.client)
-            return resp.error(refusal(error))
+            return resp.error(to_redis_error(error))
 
     # ---- what sessions ask ----
 
-    async def visible(self, user: bytes, names: frozenset[str] | None) -> Visible:
-        return await self._ask(Look(user, names), Visible)
-
-    async def look_up(self, asked: LookUp) -> list[pa.Table] | None:
-        found: list[pa.Table] | None = await self.link.call(asked, PICKED, partial(_with_all_rows, self._rows, asked))
-        return found
-
-    def _rows(self, asked: LookUp, picked: Picked | None) -> list[pa.Table] | None:
-        """Must be called as `picked` arrives. Raises Refused."""
-        if picked is None:
-            return None
-        if picked.own_vshards:
-            return self.shelf.pick(Pick(asked.table.number, asked.keys, asked.columns), picked.own_vshards)
-        pieces = [decode(answer, Piece) for answer in picked.answers]
-        return None if any(one.more for one in pieces) else [decoded(one.rows) for one in pieces if one.rows]
+    async def visible_tables(self, user: bytes, names: frozenset[str] | None, block: int) -> Visible:
+        request = partial(self._call_worker, ListVisible(user, names, block), Visible)
+        return await (self._rights.get((user, names, block), request) if names and len(names) == 1 else request())
 
     async def may_write(self, asked: MayWrite) -> Visible:
-        return await self._ask(asked, Visible)
+        key = asked.user, asked.table, asked.block, *asked.verbs
+        return await self._rights.get(key, partial(self._call_worker, asked, Visible))
 
     async def note_denial(self, denied: Denied) -> None:
         await self.link.call(denied, None)
 
-    async def newest(self, names: frozenset[str] | None) -> list[Table]:
-        return await self._ask(Newest(names), list[Table])
+    async def latest_definitions(self, names: frozenset[str] | None, block: int | None = None) -> list[Table]:
+        return await self._call_worker(GetDefinitions(names, block), list[Table])
 
-    async def declare(self, user: bytes, text: str) -> None:
-        await self._change(Declare(user, text))
+    async def uncommitted_ddl_changes(self, block: int) -> Changes:
+        return await self._call_worker(ListChanges(block), Changes)
 
-    async def redefine(self, asked: Redefine) -> None:
-        await self._change(asked)
+    async def change_catalog(self, asked: CatalogChange) -> None:
+        if why := await self._call_worker(asked, CHANGE_REPLY):
+            raise TableClaimedError(why) if isinstance(why, int) else SqlError(*why)
 
-    async def _change(self, asked: Declare | Redefine) -> None:
-        if why := await self._ask(asked, list[str]):
-            raise SqlError(*why)
-
-    async def _ask(self, question: Any, answer: type[T]) -> T:
-        """The worker's answer. Raises SqlError."""
+    async def _call_worker(self, question: Any, answer: type[T]) -> T:
+        """Sends a request to the worker, and returns the reply. Raises SqlError."""
         try:
             return cast(T, await self.link.call(question, answer))
         except Refused as error:
-            raise explained(error) from None
+            raise to_sql_error(error) from None
 
 
-def bound_memory(bytes_max: int) -> None:
-    """duckdb bounds the memory that it counts, but not texts that a function makes. So the kernel refuses what is far
-    too much, and ends this process before others where memory runs out."""
+def set_memory_limit(bytes_max: int) -> None:
+    """Sets a kernel memory limit, because duckdb's own limit misses the strings that functions build. Also makes the
+    OOM killer prefer this process."""
     with open("/proc/self/status") as status:
         taken = next(int(line.split()[1]) << 10 for line in status if line.startswith("VmData:"))
     most = taken + 2 * bytes_max + SPARE_BYTES
-    own = resource.getrlimit(resource.RLIMIT_DATA)[1]  # nobody may go above it
+    own = resource.getrlimit(resource.RLIMIT_DATA)[1]  # the hard limit cannot be raised
     most = most if own == resource.RLIM_INFINITY else min(most, own)
     resource.setrlimit(resource.RLIMIT_DATA, (most, most))
     with suppress(OSError), open("/proc/self/oom_score_adj", "w") as score:
@@ -196,7 +177,8 @@ def bound_memory(bytes_max: int) -> None:
 
 async def serve(fd: int, begin: Begin) -> None:
     process = Process(begin)
-    bound_memory(begin.bytes_max)
+    set_memory_limit(begin.bytes_max)
+    gc.freeze()  # the libraries' objects stay, so collections need not visit them
     await asyncio.get_running_loop().create_unix_connection(lambda: process.link, sock=socket.socket(fileno=fd))
-    async with served(process, process.link) as process.port:
+    async with serve_port(process, process.link) as process.port:
         await process.ended.wait()

@@ -1,4 +1,4 @@
-"""Answers and errors of SQL as the Redis protocol has them. Pure."""
+"""Encodes SQL results in the Redis protocol. Pure."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ from typing import Any
 import pyarrow as pa
 
 from workers import resp
-from workers.engines.sql.conversion import python_values, with_infinities
-from workers.engines.sql.lexer import SqlError
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.memory.conversion import python_values, with_infinities
 from workers.engines.sql.pgwire.rows import interval_text
-from workers.engines.sql.session import Answer
+from workers.engines.sql.session import StatementResult
 
 INTEGERS = 1 << 63
-ROWS = 1000  # that become Python values at a time
+ROWS = 1000  # rows that become Python values at a time
 
 
-def value(found: Any, version: int) -> bytes:
-    """Numbers as numbers, all else as text."""
+def encode_value(found: Any, version: int) -> bytes:
+    """Encodes a value in RESP. Numbers and booleans keep their types, and other values become strings."""
     if found is None or isinstance(found, str | bytes):
         return resp.encode(found, version)
     if isinstance(found, bool):
@@ -40,8 +40,8 @@ def _with_interval_texts(found: Any) -> Any:
     return type(found)(map(_with_interval_texts, found)) if isinstance(found, list | tuple) else found
 
 
-def listed(column: pa.ChunkedArray) -> list[Any]:
-    """Python's dates end with the year 9999: with others the column is shown as text."""
+def column_values(column: pa.ChunkedArray) -> list[Any]:
+    """Converts a column to Python values, or to text if it has dates outside Python's range."""
     if "interval" in str(column.type):
         return [*map(_with_interval_texts, python_values(column))]
     if pa.types.is_nested(column.type):
@@ -52,17 +52,17 @@ def listed(column: pa.ChunkedArray) -> list[Any]:
         return list(with_infinities(column.combine_chunks(), lambda finite: finite.cast(pa.string())).to_pylist())
 
 
-def encoded(answer: Answer, version: int, bytes_max: int) -> bytes:
-    """The names of the columns, then the rows; raises SqlError for more than a client may be owed."""
+def encode_result(answer: StatementResult, version: int, bytes_max: int) -> bytes:
+    """Encodes a result as the column names followed by the rows. Raises SqlError above `bytes_max`."""
     if answer.table is None:
         return resp.OK if answer.written is None else b":%d\r\n" % answer.written
     table = answer.table
-    parts = [resp.array_head(table.num_rows + 1), resp.encode([*table.column_names], version)]
-    head, size = resp.array_head(table.num_columns), 0
+    parts = [resp.encode_array_header(table.num_rows + 1), resp.encode([*table.column_names], version)]
+    head, size = resp.encode_array_header(table.num_columns), 0
     for first in range(0, table.num_rows, ROWS):
         some = table.slice(first, ROWS) if table.num_rows > ROWS else table
-        for row in zip(*map(listed, some.itercolumns()), strict=True):
-            parts.append(head + b"".join([value(one, version) for one in row]))
+        for row in zip(*map(column_values, some.itercolumns()), strict=True):
+            parts.append(head + b"".join([encode_value(one, version) for one in row]))
             size += len(parts[-1])
         if size > bytes_max:
             raise SqlError("54000", "the result is larger than [clients] output_bytes_max", "add a LIMIT")

@@ -6,7 +6,8 @@ from msgspec import Struct
 
 from nodedb_node.config import ClientsSection
 from nodedb_node.membership import levels
-from workers.engines.sql.table import Table
+from workers.engines.sql.locks.leases import LockCall
+from workers.engines.sql.schema.table import Table
 from workers.sidecar.wire import Share
 
 
@@ -14,94 +15,54 @@ class Dialect(Struct, frozen=True):
     """The settings that change what a statement means. All processes of a query use the same ones."""
 
     postgres: bool = False  # PostgreSQL's semantics instead of duckdb's
-    zone: str = "UTC"  # as duckdb names it
+    zone: str = "UTC"  # duckdb's name for the time zone
 
 
-DUCKDB = Dialect()  # of the command SQL
-
-
-# ---- lookups (lookup.py) ----
-
-
-class Shape(Struct, frozen=True, array_like=True):
-    """A query without its keys."""
-
-    text: str  # with $1 in place of one key, or $1, $2 in place of several
-    dialect: Dialect
-
-
-class LookUp(Struct, frozen=True, tag="look-up"):
-    """To the worker: have the leaders of the keys answer a Pick. Answer: Picked, or null if the general path has to
-    decide: the user may not read the table, the table is not the current one, or older nodes may be present."""
-
-    user: bytes
-    shape: Shape
-    table: Table
-    keys: list[str]
-    columns: list[int]
-
-
-class Picked(Struct, frozen=True, array_like=True):
-    """Either the leaders' answers, or the vShard for which the asking process is up to date as this arrives."""
-
-    answers: list[bytes] = []
-    own_vshards: bytes = b""
-
-
-class FinishLookUp(Struct, frozen=True, tag="finish"):
-    """From the worker, which has recognised a client's statement by its shape. Answer: the reply as bytes, or null if
-    the process needs an Ask."""
-
-    lookup: LookUp
-    picked: Picked
-    resp: int
-    bytes_max: int
+DUCKDB = Dialect()  # the dialect of the command SQL
 
 
 # ---- from the worker ----
 
 
-class Open(Struct, frozen=True, tag="open"):
-    """The tables there are now, by place; a table keeps its rows. Answer: null."""
+class OpenTables(Struct, frozen=True, tag="open"):
+    """Replace the set of tables, given by feed position. Unchanged tables keep their rows. Reply: null."""
 
     tables: dict[int, Table]
 
 
-class Ask(Struct, frozen=True, tag="ask"):
-    """A client's statement. Answer: the reply, as bytes."""
+class RunCommand(Struct, frozen=True, tag="ask"):
+    """A client's statement. Reply: the reply, as bytes."""
 
     user: bytes
     text: str
     resp: int
-    bytes_max: int  # of the reply
+    bytes_max: int  # the size limit of the reply
     begun: str = ""  # the client's BEGIN, after which it may expect ROLLBACK to undo writes
     client: str = ""  # for ACL LOG
-    spent_ms: int = 0  # of its time limit
 
 
-class Part(Struct, frozen=True, tag="part"):
-    """The question of another SQL process about these vShards, as msgpack. Answer: msgpack."""
+class PeerRequest(Struct, frozen=True, tag="part"):
+    """A request of another SQL process for these vShards. The request and its reply are msgpack."""
 
     question: bytes
     vshards: bytes
 
 
-class Measure(Struct, frozen=True, tag="measure"):
-    """Answer: Figure."""
+class GetTableStats(Struct, frozen=True, tag="measure"):
+    """Request a table's statistics. Reply: TableStats."""
 
     table: int
-    is_filled: bool  # all its rows have been sent
+    is_filled: bool  # the worker has sent all rows
 
 
 class Reload(Struct, frozen=True, tag="reload"):
-    """All rows of a table that had no room follow again. Answer: null."""
+    """Announce that the rows of an evicted table are sent again. Reply: null."""
 
     table: int
 
 
-class Figure(Struct, frozen=True, array_like=True):
-    """What the process holds of a table; refused: values that do not fit their columns' types. full: rows are
-    missing."""
+class TableStats(Struct, frozen=True, array_like=True):
+    """A table's statistics in one process. `refused` counts invalid values, and `full` says that it was evicted."""
 
     rows: int
     refused: int
@@ -111,25 +72,26 @@ class Figure(Struct, frozen=True, array_like=True):
 
 
 class Disconnect(Struct, frozen=True, tag="disconnect"):
-    """End this user's connections to the SQL port. Answer: their number."""
+    """End this user's connections to the SQL port. Reply: their number."""
 
     user: bytes
-    address: str = ""  # the other fields narrow it down, as in CLIENT KILL
+    address: str = ""  # this and the next fields filter as in CLIENT KILL
     local_address: str = ""
     age_s: int = 0
     only_unfinished: bool = False  # only those with unread rows of a cursor, or uncommitted writes
 
 
-ToSql = Open | Ask | FinishLookUp | Part | Measure | Reload | Disconnect
+ToSql = OpenTables | RunCommand | PeerRequest | GetTableStats | Reload | Disconnect
 
 # ---- from the SQL process ----
 
 
-class Look(Struct, frozen=True, tag="look"):
-    """Answer: Visible."""
+class ListVisible(Struct, frozen=True, tag="look"):
+    """Request the tables that a user may read. Reply: Visible."""
 
     user: bytes
     names: frozenset[str] | None  # only tables with these names, in lower case; None: all
+    block: int = 0  # the DDL transaction whose uncommitted definitions are included
 
 
 class Visible(Struct, frozen=True, array_like=True):
@@ -138,40 +100,77 @@ class Visible(Struct, frozen=True, array_like=True):
     tables: list[Table]
     hidden: list[str]
     level: int = levels.OWN  # the apply level of the cluster
+    blocks: dict[int, bool] = {}  # other DDL transactions on these names, and whether to wait for each
 
 
 class Declare(Struct, frozen=True, tag="declare"):
-    """CREATE TABLE or DROP TABLE. Answer: an error as its SQLSTATE, message and hint; of [] there was none."""
+    """CREATE TABLE or DROP TABLE. Reply: an error as its SQLSTATE, message and hint, [] if there was none, or the
+    number of a block that has claimed the table."""
 
     user: bytes
     text: str
+    block: int = 0  # the DDL transaction, or 0 to commit at once
 
 
-class Newest(Struct, frozen=True, tag="newest"):
-    """Answer: [Table, …], at least as new as the cluster's were when this was sent, whoever may read them."""
+class GetDefinitions(Struct, frozen=True, tag="newest"):
+    """Request up-to-date definitions, regardless of permissions. Reply: a list of Table."""
 
-    names: frozenset[str] | None  # as in Look
+    names: frozenset[str] | None  # in lower case; None selects all tables
+    block: int | None = None  # the DDL transaction whose changes are included; None includes all
 
 
 class Redefine(Struct, frozen=True, tag="redefine"):
-    """Store the next versions of owned tables, all or none. Answer: as that of Declare."""
+    """Store the next versions of owned tables, all or none. Reply: as for Declare."""
 
     user: bytes
     tables: list[Table]
     removed: list[Table] = []  # dropped tables whose keys are all deleted
     is_trial: bool = False  # only check the user's rights and the apply level
+    block: int = 0
+
+
+class ClaimTables(Struct, frozen=True, tag="claim"):
+    """Claim these names for a block, and raise the versions of their tables. Reply: as for Declare."""
+
+    block: int
+    names: list[str]
+
+
+class RestoreTables(Struct, frozen=True, tag="restore"):
+    """Return a block's names to these definitions, or else to the committed ones. Reply: as for Declare."""
+
+    block: int
+    definitions: dict[str, Table | None]
+
+
+class EndClaims(Struct, frozen=True, tag="end-claims"):
+    """Keep or undo a block's definitions, and free their names. Reply: as for Declare."""
+
+    block: int
+    commits: bool
+
+
+class ListChanges(Struct, frozen=True, tag="changes"):
+    """Request the definitions that a DDL transaction has changed. Reply: Changes."""
+
+    block: int
+
+
+Changes = dict[str, tuple[Table | None, Table | None]]  # by name in lower case: the committed and the current table
+CatalogChange = Declare | Redefine | ClaimTables | RestoreTables | EndClaims
 
 
 class MayWrite(Struct, frozen=True, tag="may-write"):
-    """Answer: Visible, in which the table is hidden unless the user may run statements with these verbs on it."""
+    """Check a user's permission for these verbs on a table. Reply: Visible, which hides the table if it is denied."""
 
     user: bytes
     table: str  # in lower case
     verbs: list[str]
+    block: int = 0  # the session's DDL transaction, or 0
 
 
 class Denied(Struct, frozen=True, tag="denied"):
-    """A statement was refused for lack of rights: note it in ACL LOG. Answer: null."""
+    """A statement was refused for lack of rights: note it in ACL LOG. Reply: null."""
 
     user: bytes
     client: str
@@ -179,14 +178,14 @@ class Denied(Struct, frozen=True, tag="denied"):
 
 
 class Gather(Struct, frozen=True, tag="gather"):
-    """Ask the SQL processes of these workers, or (no shares) those that answer for all vShards. Answer: [Told, …]."""
+    """Send a request to the SQL processes of `shares`, or of all vShards if it is empty. Reply: a list of PeerReply."""
 
-    tables: list[int]  # by their numbers
+    tables: list[int]  # table numbers
     question: bytes
     shares: list[Share]
 
 
-class Told(Struct, frozen=True, array_like=True):
+class PeerReply(Struct, frozen=True, array_like=True):
     """The answer of one process."""
 
     node: int
@@ -194,12 +193,12 @@ class Told(Struct, frozen=True, array_like=True):
     answer: bytes
 
 
-class Listen(Struct, frozen=True, tag="listen"):
-    """Answer: Door, or null: clients of the PostgreSQL protocol do not come here."""
+class GetPortConfig(Struct, frozen=True, tag="listen"):
+    """Request the PostgreSQL port's settings. Reply: PortConfig, or null if this worker does not serve the port."""
 
 
-class Door(Struct, frozen=True):
-    """Where they come, and on which terms."""
+class PortConfig(Struct, frozen=True):
+    """The address and limits of the PostgreSQL port."""
 
     host: str
     port: int
@@ -207,8 +206,8 @@ class Door(Struct, frozen=True):
     clients: ClientsSection
 
 
-class Enter(Struct, frozen=True, tag="enter"):
-    """Let a client in. Answer: Entered."""
+class Authenticate(Struct, frozen=True, tag="enter"):
+    """Authenticate a client. Reply: AuthResult."""
 
     user: str
     password: str | None
@@ -216,81 +215,92 @@ class Enter(Struct, frozen=True, tag="enter"):
     local: bool
 
 
-class Entered(Struct, frozen=True, array_like=True):
-    """The client's user; empty: a password is needed. Or an error as its SQLSTATE, message and hint."""
+class AuthResult(Struct, frozen=True, array_like=True):
+    """The authenticated user, which is empty if a password is needed, or an error's SQLSTATE, message and hint."""
 
     user: str
     refused: list[str] = []
 
 
 class Series(Struct, frozen=True, tag="series"):
-    """Have the leader of a vShard answer a form of nd.series (csrc/commands/series/table.h). Answer: its reply."""
+    """Have the leader of a vShard answer a form of nd.series (csrc/commands/series/table.h). Reply: its reply."""
 
     vshard: int
     words: list[bytes]
 
 
-ToWorker = Look | LookUp | Declare | Newest | Redefine | MayWrite | Denied | Gather | Series | Listen | Enter
+ToWorker = (
+    ListVisible
+    | CatalogChange
+    | GetDefinitions
+    | ListChanges
+    | LockCall
+    | MayWrite
+    | Denied
+    | Gather
+    | Series
+    | GetPortConfig
+    | Authenticate
+)
 
 # ---- between SQL processes ----
 
 
-Place = tuple[int, int]  # of a process: its node and its worker
+Place = tuple[int, int]  # a process's node and worker
 
 
-class Hold(Struct, frozen=True, tag="hold"):
-    """Keep the rows of these tables as they are now, for one query. Answer: Counted; for a process of another engine
-    only its list, which makes every version do without fragments."""
+class TakeSnapshot(Struct, frozen=True, tag="hold"):
+    """Take a snapshot of these tables for one query. Reply: the row counts. If `engine` differs, they are a bare list,
+    which disables fragments in every version."""
 
     moment: int
     tables: list[int]
     keep_ms: int
     engine: str = ""
     dialect: Dialect = DUCKDB
-    keys: dict[int, list[str]] = {}  # of tables whose other rows are not needed; older versions keep all rows
+    keys: dict[int, list[str]] = {}  # restricts tables, by number, to these keys; older versions ignore it
 
 
-class Counted(Struct, frozen=True):
-    """How many rows there are, of each table."""
+class RowCounts(Struct, frozen=True):
+    """The number of rows of each table in a snapshot."""
 
     rows: list[int]
-    engine: str = ""  # workers/engines/sql/database.py
-    bytes: int = 0  # of all these rows, roughly
+    engine: str = ""  # the version string ENGINE in workers/engines/sql/run/database.py
+    bytes: int = 0  # the approximate size of the rows
 
 
 class Bucket(Struct, frozen=True, array_like=True):
     """One process's share of an input that is shuffled."""
 
-    name: str  # of the input
+    name: str  # the name of the input
     key: str  # a SELECT of the value over the input
-    count: int  # of all buckets
+    count: int  # the number of buckets
     number: int
 
 
 class Scan(Struct, frozen=True, tag="scan"):
-    """The next rows of a table or a fragment; the first question says which. Answer: Piece, empty while there are no
-    rows yet."""
+    """Fetch the next rows of a table or a fragment. Reply: Piece, which is empty while no rows are ready."""
 
     moment: int
-    scan: int  # its number in the query
+    scan: int  # the scan's number within the query
     table: int = 0
     columns: list[str] | None = None  # None: all
-    condition: bytes = b""  # as Arrow writes it; empty: all rows
+    condition: bytes = b""  # a serialized Arrow filter, or empty for all rows
     bucket: Bucket | None = None
 
 
 class Input(Struct, frozen=True, array_like=True):
-    """A table as a statement reads it: with the rows of all processes, unless it stays or has a key."""
+    """A table that a statement reads. It has the rows of all processes, unless `stays` or `key` is set."""
 
-    name: str  # in the statement
+    name: str  # the table's name in the statement
     table: Table
-    rows: int  # that it is expected to have
+    rows: int  # the estimated row count
     stays: bool = False  # only the process's own rows
-    key: str = ""  # only the rows of the process's Bucket by this key
+    key: str = ""  # the join key by which the rows are shuffled
 
 
 class Fragment(Struct, frozen=True, tag="fragment"):
-    """Run a statement over a share of the rows. Answer: the first Piece; the next ones are asked for as a Scan's."""
+    """Run a statement over a share of the rows. Reply: the first Piece; the next ones are asked for as a Scan's."""
 
     moment: int
     scan: int
@@ -300,51 +310,57 @@ class Fragment(Struct, frozen=True, tag="fragment"):
 
 
 class Piece(Struct, frozen=True, array_like=True):
-    """Some rows, as a stream of Arrow."""
+    """A batch of rows, as an Arrow IPC stream."""
 
     rows: bytes
     more: bool
 
 
 class Release(Struct, frozen=True, tag="release"):
-    """The query has ended. Answer: null."""
+    """Release a query's snapshot. Reply: null."""
 
     moment: int
 
 
-class Pick(Struct, frozen=True, tag="pick"):
-    """From apply level 8 on. Answer: a Piece with the rows of these keys; it is empty and has `more` if they are too
-    large for one."""
+class FetchByKey(Struct, frozen=True, tag="pick"):
+    """Fetch rows by key, for nodes at apply levels 8 and 9. Reply: Piece, which is empty and has `more` if they do not
+    fit."""
 
     table: int
     keys: list[str]
-    columns: list[int]  # by their places
+    columns: list[int]  # column positions
 
 
-Question = Hold | Scan | Fragment | Release | Pick
+Question = TakeSnapshot | Scan | Fragment | Release | FetchByKey
 
 
 # ---- between workers ----
 
 
 class EndSqlClients(Struct, frozen=True, tag="sql-end"):
-    """To worker 0 of the same node, whose SQL process has the port. Answer: the number of connections that ended."""
+    """Ask this node's worker 0 to close connections of the PostgreSQL port. Reply: their number."""
 
     wanted: Disconnect
     share: Share
 
 
 class PauseTransactions(Struct, frozen=True, tag="sql-pause"):
-    """To the leader of vShard 0, from apply level 8 on (isolation.py). Answer: the sequencer's position, as bytes."""
+    """Ask vShard 0's leader to pause distributed transactions (apply level 8). Reply: the sequencer's position."""
 
     token: int
     duration_ms: int  # 0 ends the pause
     share: Share
 
 
+class CallLockTable(Struct, frozen=True, tag="sql-locks"):
+    """Forward a lock call to vShard 0's leader (apply level 10). Reply: LockReply."""
+
+    call: LockCall
+    share: Share
+
+
 class AskTables(Struct, frozen=True, tag="sql"):
-    """Answer: what the worker's SQL process says of its share. It knows all changes of these tables so far; [] asks for
-    the rest of an answer."""
+    """Forward a request to a worker's SQL process, after it has received all changes of `tables`."""
 
     tables: list[int]
     question: bytes

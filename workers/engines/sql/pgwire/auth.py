@@ -8,34 +8,33 @@ applies, and a user without a password needs none.
 from __future__ import annotations
 
 from nodedb_node.clocks.system import wall_ms
-from workers.acl.access import Access, Client, Denied
+from workers.acl.access import AccessControl, ClientDescription, Denied
 from workers.acl.user import DEFAULT
-from workers.engines.sql.lexer import SqlError
-from workers.engines.sql.wire import Enter
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.wire import Authenticate
 
 PROTECTED = "protected mode: the user default has no password, so only clients on this machine are accepted"
 HINT = "PostgreSQL clients send the operating system's user name unless you give one: psql -U default"
 
 
-async def enter(access: Access, protected: bool, client: Enter) -> str:
-    """The name of the user that the client is now; empty: a password is needed. Raises SqlError.
-
-    Where everybody may be `default`, a name that no user has stands for it: clients always send one."""
-    default = access.find(DEFAULT)
+async def authenticate(access: AccessControl, protected: bool, client: Authenticate) -> str:
+    """Authenticates a client, and returns its user name, or an empty one if a password is needed. While `default` has
+    no password, an unknown user logs in as `default`, because clients always send a name."""
+    default = access.find_user(DEFAULT)
     everybody = default is not None and default.user.enabled and default.user.nopass
     if everybody and protected and not client.local:
         raise SqlError("28000", PROTECTED, "set a password: ACL SETUSER default resetpass >PASSWORD")
     name = client.user.encode()
-    known = access.find(name)
+    known = access.find_user(name)
     if known is None and everybody:
         return DEFAULT.decode()
     if known is not None and known.user.enabled and known.user.nopass:
         return client.user
     if client.password is None:
         return ""
-    of = Client(client.address, f"addr={client.address}", wall_ms())
+    of = ClientDescription(client.address, f"addr={client.address}", wall_ms())
     try:
-        await access.check(name, client.password.encode(), "SQL", of)
+        await access.verify_credentials(name, client.password.encode(), "SQL", of)
     except Denied as error:
         if not str(error).startswith("WRONGPASS"):
             raise SqlError("53300", str(error)) from None

@@ -17,24 +17,26 @@ from typing import Any
 import duckdb
 import pyarrow as pa
 import pyarrow.compute as pc
-from sqlglot import exp
 
-from workers.engines.sql import wide_numerics
-from workers.engines.sql.cancellation import Stoppable
-from workers.engines.sql.database import JSONB, LOCK, bound, connect, explained, result_of
-from workers.engines.sql.lexer import literal
+from workers.engines.sql.parse.duckdb_text import strip_public_schema
+from workers.engines.sql.parse.locking import without_locking_clauses
+from workers.engines.sql.parse.postgres import Statement
+from workers.engines.sql.parse.scanner import quote_literal
+from workers.engines.sql.parse.statement import prepare_query
 from workers.engines.sql.pgwire import catalog_rows
-from workers.engines.sql.pgwire.catalog_tables import HELPERS, INFORMATION, KINDS, MACROS, PG, VIEWS
-from workers.engines.sql.pgwire.dialect import VECTORS, Tables, translated
-from workers.engines.sql.pgwire.settings import Settings
-from workers.engines.sql.pgwire.types import TYPES
-from workers.engines.sql.statement import prepare
+from workers.engines.sql.pgwire.catalog_tables import CLASS_IDS, HELPERS, INFORMATION, KINDS, MACROS, PG, VIEWS
+from workers.engines.sql.pgwire.dialect import VECTORS, Tables, name_array_column_positions, translate_query
+from workers.engines.sql.pgwire.settings import SessionSettings
+from workers.engines.sql.pgwire.types import NAMES, TYPES
+from workers.engines.sql.rewrite import functions
+from workers.engines.sql.run.cancellation import CancellableTask
+from workers.engines.sql.run.database import JSONB, LOCK, bind_read_only, connect, fetch_typed_result, to_sql_error
+from workers.engines.sql.schema.table import enum_labels_by_name
 from workers.engines.sql.wire import Dialect
 
-CATALOGS_MAX = 16  # of different users at one time: some megabytes each
+CATALOGS_MAX = 16  # cached catalogs take some megabytes each
 MEMORY = "64MB"
 SEARCH = "SET search_path = 'pg,public'"
-NULLS_LAST = "SET SESSION default_null_order = 'nulls_last'"  # sqlglot spells out every other order
 CONFIG: dict[str, str | bool | int | float | list[str]] = {
     "threads": 1,
     "memory_limit": MEMORY,
@@ -44,66 +46,76 @@ CONFIG: dict[str, str | bool | int | float | list[str]] = {
     "autoload_known_extensions": False,
     "temp_directory": "",
 }
-EMPTY = {"BIGINT": 0, "UINTEGER": 0, "BOOLEAN": False, "VARCHAR": "", "DOUBLE": 0}
+EMPTY = {"INTEGER": 0, "BIGINT": 0, "UINTEGER": 0, "BOOLEAN": False, "VARCHAR": "", "DOUBLE": 0}
 
 
-class Catalogs:
-    """Those of all users, one for each set of tables that some user may read."""
+class CatalogCache:
+    """A cache of catalogs, with one for each set of readable tables."""
 
     def __init__(self) -> None:
         self._made: OrderedDict[Any, Catalog] = OrderedDict()
 
-    def view(self, tables: Tables, user: str, database: str, settings: Settings) -> View:
-        """Cheap, once there is one for these tables."""
-        key = tuple((name, schema.serialize().to_pybytes()) for name, schema in tables.items())
-        found = self._made.pop(key, None) or Catalog(tables)
+    def view_for_user(self, tables: Tables, user: str, database: str, settings: SessionSettings) -> CatalogView:
+        """Returns a user's view of the catalog for these tables, which is cached."""
+        qualifier = "" if "public" in settings.get("search_path") else "public."
+        key = qualifier, tuple((name, schema.serialize().to_pybytes()) for name, schema in tables.items())
+        found = self._made.pop(key, None) or Catalog(tables, qualifier)
         self._made[key] = found
         if len(self._made) > CATALOGS_MAX:
             self._made.popitem(last=False)
-        return View(found, user, database, settings)
+        return CatalogView(found, user, database, settings)
 
 
 class Catalog:
-    """One database; it is made when it is first asked."""
+    """The duckdb database of one catalog, built on first use."""
 
-    def __init__(self, tables: Tables) -> None:
-        self._tables, self._lock = tables, threading.Lock()
+    def __init__(self, tables: Tables, qualifier: str) -> None:
+        self._tables, self._qualifier, self._lock = tables, qualifier, threading.Lock()
         self._db: Any = None
+        self.enums = enum_labels_by_name(filter(None, map(catalog_rows.table_definition_from_schema, tables.values())))
 
     def connect(self, dialect: Dialect) -> Any:
         with self._lock:
             if self._db is None:
-                self._db = _made(self._tables)
+                self._db = _build_database(self._tables, self._qualifier)
             return connect(self._db, dialect)
 
 
-class View(Stoppable):
-    """A catalog as one user sees it, for one question."""
+class CatalogView(CancellableTask):
+    """Runs one catalog query with a user's name and settings."""
 
-    def __init__(self, catalog: Catalog, user: str, database: str, settings: Settings) -> None:
+    def __init__(self, catalog: Catalog, user: str, database: str, settings: SessionSettings) -> None:
         super().__init__()
         self._catalog, self._user, self._database, self._dialect = catalog, user, database, settings.dialect
         self._settings = settings.all()
 
-    def answer(self, question: exp.Expr, parameters: Sequence[str | None], now: datetime | None = None) -> pa.Table:
-        """now: when the transaction began. For a thread; raises SqlError."""
-        text, cursor = translated(question), self._catalog.connect(self._dialect)
+    def run_query(self, question: Statement, parameters: Sequence[str | None], now: datetime | None = None) -> pa.Table:
+        """Runs a catalog query, blocking its thread. `now` is the start of the transaction. Raises SqlError."""
+        text, cursor = (
+            translate_query(strip_public_schema(without_locking_clauses(question.text))),
+            self._catalog.connect(self._dialect),
+        )
         try:
             with self.running(cursor):
                 variables = {"user": self._user, "database": self._database, "zone": self._dialect.zone}
-                variables["settings"] = json.dumps(self._settings)
+                variables |= {"settings": json.dumps(self._settings), "schema": "public"}
                 for name, value in variables.items():
-                    cursor.execute(f"SET VARIABLE {name} = {literal(value)}")
-                cursor.execute(f"{SEARCH}; {NULLS_LAST}")
-                prepared = prepare(cursor, text, parameters, self._dialect, {}, now)
-                return _with_vectors(prepared.named(result_of(bound(cursor, prepared.text))))
+                    cursor.execute(f"SET VARIABLE {name} = {quote_literal(value)}")
+                cursor.execute(SEARCH)
+                prepared = prepare_query(cursor, text, parameters, self._dialect, {}, now, self._catalog.enums)
+                return _format_catalog_arrays(
+                    prepared.with_client_column_names(fetch_typed_result(bind_read_only(cursor, prepared.text))),
+                    name_array_column_positions(question),
+                )
         except duckdb.Error as error:
-            raise explained(error) from None
+            raise to_sql_error(error) from None
 
 
-def _with_vectors(rows: pa.Table) -> pa.Table:
-    """Clients expect such a column as numbers with spaces between them."""
+def _format_catalog_arrays(rows: pa.Table, of_names: list[int]) -> pa.Table:
+    """Clients expect a vector as numbers with spaces between them. of_names: the places of the columns of name[]."""
     for place, field in enumerate(rows.schema):
+        if place in of_names and field.type == NAMES:
+            rows = rows.set_column(place, field.name, pa.array(rows.column(place).to_pylist(), NAMES))
         if field.name in VECTORS and pa.types.is_list(field.type):
             numbers = rows.column(place).cast(pa.list_(pa.string()))
             rows = rows.set_column(place, field.name, pc.binary_join(numbers, " "))
@@ -113,8 +125,8 @@ def _with_vectors(rows: pa.Table) -> pa.Table:
 # ---- making one ----
 
 
-def _listed(text: str) -> dict[str, dict[str, str]]:
-    """Tables, their columns and types."""
+def _parse_table_listing(text: str) -> dict[str, dict[str, str]]:
+    """Parses a listing in catalog_tables.py into column types, by table and column."""
     found = {}
     for name, *columns in map(str.split, text.strip().replace("\n ", " ").splitlines()):
         parts = [column.partition(":") for column in columns]
@@ -122,19 +134,19 @@ def _listed(text: str) -> dict[str, dict[str, str]]:
     return found
 
 
-class Script:
-    """The statements that make a catalog. Columns that are not named have 0, false or no letters."""
+class CatalogScript:
+    """Collects the SQL that builds a catalog. Omitted columns default to 0, false or an empty string."""
 
     def __init__(self) -> None:
         self.statements = ["CREATE SCHEMA pg", "CREATE SCHEMA info", "CREATE SCHEMA public", SEARCH, JSONB]
-        self._tables = _listed(PG) | _listed(HELPERS)
+        self._tables = _parse_table_listing(PG) | _parse_table_listing(HELPERS)
         self._rows = dict[str, list[str]]()
-        for schema, tables in (("pg", self._tables), ("info", _listed(INFORMATION))):
+        for schema, tables in (("pg", self._tables), ("info", _parse_table_listing(INFORMATION))):
             for name, columns in tables.items():
                 self.statements.append(f"CREATE TABLE {schema}.{name} ({', '.join(map(' '.join, columns.items()))})")
 
     def add(self, table: str, /, **row: object) -> None:
-        values = (_literal(row.get(name, EMPTY.get(kind))) for name, kind in self._tables[table].items())
+        values = (_sql_literal(row.get(name, EMPTY.get(kind))) for name, kind in self._tables[table].items())
         self._rows.setdefault(table, []).append(f"({', '.join(values)})")
 
     def text(self) -> str:
@@ -144,16 +156,16 @@ class Script:
         return "; ".join([*self.statements, *rows, *macros, *views, LOCK])
 
 
-def _literal(value: object) -> str:
+def _sql_literal(value: object) -> str:
     if value is None:
         return "NULL"
     if isinstance(value, list):
-        return f"[{', '.join(map(_literal, value))}]"
-    return exp.Literal.string(value).sql("duckdb") if isinstance(value, str) else str(value)
+        return f"[{', '.join(map(_sql_literal, value))}]"
+    return quote_literal(value) if isinstance(value, str) else str(value)
 
 
-def _made(tables: Tables) -> Any:
-    script = Script()
+def _build_database(tables: Tables, qualifier: str) -> Any:
+    script = CatalogScript()
     for oid, name in ((11, "pg_catalog"), (2200, "public"), (13_000, "information_schema")):
         script.add("pg_namespace", oid=oid, nspname=name, nspowner=10)
     script.add("pg_tablespace", oid=1663, spcname="pg_default", spcowner=10)
@@ -161,22 +173,24 @@ def _made(tables: Tables) -> Any:
     script.add("pg_am", oid=403, amname="btree", amtype="i")
     _add_types(script)
     plain = {"relkind": "r", "relpersistence": "p", "relowner": 10}
-    for oid, name in ((1247, "pg_type"), (1249, "pg_attribute"), (1255, "pg_proc"), (1259, "pg_class")):
+    script.add("pg_description", objoid=2200, classoid=CLASS_IDS["pg_namespace"], description="standard public schema")
+    for name, oid in CLASS_IDS.items():
         script.add("pg_class", oid=oid, relname=name, relnamespace=11, **plain)
-    for table, row in catalog_rows.rows(tables):
+    for table, row in catalog_rows.build_catalog_rows(tables, qualifier):
         script.add(table, **row)
     db = duckdb.connect(config=CONFIG)
-    wide_numerics.register(db)
+    functions.register_functions(db)
     db.execute(script.text())
     return db
 
 
-def _add_types(script: Script) -> None:
+def _add_types(script: CatalogScript) -> None:
     rest = {"typnamespace": 11, "typowner": 10, "typtype": "b", "typisdefined": True, "typdelim": ",", "typtypmod": -1}
+    rest["typstorage"] = "p"
     for kind in TYPES:
         title = {"typinput": f"{kind.name}in", "typoutput": f"{kind.name}out", "typcategory": kind.category}
         script.add("pg_type", oid=kind.oid, typname=kind.name, typlen=kind.length, typarray=kind.array, **title, **rest)
         listed = {"typinput": "array_in", "typoutput": "array_out", "typcategory": "A", "typelem": kind.oid}
         script.add("pg_type", oid=kind.array, typname=f"_{kind.name}", typlen=-1, **listed, **rest)
-        script.add("titles", oid=kind.oid, name=kind.name, title=kind.title)
-        script.add("titles", oid=kind.array, name=f"_{kind.name}", title=f"{kind.title}[]")
+        script.add("titles", titled=kind.oid, short_title=kind.name, title=kind.title)
+        script.add("titles", titled=kind.array, short_title=f"_{kind.name}", title=f"{kind.title}[]")

@@ -13,17 +13,34 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
-from workers.engines.sql.column_types import CHAR
-from workers.engines.sql.lexer import literal, names_in
+from workers.engines.sql.memory.conversion import BOOLEANS, arrow_type
+from workers.engines.sql.parse.postgres import constant_kind_and_text, find_nodes
+from workers.engines.sql.parse.scanner import quote_literal
+from workers.engines.sql.parse.stored_expressions import (
+    nextval_sequence_name,
+    parse_expression_tree,
+    referenced_columns,
+    referenced_sequences,
+    relation_name,
+    string_constant_value,
+)
 from workers.engines.sql.pgwire import types
+from workers.engines.sql.pgwire.catalog_tables import CLASS_IDS
 from workers.engines.sql.pgwire.dialect import Tables
-from workers.engines.sql.result_types import DEFINITION
-from workers.engines.sql.table import (
+from workers.engines.sql.rewrite.result_types import DEFINITION
+from workers.engines.sql.schema.column_types import CHAR
+from workers.engines.sql.schema.sequences import ColumnSequence, column_sequences
+from workers.engines.sql.schema.table import (
     ALWAYS,
     BY_DEFAULT,
+    CASCADE,
+    ENUM,
+    PLAIN_NUMERIC,
     PRIMARY,
     REFERENCE,
     SERIAL,
+    SET_DEFAULT,
+    SET_NULL,
     UNIQUE,
     Column,
     ForeignKey,
@@ -34,149 +51,234 @@ from workers.engines.sql.table import (
 Row = tuple[str, dict[str, Any]]  # the catalog's table, and the columns that are not empty
 
 FIRST_OID, OIDS_PER_TABLE, TABLE_IDS = 16_384, 2_048, 1 << 20
+SEQUENCE_OIDS = 1_024  # the offset of a table's sequences from its own object id
 PG_CLASS, PUBLIC, OWNER, HEAP, BTREE = 1259, 2200, 10, 2, 403  # PostgreSQL's object ids
-HEADER_BYTES = 4  # that a type modifier counts
-RESERVED = re.compile(  # of PostgreSQL's reserved words, those that people use as names
+ACTION_CODES = {"": "a", "RESTRICT": "r", CASCADE: "c", SET_NULL: "n", SET_DEFAULT: "d"}
+HEADER_BYTES = 4  # PostgreSQL adds this to a type modifier
+RESERVED = re.compile(  # the reserved words that are common as names
     "all|as|case|check|column|constraint|default|desc|end|from|group|in|limit|offset|on|order|select|table|to|user|where"
 )
 
 
-def rows(tables: Tables) -> Iterator[Row]:
-    """Those of all tables."""
-    defined = {name: _definition(schema) for name, schema in tables.items()}
+def build_catalog_rows(tables: Tables, qualifier: str = "") -> Iterator[Row]:
+    """Yields the catalog rows of all tables. `qualifier` prefixes names for a session without a search path."""
+    defined = {name: table_definition_from_schema(schema) for name, schema in tables.items()}
     oids = {
         name: FIRST_OID + ((table.origin or table.number) % TABLE_IDS if table else place) * OIDS_PER_TABLE
         for place, (name, table) in enumerate(defined.items())
     }
-    for name, schema in tables.items():
-        yield from _Relation(name, schema, defined[name], oids, tables).rows()
+    for one in column_sequences(filter(None, defined.values())):
+        place = one.table.columns.index(one.column) + 1
+        oids.setdefault(one.name.lower(), oids[one.table.name] + (SEQUENCE_OIDS + place) * one.table.is_table)
+    for name in tables:
+        yield from _Relation(name, defined[name], oids, tables, qualifier).rows()
 
 
-def _definition(schema: pa.Schema) -> Table | None:
+def table_definition_from_schema(schema: pa.Schema) -> Table | None:
     data = (schema.metadata or {}).get(DEFINITION)
     return None if data is None else msgspec.msgpack.decode(data, type=Table)
 
 
-def _quoted(name: str) -> str:
+def _quote_if_needed(name: str) -> str:
     is_plain = re.fullmatch(r"[a-z_][a-z0-9_]*", name) and not RESERVED.fullmatch(name)
     return name if is_plain else '"' + name.replace('"', '""') + '"'
 
 
-def _listed(names: Sequence[str]) -> str:
-    return f"({', '.join(map(_quoted, names))})"
+def _column_list(names: Sequence[str]) -> str:
+    return f"({', '.join(map(_quote_if_needed, names))})"
 
 
-def _places(schema: pa.Schema, names: Sequence[str]) -> list[int]:
+def _column_numbers(schema: pa.Schema, names: Sequence[str]) -> list[int]:
     known = [name.lower() for name in schema.names]
     return [known.index(name.lower()) + 1 for name in names if name.lower() in known]
 
 
-def _type(field: pa.Field, column: Column | None) -> tuple[int, int]:
+def _type_and_modifier(field: pa.Field, column: Column | None) -> tuple[int, int]:
     """The object id and the modifier."""
-    if column is not None and (column.chars_max or column.type == CHAR):
+    if column is not None and (column.chars_max or column.is_varchar or column.type == CHAR):
         kind = types.BPCHAR if column.type == CHAR else types.VARCHAR
         return kind.oid, column.chars_max + HEADER_BYTES if column.chars_max else -1
-    if column is not None and pa.types.is_decimal(field.type):
+    if column is not None and pa.types.is_decimal(field.type) and column.type != PLAIN_NUMERIC:
         return types.NUMERIC.oid, (field.type.precision << 16 | field.type.scale) + HEADER_BYTES
     return types.oid_of_field(field), -1
 
 
-class _Relation:
-    """One table. Its other objects have the ids after its own."""
+def _nextval_expression(qualifier: str, sequence: str) -> str:
+    return f"nextval({quote_literal(qualifier + _quote_if_needed(sequence))}::regclass)"
 
-    def __init__(self, name: str, schema: pa.Schema, table: Table | None, oids: dict[str, int], tables: Tables) -> None:
-        self._name, self._schema, self._oids, self._tables = name, schema, oids, tables
+
+def _format_default(column: Column, oid: int, qualifier: str) -> str:
+    """A constant or a call of nextval as PostgreSQL prints it, since programs compare defaults with their models."""
+    tree, title = (
+        parse_expression_tree(column.default),
+        qualifier + _quote_if_needed(column.enum) if column.enum else types.BY_OID[oid].title,
+    )
+    if nextval_sequence_name(column.default):
+        return _nextval_expression(
+            qualifier, relation_name(constant_kind_and_text(find_nodes(tree, "A_Const")[0])[1] or "")
+        )
+    if column.enum and (label := string_constant_value(column.default)) is not None:
+        return f"{quote_literal(label)}::{title}"
+    if "A_Const" not in tree:
+        return column.default.upper() if "SQLValueFunction" in tree else column.default
+    kind, text = constant_kind_and_text(tree["A_Const"])
+    if text is None or oid == types.BOOL.oid:
+        return "" if text is None else str(BOOLEANS[text.strip().lower()]).lower()
+    if kind != "sval":
+        return f"'{text}'::{'integer' if kind == 'ival' else 'numeric'}" if text.startswith("-") else text
+    return (
+        text
+        if oid == types.INT4.oid and text.isdecimal()
+        else f"{quote_literal(text)}::{'bpchar' if column.type == CHAR else title}"
+    )
+
+
+class _Relation:
+    """One table, sequence or enum. Its other objects have the ids after its own."""
+
+    def __init__(self, name: str, table: Table | None, oids: dict[str, int], tables: Tables, qualifier: str) -> None:
+        self._name, self._schema, self._oids, self._tables = name, tables[name], oids, tables
+        self._qualifier = qualifier
         self._table = table or Table(name, 0, "", "", [])
         self._oid = oids[name]
         self._next_oids = itertools.count(self._oid + 1)
 
     def rows(self) -> Iterator[Row]:
         table = self._table
+        if not table.is_table:
+            yield from self._enum_rows() if table.kind == ENUM else self._sequence_rows(self._oid, table.columns[0])
+            return
+        for place, text in enumerate([table.comment, *(column.comment for column in table.columns)]):
+            if text:
+                yield (
+                    "pg_description",
+                    {"objoid": self._oid, "classoid": PG_CLASS, "objsubid": place, "description": text},
+                )
         indexes = [one for one in table.indexes if one.purpose != REFERENCE]
-        options = [f"prefix={table.prefix}", f"type={table.kind}"] if table.kind else None
+        options = [f"prefix={table.prefix}", f"type={table.kind}"] if table.kind and not table.is_owned else None
         has = {"relhasindex": bool(indexes), "relchecks": len(table.checks)}
         has["relhastriggers"] = bool(table.foreign_keys or table.referrers)  # psql looks for foreign keys only then
-        yield _class(self._oid, self._name, "r", relnatts=len(self._schema), relam=HEAP, reloptions=options, **has)
+        yield _pg_class_row(
+            self._oid, self._name, "r", relnatts=len(self._schema), relam=HEAP, reloptions=options, **has
+        )
         columns = {column.name: column for column in table.columns if table.is_owned}
         for place, field in enumerate(self._schema, 1):
-            yield from self._column(place, field, columns.get(field.name))
+            yield from self._column_rows(place, field, columns.get(field.name))
         for index in indexes:
-            yield from self._index(index)
+            yield from self._index_rows(index)
         for check in table.checks:
-            named = names_in(check.expression)
+            named = referenced_columns(check.expression)
             used = [name for name in self._schema.names if name.lower() in named]
-            yield from self._constraint(check.name, "c", used, f"CHECK ({check.expression})", conbin=check.expression)
+            yield from self._constraint_rows(
+                check.name, "c", used, f"CHECK ({check.expression})", conbin=check.expression
+            )
         for key in table.foreign_keys:
             yield from self._foreign_key(key)
 
-    def _column(self, place: int, field: pa.Field, column: Column | None) -> Iterator[Row]:
-        oid, modifier = _type(field, column)
+    def _column_rows(self, place: int, field: pa.Field, column: Column | None) -> Iterator[Row]:
+        oid, modifier = _type_and_modifier(field, column)
         row = {"attrelid": self._oid, "attname": field.name, "attnum": place, "atttypid": oid, "atttypmod": modifier}
-        row |= {"attstorage": "p", "attislocal": True, "attlen": -1}
+        row |= {"attstorage": "p", "attislocal": True, "attlen": -1, "attstattarget": -1}
         if column is not None:
-            sequence, default = f"{self._name}_{column.name}_seq", column.default
-            if column.generated:
-                yield from self._sequence(sequence, place, field)
+            default = column.default and _format_default(column, oid, self._qualifier)
+            row["atttypid"] = self._oids.get(column.enum, oid)  # the user may not be allowed to read the enum
+            if column.has_sequence:
+                yield from self._sequence_rows(self._oid + SEQUENCE_OIDS + place, column, place)
             if column.generated == SERIAL:
-                default = f"nextval({literal(_quoted(sequence))}::regclass)"
+                default = _nextval_expression(self._qualifier, ColumnSequence(self._table, column).name)
             if default:
-                yield (
-                    "pg_attrdef",
-                    {"oid": next(self._next_oids), "adrelid": self._oid, "adnum": place, "adbin": default},
-                )
+                yield from self._column_default(place, default)
             identity = {ALWAYS: "a", BY_DEFAULT: "d"}.get(column.generated, "")
             row |= {"attnotnull": column.not_null, "atthasdef": bool(default), "attidentity": identity}
         yield "pg_attribute", row
 
-    def _sequence(self, name: str, place: int, field: pa.Field) -> Iterator[Row]:
-        oid, most = next(self._next_oids), (1 << field.type.bit_width - 1) - 1
-        yield _class(oid, name, "S")
-        steps = dict.fromkeys(("seqstart", "seqincrement", "seqmin", "seqcache"), 1)
-        yield "pg_sequence", {"seqrelid": oid, "seqtypid": types.oid_of(field.type), "seqmax": most, **steps}
-        owner = {"refclassid": PG_CLASS, "refobjid": self._oid, "refobjsubid": place}
-        yield "pg_depend", {"classid": PG_CLASS, "objid": oid, "deptype": "a", **owner}
-        yield "serials", {"serial_table": self._name, "serial_column": field.name, "serial_name": _quoted(name)}
+    def _column_default(self, place: int, text: str) -> Iterator[Row]:
+        """Yields a default's row, and the dependencies by which pg_dump orders its statements."""
+        oid = next(self._next_oids)
+        yield "pg_attrdef", {"oid": oid, "adrelid": self._oid, "adnum": place, "adbin": text}
+        row = {"classid": CLASS_IDS["pg_attrdef"], "objid": oid, "refclassid": PG_CLASS}
+        yield "pg_depend", row | {"refobjid": self._oid, "refobjsubid": place, "deptype": "a"}
+        for name in referenced_sequences(text) & self._oids.keys():
+            yield "pg_depend", row | {"refobjid": self._oids[name], "deptype": "n"}
 
-    def _index(self, index: Index) -> Iterator[Row]:
-        oid, places = next(self._next_oids), _places(self._schema, index.columns)
-        yield _class(oid, index.name, "i", relnatts=len(places), relam=BTREE)
+    def _sequence_rows(self, oid: int, column: Column, place: int = 0) -> Iterator[Row]:
+        """Yields a sequence's rows. `place` is the number of its owning column, or 0."""
+        own = ColumnSequence(self._table, column)
+        yield _pg_class_row(oid, own.name, "S")
+        row = {"seqstart": own.start, "seqincrement": own.increment, "seqmin": own.least, "seqmax": own.most}
+        yield (
+            "pg_sequence",
+            {"seqrelid": oid, "seqtypid": types.oid_for_arrow_type(arrow_type(own.type)), "seqcache": 1, **row},
+        )
+        if place:
+            owner = {"refclassid": PG_CLASS, "refobjid": self._oid, "refobjsubid": place}
+            kind = "i" if column.generated in (ALWAYS, BY_DEFAULT) else "a"
+            yield "pg_depend", {"classid": PG_CLASS, "objid": oid, "deptype": kind, **owner}
+            yield (
+                "serials",
+                {"serial_table": self._name, "serial_column": column.name, "serial_name": _quote_if_needed(own.name)},
+            )
+
+    def _enum_rows(self) -> Iterator[Row]:
+        row = {"oid": self._oid, "typname": self._name, "typnamespace": PUBLIC, "typowner": OWNER, "typlen": 4}
+        row |= {"typtype": "e", "typcategory": "E", "typisdefined": True, "typdelim": ",", "typtypmod": -1}
+        yield "pg_type", row | {"typinput": "enum_in", "typoutput": "enum_out", "typstorage": "p"}
+        yield (
+            "titles",
+            {"titled": self._oid, "short_title": self._name, "title": self._qualifier + _quote_if_needed(self._name)},
+        )
+        for place, label in enumerate(self._table.columns[0].labels, 1):
+            yield (
+                "pg_enum",
+                {"oid": self._oid + place, "enumtypid": self._oid, "enumsortorder": place, "enumlabel": label},
+            )
+
+    def _index_rows(self, index: Index) -> Iterator[Row]:
+        oid, places = next(self._next_oids), _column_numbers(self._schema, index.columns)
+        yield _pg_class_row(oid, index.name, "i", relnatts=len(places), relam=BTREE)
         row: dict[str, Any] = {"indexrelid": oid, "indrelid": self._oid, "indkey": places}
         row |= dict.fromkeys(("indnatts", "indnkeyatts"), len(places))
         row |= dict.fromkeys(("indoption", "indclass", "indcollation"), [0] * len(places))
         row |= dict.fromkeys(("indimmediate", "indisready", "indislive"), True) | {"indexprs": None, "indpred": None}
         row |= {"indisunique": index.is_unique, "indisprimary": index.purpose == PRIMARY, "indisvalid": index.is_ready}
         yield "pg_index", row
-        create = f"CREATE {'UNIQUE ' * index.is_unique}INDEX {_quoted(index.name)} ON public.{_quoted(self._name)}"
+        create = f"CREATE {'UNIQUE ' * index.is_unique}INDEX {_quote_if_needed(index.name)}"
+        create += f" ON public.{_quote_if_needed(self._name)}"
         yield (
             "definitions",
-            {"defined": oid, "texts": [f"{create} USING btree {_listed(index.columns)}", *index.columns]},
+            {"defined": oid, "texts": [f"{create} USING btree {_column_list(index.columns)}", *index.columns]},
         )
         if index.purpose in (PRIMARY, UNIQUE):
-            text = f"{index.purpose.upper()} {_listed(index.columns)}"
-            yield from self._constraint(index.name, index.purpose[0], index.columns, text, conindid=oid)
+            text = f"{index.purpose.upper()} {_column_list(index.columns)}"
+            yield from self._constraint_rows(index.name, index.purpose[0], index.columns, text, conindid=oid)
 
     def _foreign_key(self, key: ForeignKey) -> Iterator[Row]:
-        text = f"FOREIGN KEY {_listed(key.columns)} REFERENCES {_quoted(key.parent)}{_listed(key.parent_columns)}"
-        text += " ON UPDATE RESTRICT" * key.restricts_update + " ON DELETE RESTRICT" * key.restricts_delete
+        parent = self._qualifier + _quote_if_needed(key.parent)
+        text = f"FOREIGN KEY {_column_list(key.columns)} REFERENCES {parent}{_column_list(key.parent_columns)}"
+        update, delete = (
+            key.on_update or "RESTRICT" * key.restricts_update,
+            key.on_delete or "RESTRICT" * key.restricts_delete,
+        )
+        text += f" ON UPDATE {update}" * bool(update) + f" ON DELETE {delete}" * bool(delete)
         text += " DEFERRABLE" * key.is_deferrable + " INITIALLY DEFERRED" * key.is_deferred
         row: dict[str, Any] = {"condeferrable": key.is_deferrable, "condeferred": key.is_deferred, "confmatchtype": "s"}
-        row |= {"confupdtype": "ar"[key.restricts_update], "confdeltype": "ar"[key.restricts_delete]}
+        row |= {"confupdtype": ACTION_CODES[update], "confdeltype": ACTION_CODES[delete]}
         if key.parent in self._tables:  # the user may not be allowed to read it
             row |= {
                 "confrelid": self._oids[key.parent],
-                "confkey": _places(self._tables[key.parent], key.parent_columns),
+                "confkey": _column_numbers(self._tables[key.parent], key.parent_columns),
             }
-        yield from self._constraint(key.name, "f", key.columns, text, **row)
+        yield from self._constraint_rows(key.name, "f", key.columns, text, **row)
 
-    def _constraint(self, name: str, kind: str, columns: Sequence[str], text: str, **more: Any) -> Iterator[Row]:
+    def _constraint_rows(self, name: str, kind: str, columns: Sequence[str], text: str, **more: Any) -> Iterator[Row]:
         oid = next(self._next_oids)
         row = {"oid": oid, "conname": name, "connamespace": PUBLIC, "contype": kind, "conrelid": self._oid}
         is_valid = all(index.is_ready for index in self._table.indexes if index.name == name)
-        row |= {"convalidated": is_valid, "conislocal": True, "conkey": _places(self._schema, columns)}
+        row |= {"convalidated": is_valid, "conislocal": True, "conkey": _column_numbers(self._schema, columns)}
         yield "pg_constraint", row | more
         yield "definitions", {"defined": oid, "texts": [text if is_valid else f"{text} NOT VALID"]}
 
 
-def _class(oid: int, name: str, kind: str, **more: Any) -> Row:
+def _pg_class_row(oid: int, name: str, kind: str, **more: Any) -> Row:
     row = {"oid": oid, "relname": name, "relnamespace": PUBLIC, "relkind": kind, "relpersistence": "p"}
     return "pg_class", row | {"relowner": OWNER, "relreplident": "d", "reltuples": -1} | more

@@ -1,18 +1,24 @@
 """The definitions, for duckdb, of the PostgreSQL catalog tables and functions that clients use. Data only.
 
-The columns are those of PostgreSQL 15. A letter after a column's name gives its type: i = integer, o = object id, b =
-boolean, a = array of text, n = array of integers, f = float. Text needs no letter.
+The columns are those of PostgreSQL 15. A letter after a column's name gives its type: i = integer, l = bigint, o =
+object id, b = boolean, a = array of text, n = array of integers, f = float. Text needs no letter.
 """
 
 KINDS = {
     "": "VARCHAR",
-    "i": "BIGINT",
+    "i": "INTEGER",
+    "l": "BIGINT",
     "o": "UINTEGER",
     "b": "BOOLEAN",
     "a": "VARCHAR[]",
-    "n": "BIGINT[]",
+    "n": "INTEGER[]",
     "f": "DOUBLE",
 }
+
+CLASS_IDS = {  # the object ids of the catalog's own tables
+    "pg_type": 1247, "pg_attribute": 1249, "pg_proc": 1255, "pg_class": 1259, "pg_am": 2601, "pg_attrdef": 2604,
+    "pg_constraint": 2606, "pg_namespace": 2615,
+}  # fmt: skip
 
 PG = """
 pg_namespace oid:o nspname nspowner:o nspacl:a
@@ -52,7 +58,7 @@ pg_collation oid:o collname collnamespace:o collowner:o collprovider collisdeter
 pg_attrdef oid:o adrelid:o adnum:i adbin
 pg_enum oid:o enumtypid:o enumsortorder:f enumlabel
 pg_range rngtypid:o rngsubtype:o rngmultitypid:o rngcollation:o rngsubopc:o rngcanonical rngsubdiff
-pg_sequence seqrelid:o seqtypid:o seqstart:i seqincrement:i seqmax:i seqmin:i seqcache:i seqcycle:b
+pg_sequence seqrelid:o seqtypid:o seqstart:l seqincrement:l seqmax:l seqmin:l seqcache:l seqcycle:b
 pg_depend classid:o objid:o objsubid:i refclassid:o refobjid:o refobjsubid:i deptype
 pg_extension oid:o extname extowner:o extnamespace:o extrelocatable:b extversion extconfig:n extcondition:a
 pg_available_extensions name default_version installed_version comment
@@ -75,18 +81,27 @@ pg_locks locktype database:o relation:o pid:i mode granted:b
 pg_conversion oid:o conname connamespace:o conowner:o conforencoding:i contoencoding:i conproc condefault:b
 pg_default_acl oid:o defaclrole:o defaclnamespace:o defaclobjtype defaclacl:a
 pg_ts_config oid:o cfgname cfgnamespace:o cfgowner:o cfgparser:o
+pg_ts_parser oid:o prsname prsnamespace:o prsstart:o prstoken:o prsend:o prsheadline:o prslextype:o
+pg_ts_template oid:o tmplname tmplnamespace:o tmplinit:o tmpllexize:o
+pg_ts_dict oid:o dictname dictnamespace:o dictowner:o dicttemplate:o dictinitoption
+pg_init_privs objoid:o classoid:o objsubid:i privtype initprivs:a
+pg_transform oid:o trftype:o trflang:o trffromsql:o trftosql:o
+pg_opfamily oid:o opfmethod:o opfname opfnamespace:o opfowner:o
+pg_amop oid:o amopfamily:o
+pg_amproc oid:o amprocfamily:o
+pg_subscription oid:o subdbid:o subname subowner:o
+pg_largeobject_metadata oid:o lomowner:o lomacl:a
+pg_seclabels objoid:o classoid:o objsubid:i objtype objnamespace:o objname provider label
 pg_matviews schemaname matviewname matviewowner tablespace hasindexes:b ispopulated:b definition
 pg_views schemaname viewname viewowner definition
-pg_sequences schemaname sequencename sequenceowner data_type start_value:i
 pg_prepared_xacts transaction:i gid prepared owner database
 pg_timezone_names name abbrev utc_offset is_dst:b
 pg_stat_user_tables relid:o schemaname relname seq_scan:i n_live_tup:i n_dead_tup:i
-pg_statio_user_tables relid:o schemaname relname heap_blks_read:i
 """
 
 # What the macros look up. The names of the columns must differ from those that a caller may pass.
 HELPERS = """
-titles oid:o name title
+titles titled:o short_title title
 definitions defined:o texts:a
 serials serial_table serial_column serial_name
 """
@@ -98,7 +113,6 @@ routines specific_catalog specific_schema specific_name routine_catalog routine_
 parameters specific_catalog specific_schema specific_name ordinal_position:i parameter_mode parameter_name data_type
 triggers trigger_catalog trigger_schema trigger_name event_manipulation event_object_catalog event_object_schema
  event_object_table action_statement action_timing
-sequences sequence_catalog sequence_schema sequence_name data_type start_value minimum_value maximum_value increment
 domains domain_catalog domain_schema domain_name data_type domain_default
 element_types object_catalog object_schema object_name object_type collection_type_identifier data_type
 column_privileges grantor grantee table_catalog table_schema table_name column_name privilege_type is_grantable
@@ -120,6 +134,16 @@ pg.pg_group AS SELECT '' AS groname, 0 AS grosysid, CAST([] AS BIGINT[]) AS grol
 pg.pg_tables AS SELECT 'public' AS schemaname, relname AS tablename, getvariable('user') AS tableowner, CAST(NULL AS
   VARCHAR) AS tablespace, relhasindex AS hasindexes, false AS hasrules, false AS hastriggers, false AS rowsecurity
   FROM pg.pg_class WHERE relnamespace = 2200 AND relkind = 'r';
+pg.pg_statio_all_tables AS SELECT oid AS relid, 'public' AS schemaname, relname, 0 AS heap_blks_read FROM pg.pg_class
+  WHERE relnamespace = 2200 AND relkind = 'r';
+pg.pg_statio_user_tables AS SELECT * FROM pg.pg_statio_all_tables;
+pg.pg_sequences AS SELECT 'public' AS schemaname, relname AS sequencename, getvariable('user') AS sequenceowner,
+  type_name(seqtypid) AS data_type, seqstart AS start_value, seqmin AS min_value, seqmax AS max_value, seqincrement AS
+  increment_by, seqcycle AS cycle, seqcache AS cache_size FROM pg.pg_sequence JOIN pg.pg_class ON oid = seqrelid;
+info.sequences AS SELECT getvariable('database') AS sequence_catalog, schemaname AS sequence_schema, sequencename AS
+  sequence_name, data_type, start_value::VARCHAR AS start_value, min_value::VARCHAR AS minimum_value,
+  max_value::VARCHAR AS maximum_value, increment_by::VARCHAR AS increment, 'NO' AS cycle_option FROM pg.pg_sequences
+  WHERE sequencename NOT IN (SELECT relname FROM pg.pg_depend JOIN pg.pg_class ON oid = objid WHERE deptype = 'i');
 pg.pg_indexes AS SELECT 'public' AS schemaname, t.relname AS tablename, i.relname AS indexname, CAST(NULL AS VARCHAR)
   AS tablespace, pg_get_indexdef(indexrelid) AS indexdef FROM pg.pg_index JOIN pg.pg_class i ON i.oid = indexrelid
   JOIN pg.pg_class t ON t.oid = indrelid;
@@ -139,7 +163,7 @@ info.constraint_column_usage AS SELECT table_catalog, table_schema, relname AS t
 info.referential_constraints AS SELECT COLUMNS('^constraint_'), table_catalog AS unique_constraint_catalog,
   table_schema AS unique_constraint_schema, (SELECT min(u.conname) FROM pg.pg_constraint u WHERE u.conrelid =
   c.confrelid AND u.conkey = c.confkey AND u.contype IN ('p', 'u')) AS unique_constraint_name, 'NONE' AS match_option,
-  if(confupdtype = 'r', 'RESTRICT', 'NO ACTION') AS update_rule, if(confdeltype = 'r', 'RESTRICT', 'NO ACTION') AS
+  action_name(confupdtype) AS update_rule, action_name(confdeltype) AS
   delete_rule FROM pg.constraints c WHERE contype = 'f';
 info.check_constraints AS SELECT COLUMNS('^constraint_'), conbin AS check_clause FROM pg.constraints WHERE contype =
   'c';
@@ -160,22 +184,33 @@ info.tables AS SELECT getvariable('database') AS table_catalog, 'public' AS tabl
   user_defined_type_schema, CAST(NULL AS VARCHAR) AS user_defined_type_name, 'NO' AS is_insertable_into, 'NO' AS
   is_typed, CAST(NULL AS VARCHAR) AS commit_action FROM pg.pg_class WHERE relnamespace = 2200 AND relkind = 'r';
 info.columns AS SELECT getvariable('database') AS table_catalog, 'public' AS table_schema, relname AS table_name,
-  attname AS column_name, attnum AS ordinal_position, adbin AS column_default, CASE WHEN attnotnull
-  THEN 'NO' ELSE 'YES' END AS is_nullable, CASE WHEN typelem > 0 THEN 'ARRAY' ELSE (SELECT min(title) FROM pg.titles
-  WHERE oid = atttypid) END AS data_type, CASE WHEN atttypid <> 1700 THEN nullif(atttypmod, -1) - 4 END AS
-  character_maximum_length, CAST(NULL AS BIGINT) AS
-  character_octet_length, CASE atttypid WHEN 21 THEN 16 WHEN 23 THEN 32 WHEN 20 THEN 64 WHEN 700 THEN 24 WHEN 701
-  THEN 53 WHEN 1700 THEN nullif(atttypmod, -1) >> 16 END AS numeric_precision, CASE WHEN atttypid IN (21, 23, 20, 700,
-  701) THEN 2 END AS numeric_precision_radix, CASE WHEN atttypid IN (21, 23, 20) THEN 0 WHEN atttypid = 1700 THEN
-  (nullif(atttypmod, -1) & 65535) - 4 END AS numeric_scale, CASE WHEN atttypid IN
-  (1082, 1083, 1114, 1184) THEN 6 END AS datetime_precision, CAST(NULL AS VARCHAR) AS interval_type, CAST(NULL AS
-  VARCHAR) AS character_set_name, CAST(NULL AS VARCHAR) AS collation_name, CAST(NULL AS VARCHAR) AS domain_name,
-  getvariable('database') AS udt_catalog, 'pg_catalog' AS udt_schema, typname AS udt_name, CAST(NULL AS VARCHAR) AS
-  scope_name, attnum AS dtd_identifier, 'NO' AS is_self_referencing, if(attidentity = '', 'NO', 'YES') AS is_identity,
+  attname AS column_name, attnum AS ordinal_position, adbin AS column_default,
+  if(attnotnull, 'NO', 'YES') AS is_nullable,
+  CASE WHEN typelem > 0 THEN 'ARRAY' WHEN typtype = 'e' THEN 'USER-DEFINED' ELSE title END AS data_type,
+  CASE WHEN atttypid <> 1700 THEN nullif(atttypmod, -1) - 4 END AS character_maximum_length,
+  CASE typcategory WHEN 'S' THEN coalesce(4 * character_maximum_length, 1 << 30) END AS character_octet_length,
+  CASE atttypid WHEN 21 THEN 16 WHEN 23 THEN 32 WHEN 20 THEN 64 WHEN 700 THEN 24 WHEN 701 THEN 53
+    WHEN 1700 THEN nullif(atttypmod, -1) >> 16 END AS numeric_precision,
+  CASE WHEN atttypid = 1700 THEN 10 WHEN typcategory = 'N' THEN 2 END AS numeric_precision_radix,
+  CASE WHEN atttypid IN (21, 23, 20) THEN 0 WHEN atttypid = 1700 THEN (nullif(atttypmod, -1) & 65535) - 4 END
+    AS numeric_scale,
+  CASE WHEN atttypid = 1082 THEN 0 WHEN typcategory = 'D' THEN 6 END AS datetime_precision,
+  NULL::VARCHAR AS interval_type, NULL::INTEGER AS interval_precision, NULL::VARCHAR AS character_set_catalog,
+  NULL::VARCHAR AS character_set_schema, NULL::VARCHAR AS character_set_name, NULL::VARCHAR AS collation_catalog,
+  NULL::VARCHAR AS collation_schema, NULL::VARCHAR AS collation_name, NULL::VARCHAR AS domain_catalog,
+  NULL::VARCHAR AS domain_schema, NULL::VARCHAR AS domain_name, getvariable('database') AS udt_catalog,
+  if(typtype = 'e', 'public', 'pg_catalog') AS udt_schema, typname AS udt_name, NULL::VARCHAR AS scope_catalog,
+  NULL::VARCHAR AS scope_schema, NULL::VARCHAR AS scope_name, NULL::INTEGER AS maximum_cardinality,
+  attnum::VARCHAR AS dtd_identifier, 'NO' AS is_self_referencing, if(attidentity = '', 'NO', 'YES') AS is_identity,
   CASE attidentity WHEN 'a' THEN 'ALWAYS' WHEN 'd' THEN 'BY DEFAULT' END AS identity_generation,
-  'NEVER' AS is_generated, CAST(NULL AS VARCHAR) AS generation_expression, 'NO' AS is_updatable
+  seqstart::VARCHAR AS identity_start, seqincrement::VARCHAR AS identity_increment,
+  seqmax::VARCHAR AS identity_maximum, seqmin::VARCHAR AS identity_minimum, 'NO' AS identity_cycle,
+  'NEVER' AS is_generated, NULL::VARCHAR AS generation_expression,
+  if(contains(reloptions, 'type=series'), 'NO', 'YES') AS is_updatable
   FROM pg.pg_attribute JOIN pg.pg_class c ON attrelid = c.oid JOIN pg.pg_type t ON t.oid = atttypid
-  LEFT JOIN pg.pg_attrdef ON adrelid = attrelid AND adnum = attnum;
+  JOIN pg.titles ON titled = atttypid LEFT JOIN pg.pg_attrdef ON adrelid = attrelid AND adnum = attnum
+  LEFT JOIN pg.pg_depend ON refobjid = attrelid AND refobjsubid = attnum AND deptype = 'i'
+  LEFT JOIN pg.pg_sequence ON seqrelid = objid ORDER BY attrelid, attnum;
 info.table_privileges AS SELECT getvariable('user') AS grantor, getvariable('user') AS grantee, table_catalog,
   table_schema, table_name, 'SELECT' AS privilege_type, 'NO' AS is_grantable, 'YES' AS with_hierarchy FROM
   info.tables;
@@ -183,6 +218,9 @@ info.role_table_grants AS SELECT * FROM info.table_privileges
 """
 
 MACROS = """
+last_name(x) AS lower(replace(trim(regexp_extract(x::VARCHAR, '("[^"]*")+$|[^."]+$'), '"'), '""', '"'));
+action_name(x) AS CASE x WHEN 'r' THEN 'RESTRICT' WHEN 'c' THEN 'CASCADE' WHEN 'n' THEN 'SET NULL' WHEN 'd' THEN
+  'SET DEFAULT' ELSE 'NO ACTION' END;
 version() AS 'PostgreSQL 15.0 (nodedb-node)';
 current_database() AS getvariable('database');
 current_catalog() AS getvariable('database');
@@ -193,7 +231,8 @@ current_role() AS getvariable('user');
 current_schema() AS 'public';
 current_schemas(x) AS CASE WHEN x THEN ['pg_catalog', 'public'] ELSE ['public'] END;
 setting_of(x) AS CASE lower(x) WHEN 'search_path' THEN 'public' WHEN 'timezone' THEN getvariable('zone') ELSE
-  coalesce(json_extract_string(getvariable('settings'), '/' || lower(x)), CASE lower(x) WHEN 'jit' THEN 'off' END) END;
+  coalesce(json_extract_string(getvariable('settings'), '/' || lower(x)), CASE lower(x) WHEN 'jit' THEN 'off'
+  WHEN 'default_table_access_method' THEN 'heap' END) END;
 current_setting(x) AS coalesce(setting_of(x), ''), (x, missing) AS setting_of(x);
 set_config(name, value, local) AS CASE WHEN lower(name) = 'jit' OR value = setting_of(name) THEN value ELSE
   error('use SET to change ' || name) END;
@@ -206,9 +245,9 @@ pg_opclass_is_visible(x) AS true;
 pg_get_partkeydef(x) AS NULL;
 pg_relation_is_publishable(x) AS false;
 pg_get_expr(a, b) AS nullif(a, ''), (a, b, c) AS nullif(a, '');
-obj_description(a) AS CAST(NULL AS VARCHAR), (a, b) AS CAST(NULL AS VARCHAR);
+col_description(a, b) AS (SELECT min(said) FROM pg.pg_description d(about, _, part, said) WHERE about = a AND part = b);
+obj_description(a) AS col_description(a, 0), (a, b) AS col_description(a, 0);
 shobj_description(a, b) AS CAST(NULL AS VARCHAR);
-col_description(a, b) AS CAST(NULL AS VARCHAR);
 definition(a, n) AS (SELECT min(texts) FROM pg.definitions WHERE defined = a)[n + 1];
 pg_get_constraintdef(a) AS definition(a, 0), (a, b) AS definition(a, 0);
 pg_get_indexdef(a) AS definition(a, 0), (a, b, c) AS definition(a, b);
@@ -224,7 +263,10 @@ pg_get_triggerdef(a) AS CAST(NULL AS VARCHAR), (a, b) AS CAST(NULL AS VARCHAR);
 pg_get_ruledef(a) AS CAST(NULL AS VARCHAR), (a, b) AS CAST(NULL AS VARCHAR);
 pg_get_statisticsobjdef_columns(x) AS CAST(NULL AS VARCHAR);
 pg_get_serial_sequence(a, b) AS (SELECT 'public.' || min(serial_name) FROM pg.serials WHERE serial_column = b AND
-  serial_table = replace(replace(a, '"', ''), 'public.', ''));
+  lower(serial_table) = last_name(a));
+acldefault(kind, owner) AS CAST(NULL AS VARCHAR[]);
+pg_options_to_table(x) AS TABLE SELECT split_part(one, '=', 1) AS option_name, one[strpos(one, '=') + 1:] AS
+  option_value FROM unnest(x) options(one);
 pg_encoding_to_char(x) AS 'UTF8';
 pg_char_to_encoding(x) AS 6;
 pg_tablespace_location(x) AS '';
@@ -240,7 +282,6 @@ pg_is_wal_replay_paused() AS false;
 pg_postmaster_start_time() AS CAST(NULL AS TIMESTAMPTZ);
 pg_my_temp_schema() AS 0;
 pg_is_other_temp_schema(x) AS false;
-pg_advisory_unlock_all() AS NULL;
 has_table_privilege(a, b) AS true, (a, b, c) AS true;
 has_schema_privilege(a, b) AS true, (a, b, c) AS true;
 has_database_privilege(a, b) AS true, (a, b, c) AS true;
@@ -262,12 +303,16 @@ pg_get_keywords() AS TABLE SELECT keyword_name AS word, 'R' AS catcode, '' AS ca
 quote_ident(x) AS CASE WHEN regexp_full_match(x, '[a-z_][a-z0-9_$]*') THEN x ELSE '"' || replace(x, '"', '""') ||
   '"' END;
 quote_literal(x) AS '''' || replace(x, '''', '''''') || '''';
-regclass(x) AS (SELECT min(oid) FROM pg.pg_class WHERE relname = replace(replace(x, '"', ''), 'public.', ''));
-class_name(x) AS (SELECT min(relname) FROM pg.pg_class WHERE oid = x);
-to_regclass(x) AS (SELECT min(oid) FROM pg.pg_class WHERE relname = replace(replace(x, '"', ''), 'public.', ''));
-regtype(x) AS (SELECT min(oid) FROM pg.titles WHERE x IN (title, name));
-to_regtype(x) AS (SELECT min(oid) FROM pg.titles WHERE x IN (title, name));
-regnamespace(x) AS (SELECT min(oid) FROM pg.pg_namespace WHERE nspname = x);
-format_type(t, m) AS (SELECT min(title) FROM pg.titles WHERE oid = t) || CASE WHEN coalesce(m, -1) < 0 THEN ''
+regclass(x) AS coalesce(TRY_CAST(x AS UINTEGER), (SELECT min(_id) FROM (SELECT oid, relname FROM pg.pg_class)
+  _(_id, _name) WHERE lower(_name) = last_name(x)));
+class_name(x) AS coalesce((SELECT min(quote_ident(_name)) FROM (SELECT oid, relname FROM pg.pg_class) _(_id, _name)
+  WHERE _id = x), x::VARCHAR);
+regtype(x) AS coalesce(TRY_CAST(x AS UINTEGER), (SELECT min(titled) FROM pg.titles
+  WHERE last_name(x) IN (title, lower(short_title))));
+type_name(x) AS coalesce((SELECT min(title) FROM pg.titles WHERE titled = x), x::VARCHAR);
+regnamespace(x) AS coalesce(TRY_CAST(x AS UINTEGER), (SELECT min(_id) FROM pg.pg_namespace _(_id, _name)
+  WHERE _name = last_name(x)));
+namespace_name(x) AS coalesce((SELECT min(_name) FROM pg.pg_namespace _(_id, _name) WHERE _id = x), x::VARCHAR);
+format_type(t, m) AS type_name(t) || CASE WHEN coalesce(m, -1) < 0 THEN ''
   WHEN t = 1700 THEN '(' || (m >> 16) || ',' || (m & 65535) - 4 || ')' ELSE '(' || m - 4 || ')' END
 """

@@ -7,9 +7,9 @@ from collections.abc import Iterator, Sequence
 
 import pyarrow as pa
 
-from workers.engines.sql.lexer import SqlError
+from workers.engines.sql.errors import SqlError
 from workers.engines.sql.pgwire import wire
-from workers.engines.sql.pgwire.rows import ROWS, cells
+from workers.engines.sql.pgwire.rows import ROWS, encode_column
 
 Row = list[str | None]
 
@@ -22,13 +22,13 @@ _LETTERS = {control: letter for letter, control in _CONTROLS.items()}
 END_MARK = b"\\."
 
 
-def _unescaped(found: re.Match[bytes]) -> bytes:
+def _decode_escape(found: re.Match[bytes]) -> bytes:
     if found[3]:
         return _CONTROLS.get(found[3], found[3])
     return bytes([int(found[1], 8) if found[1] else int(found[2], 16)])
 
 
-class Format:
+class CopyFormat:
     """The options of one COPY. Raises SqlError for those that it does not support."""
 
     def __init__(self, options: dict[str, str]) -> None:
@@ -61,34 +61,38 @@ class Format:
         while found := self._line.match(data):
             line = bytes(found[1])
             del data[: found.end()]
-            yield None if line == END_MARK else [self._value(one) for one in self._cell.findall(line + self._delimiter)]
+            yield (
+                None
+                if line == END_MARK
+                else [self._parse_cell(one) for one in self._cell.findall(line + self._delimiter)]
+            )
         if len(data) > ROW_BYTES_MAX:
             raise SqlError("54000", f"a row is longer than {ROW_BYTES_MAX >> 20} MiB, or a quote is not closed")
 
-    def _value(self, cell: bytes) -> str | None:
+    def _parse_cell(self, cell: bytes) -> str | None:
         if cell == self._null:
             return None
         if self._quote in cell and self._csv:
             cell = self._quoted.sub(lambda found: found[1].replace(self._quote * 2, self._quote), cell)
         elif self._quote in cell:
-            cell = _ESCAPE.sub(_unescaped, cell)
+            cell = _ESCAPE.sub(_decode_escape, cell)
         try:
             return cell.decode()
         except UnicodeDecodeError:
             raise SqlError("22021", "a value is not valid UTF-8") from None
 
-    def messages(self, table: pa.Table) -> Iterator[bytes]:
-        """One message for each row, some at a time."""
+    def copy_data_messages(self, table: pa.Table) -> Iterator[bytes]:
+        """Yields batches of CopyData messages, one message for each row."""
         if self.header:
-            yield self._message([name.encode() for name in table.column_names])
+            yield self._row_message([name.encode() for name in table.column_names])
         for batch in table.to_batches(ROWS):
-            columns = [cells(column, False).to_pylist() for column in batch.columns]
-            yield b"".join(map(self._message, zip(*columns, strict=True)))
+            columns = [encode_column(column, False).to_pylist() for column in batch.columns]
+            yield b"".join(map(self._row_message, zip(*columns, strict=True)))
 
-    def _message(self, row: Sequence[bytes | None]) -> bytes:
-        return wire.message(b"d", self._delimiter.join(map(self._spelled, row)) + b"\n")
+    def _row_message(self, row: Sequence[bytes | None]) -> bytes:
+        return wire.message(b"d", self._delimiter.join(map(self._format_cell, row)) + b"\n")
 
-    def _spelled(self, value: bytes | None) -> bytes:
+    def _format_cell(self, value: bytes | None) -> bytes:
         if value is None:
             return self._null
         if not self._csv:
@@ -97,10 +101,10 @@ class Format:
         return value if plain else self._quote + value.replace(self._quote, self._quote * 2) + self._quote
 
 
-class Incoming:
+class CopyInBuffer:
     """Collects the data of COPY FROM STDIN into batches of rows."""
 
-    def __init__(self, form: Format, width: int) -> None:
+    def __init__(self, form: CopyFormat, width: int) -> None:
         self._form, self._width = form, width
         self._data, self._rows = bytearray(), list[Row]()
         self._line = self._bytes = 0

@@ -1,4 +1,4 @@
-"""Translates queries on the system catalog from PostgreSQL's dialect to duckdb's. Pure.
+"""Recognises queries on the system catalog, and translates them for the database of catalog.py. Pure.
 
 Invariant: a query reads only the catalog, reads no table at all, or is not handled here.
 """
@@ -6,178 +6,228 @@ Invariant: a query reads only the catalog, reads no table at all, or is not hand
 from __future__ import annotations
 
 import functools
-import re
+from typing import Any
 
+import msgspec
 import pyarrow as pa
-import sqlglot
-from sqlglot import exp
 
-from workers.engines.sql.database import NO_MATCHES
-from workers.engines.sql.lexer import SqlError
-from workers.engines.sql.pgwire.statements import first_word, words
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse.postgres import Statement, Tree, deparse, find_nodes, name_parts, parse, walk_nodes
+from workers.engines.sql.parse.scanner import identifiers_in_text
+from workers.engines.sql.pgwire.catalog_tables import CLASS_IDS, MACROS
+from workers.engines.sql.rewrite.postgres_semantics import LIKE
+from workers.engines.sql.run.database import NO_MATCHES
+from workers.engines.sql.run.sequence_functions import STATEFUL
 
 TEXT_MAX = 100_000
 CACHED = 256
-PLAIN_FROM = re.compile(r"[\w ,.*]* from ", re.ASCII)  # before any string or comment
-VECTORS = ("indkey", "indoption", "indclass", "indcollation")  # lists here; in PostgreSQL they count from 0
+SCHEMAS = {"pg_catalog": "pg", "information_schema": "info"}
+VECTORS = ("indkey", "indoption", "indclass", "indcollation")  # columns that PostgreSQL indexes from 0
+# Whether each macro returns a table.
+FUNCTIONS = {macro.strip().partition("(")[0]: " AS TABLE " in macro for macro in MACROS.split(";\n")}
+SCALAR_SOURCES = {"string_to_array", *(name for name, gives_rows in FUNCTIONS.items() if not gives_rows)}
+TYPES = {"oid": "uinteger", "name": "text", "char": "text", "xid": "text"}
+NAME_OF = {"regclass": "class_name", "regtype": "type_name", "regnamespace": "namespace_name"}
+VARIABLES = dict.fromkeys(("current_user", "session_user", "current_role", "user"), "user")
+VARIABLES |= {"current_catalog": "database", "current_schema": "schema"}
 Tables = dict[str, pa.Schema]
 
 
-def is_catalog(word: str) -> bool:
-    return word.strip('"').startswith("pg_") or word.strip('"') == "information_schema"
+def is_catalog_name(name: str) -> bool:
+    return name.startswith("pg_") or name in SCHEMAS
 
 
-def looks_around(text: str) -> bool:
-    """Whether it may be about the catalog, or about no table at all."""
-    if first_word(text) not in ("select", "with", "(", "values"):
+def may_query_catalog(text: str) -> bool:
+    """Whether a statement may be a query on the catalog, or on no table at all."""
+    if (statement := parse(text)).verb not in ("SELECT", "WITH", "(", "VALUES"):
         return False
-    small = text.lower()
-    may_name_catalog = "pg_" in small or "information_schema" in small
-    has_from = PLAIN_FROM.match(small) or "from" in words(text)
-    return not has_from or (may_name_catalog and any(map(is_catalog, words(text))))
+    sources, small = statement.tree.get("SelectStmt", {}).get("fromClause"), text.lower()
+    if sources and "pg_" not in small and "information_schema" not in small:
+        return any(
+            name_parts(call["funcname"])[-1] in FUNCTIONS
+            for call in find_nodes(sources[0].get("RangeFunction"), "FuncCall")
+        )
+    words = identifiers_in_text(text)
+    return "from" not in words or any(map(is_catalog_name, words))
 
 
-def about(text: str, tables: Tables) -> exp.Expr | None:
-    """The question, if it is; raises SqlError when it is about the catalog and a table."""
-    question = parsed(text)
-    named = {table.name for table in question.find_all(exp.Table)} - {cte.alias for cte in question.find_all(exp.CTE)}
-    own = {name for name in named if name in tables}
-    looks = any(is_catalog(table.db) or is_catalog(table.name) for table in question.find_all(exp.Table))
-    if own and looks:
-        hint = "query them in separate statements"
-        raise SqlError("0A000", f"the catalog and the table {min(own)} cannot be joined", hint)
-    return None if own else question
+def as_catalog_query(text: str, tables: Tables) -> Statement | None:
+    """Returns the statement if the catalog can run it, or None if it needs a table or a sequence. Raises SqlError if it
+    needs both."""
+    statement, known = parse(text), {*map(str.lower, tables)}
+    if not statement.kind:
+        return statement if identifiers_in_text(text).isdisjoint({*known, *STATEFUL}) else None
+    relations, ctes = (
+        find_nodes(statement.tree, "RangeVar"),
+        {one["ctename"] for one in find_nodes(statement.tree, "CommonTableExpr")},
+    )
+    own = {one["relname"].lower() for one in relations if one.get("schemaname") not in SCHEMAS} & known - ctes
+    own |= {name_parts(call["funcname"])[-1] for call in find_nodes(statement.tree, "FuncCall")} & STATEFUL
+    if own and any(
+        is_catalog_name(one.get("schemaname") or one["relname"]) and one["relname"] not in own for one in relations
+    ):
+        raise SqlError("0A000", f"the catalog and {min(own)} cannot be joined", "query them in separate statements")
+    return None if own else statement
 
 
 @functools.lru_cache(CACHED)
-def parsed(text: str) -> exp.Expr:
-    """In PostgreSQL's dialect; raises SqlError."""
+def translate_query(text: str) -> str:
+    """Raises SqlError."""
     if len(text) > TEXT_MAX:
         raise SqlError("54000", f"a catalog query can have at most {TEXT_MAX} characters")
-    text = re.sub(r"OPERATOR\s*\(\s*pg_catalog\s*\.\s*(\S+?)\s*\)", r"\1", text, flags=re.I)
-    text = re.sub(r'COLLATE\s+(pg_catalog\s*\.\s*)?"?(default|C)"?', "", text, flags=re.I)
-    text = re.sub(r'::\s*(pg_catalog\s*\.\s*)?"?oid"?(?=\W|\Z)', "::uint", text, flags=re.I)
-    try:
-        return sqlglot.parse_one(text, dialect="postgres")
-    except (sqlglot.ParseError, sqlglot.TokenError, RecursionError) as error:
-        raise SqlError("42601", str(error).partition("\n")[0]) from None
-
-
-def translated(question: exp.Expr) -> str:
-    """For duckdb; raises SqlError."""
-    try:
-        return _translated(question)
-    except (sqlglot.errors.SqlglotError, RecursionError) as error:
-        raise SqlError("42601", str(error).partition("\n")[0]) from None
-
-
-def _translated(question: exp.Expr) -> str:
-    question = question.copy()
-    for node in reversed(list(question.bfs())):  # what is inside comes first
-        plain = _plain(node)
-        if plain is not node:
-            node.replace(plain)
-    return question.sql("duckdb", comments=False)
-
-
-def _plain(node: exp.Expr) -> exp.Expr:
-    if isinstance(node, exp.Dot) and isinstance(node.this, exp.Identifier) and is_catalog(node.this.name):
-        return copied(node.expression)  # a function of pg_catalog
-    if isinstance(node, exp.Column) and is_catalog(node.db):
-        node.set("db", None)
-    if isinstance(node, exp.Bracket) and node.this.name in VECTORS and not isinstance(node.expressions[0], exp.Slice):
-        node.set("expressions", [node.expressions[0] + 1])
-    if isinstance(node, exp.Div):
-        node.set("typed", False)  # duckdb's settings give it the meaning; sqlglot would round the quotient
-    if isinstance(node, exp.Cast):
-        return _cast(node)
-    if variable := _variable(node):
-        value = exp.func("getvariable", exp.Literal.string(variable))
-        return exp.alias_(value, node.sql().lower().strip("()")) if isinstance(node.parent, exp.Select) else value
-    if isinstance(node, exp.Anonymous) and node.name.lower() == "json_build_object":
-        node.set("this", "json_object")
-    if isinstance(node, exp.Anonymous) and node.name.lower() == "regexp_matches" and not node.find_ancestor(exp.Where):
+    original = parse(text).tree
+    tree = msgspec.json.decode(msgspec.json.encode(original))
+    if any(
+        name_parts(call["funcname"])[-1] == "regexp_matches" for call in find_nodes(tree, "FuncCall", "whereClause")
+    ):
         raise SqlError(*NO_MATCHES)
-    if isinstance(node, exp.CurrentTimestamp) and not node.this and "start" in node.meta:
-        return exp.Anonymous(this="now")  # only a call has a position; the keyword would rename its column
-    if isinstance(node, exp.CurrentSchema):
-        return exp.Anonymous(this="current_schema")
-    if isinstance(node, exp.Table) and isinstance(node.this, exp.Func):
-        return _function(node)
-    if isinstance(node, exp.Table):
-        if node.db.lower() == "pg_catalog":
-            node.set("db", exp.to_identifier("pg"))
-        elif node.db.lower() == "information_schema":
-            node.set("db", exp.to_identifier("info"))
-    return node
+    shown = {*map(id, _printed_expressions(tree))}
+    for target in find_nodes(tree, "ResTarget"):
+        if "name" not in target and (name := _original_column_name(target.get("val", {}))):
+            target["name"] = name
+    for query in [one for one in walk_nodes(tree) if "fromClause" in one and "targetList" in one]:
+        relations = find_nodes(query["fromClause"], "RangeVar", "SelectStmt")
+        for target in query["targetList"]:
+            _rewrite_select_item(target["ResTarget"], relations)
+    for node in reversed([*walk_nodes(tree)]):  # children before their parents
+        if (better := _rewrite_node(node, id(node) in shown)) is not None:
+            better = dict(better)
+            node.clear()
+            node |= better
+    return text if tree == original else deparse(tree)
 
 
-def copied(node: exp.Expr) -> exp.Expr:
-    found: exp.Expr = node.copy()
-    return found
+def name_array_column_positions(statement: Statement) -> list[int]:
+    """The places of the result's columns of type name[]. Some drivers leave it as text, and programs rely on that."""
+
+    def is_one(value: Tree) -> bool:
+        match value:
+            case {"SubLink": {"subselect": {"SelectStmt": {"targetList": [{"ResTarget": {"val": inner}}]}}}}:
+                return is_one(inner)
+            case {"FuncCall": {"funcname": [*_, {"String": {"sval": "array_agg"}}], "args": [{"ColumnRef": column}]}}:
+                return name_parts(column["fields"])[-1].endswith(("name", "enumlabel"))
+        return False
+
+    targets = statement.tree.get("SelectStmt", {}).get("targetList", ())
+    return [place for place, one in enumerate(targets) if is_one(one["ResTarget"]["val"])]
 
 
-def _variable(node: exp.Expr) -> str:
-    """The variable that PostgreSQL knows as a word: the user's or the database's name; "" = another word."""
-    if isinstance(node, exp.Column) and not node.table and not node.this.quoted:
-        return {"user": "user", "current_role": "user"}.get(node.name.lower(), "")
-    if isinstance(node, exp.CurrentUser | exp.SessionUser):
-        return "user"
-    return "database" if isinstance(node, exp.CurrentCatalog) else ""
+def _rewrite_select_item(target: Tree, relations: list[Tree]) -> None:
+    """The hidden column `tableoid` becomes a constant. Programs expect an enum's labels in order without asking."""
+
+    def table_for_alias(qualifier: list[Tree]) -> str:
+        aliases = ((one.get("alias", {}).get("aliasname", one["relname"]), one["relname"]) for one in relations)
+        return next((name for alias, name in aliases if name_parts(qualifier[-1:]) in ([], [alias])), "")
+
+    match target["val"]:
+        case {"ColumnRef": {"fields": [*qualifier, {"String": {"sval": "tableoid"}}]}} if table := table_for_alias(
+            qualifier
+        ):
+            target.setdefault("name", "tableoid")
+            target["val"] = {"A_Const": {"ival": {"ival": CLASS_IDS.get(table, 0)}}}
+        case {"FuncCall": {"args": [{"ColumnRef": {"fields": [*qualifier, _]}}]} as call}:
+            is_plain = name_parts(call["funcname"])[-1] == "array_agg" and call.keys().isdisjoint(
+                ("agg_distinct", "over")
+            )
+            if is_plain and qualifier and table_for_alias(qualifier) == "pg_enum":
+                order = {"ColumnRef": {"fields": _name_nodes(name_parts(qualifier)[-1], "enumsortorder")}}
+                call.setdefault("agg_order", [{"SortBy": {"node": order}}])
 
 
-def _function(node: exp.Table) -> exp.Expr:
-    """A function in place of a table, whose name is its column's name too."""
-    node.set("db", None)
-    alias = node.alias
-    if not alias or node.args["alias"].columns:
-        return node
-    several = isinstance(node.this, exp.ExplodingGenerateSeries | exp.GenerateSeries | exp.Explode | exp.Unnest)
-    if several or node.this.name.lower() in ("generate_series", "unnest"):
-        node.args["alias"].set("columns", [exp.to_identifier(alias)])
-        return node
-    return exp.select(exp.alias_(node.this.copy(), alias)).subquery(alias)
+def _call_node(name: str, *arguments: Tree) -> Tree:
+    return {"FuncCall": {"funcname": _name_nodes(name), "args": [*arguments]}}
 
 
-def _cast(node: exp.Cast) -> exp.Expr:
-    """Types that name what a number stands for: a text becomes the number, and a number its name where it is shown."""
-    kind, inner = _name(node.to), node.this
-    if kind in ("regclass", "regtype", "regnamespace"):
-        if _is_name(inner):
-            return exp.func(kind, inner.copy())
-        if isinstance(inner, exp.Literal):
-            return exp.Literal.number(inner.name)
-        above = node.parent
-        compared = isinstance(above, exp.Predicate | exp.Cast) and not (isinstance(above, exp.Cast) and _is_text(above))
-        if compared or kind == "regnamespace":
-            return copied(inner)
-        if kind == "regtype":
-            return exp.func("format_type", inner.copy(), exp.null())
-        return exp.func("class_name", inner.copy())
-    if kind.startswith("reg"):
-        return copied(inner)
-    if kind == "jsonb":  # sqlglot would make it json
-        return exp.Cast(this=inner.copy(), to=exp.DataType(this=exp.DataType.Type.USERDEFINED, kind="jsonb"))
-    if kind.startswith("varchar(") and node.to.is_type(exp.DataType.Type.ARRAY):
-        raise SqlError("0A000", f"a cast to {kind} is not supported", "cast to text[]")
-    if kind.startswith("varchar(") and node.to.expressions:  # sqlglot would drop the length
-        return exp.func("left", exp.cast(inner.copy(), "VARCHAR"), node.to.expressions[0].this.copy())
-    if kind == "oid":
-        return exp.cast(inner.copy(), exp.DataType.Type.UINT)
-    return exp.cast(inner.copy(), "VARCHAR") if kind in ("name", "char", "xid") else node
+def _name_nodes(*parts: str) -> list[Tree]:
+    return [{"String": {"sval": part}} for part in parts]
 
 
-def _is_name(node: exp.Expr) -> bool:
-    """Whether an expression gives an object's name instead of its id."""
-    if isinstance(node, exp.Literal):
-        return not node.name.isdigit()
-    is_call = isinstance(node, exp.Anonymous) and node.name.lower() in ("pg_get_serial_sequence", "quote_ident")
-    return is_call or isinstance(node, exp.Parameter) or (isinstance(node, exp.Cast) and _is_text(node))
+def _cast_type_name(cast: Tree) -> str:
+    return name_parts(cast["typeName"]["names"])[-1]
 
 
-def _is_text(node: exp.Cast) -> bool:
-    return _name(node.to) in ("text", "varchar", "name")
+def _value_function_name(fields: Tree) -> str:
+    return str(fields["op"].removeprefix("SVFOP_").lower())
 
 
-def _name(kind: exp.DataType) -> str:
-    return kind.sql("postgres").lower().removeprefix("pg_catalog.").strip('"')
+def _printed_expressions(tree: Tree) -> list[Any]:
+    """Returns the expressions in which a regclass, regtype or regnamespace is printed as a name instead of an id."""
+    found = [target.get("val") for target in find_nodes(tree, "ResTarget", "whereClause")]
+    found += [
+        cast["arg"] for cast in find_nodes(tree, "TypeCast") if _cast_type_name(cast) in ("text", "varchar", "name")
+    ]
+    joined = (one for one in find_nodes(tree, "A_Expr") if name_parts(one["name"])[-1] == "||")
+    return found + [one.get(side) for one in joined for side in ("lexpr", "rexpr")]
+
+
+def _original_column_name(value: Tree) -> str:
+    """The name of a selected expression, if its translation has another."""
+    match value:
+        case {"SQLValueFunction": fields} if _value_function_name(fields) in VARIABLES:
+            return _value_function_name(fields)
+        case {"TypeCast": cast} if _cast_type_name(cast) in NAME_OF:
+            return (
+                name_parts(cast["arg"]["ColumnRef"]["fields"])[-1]
+                if "ColumnRef" in cast["arg"]
+                else _cast_type_name(cast)
+            )
+        case {"TypeCast": cast}:
+            return _original_column_name(cast["arg"])
+        case {"FuncCall": call} if (name := name_parts(call["funcname"])[-1]).startswith(
+            ("to_reg", "current_", "sha256")
+        ):
+            return name
+    return ""
+
+
+def _rewrite_node(node: Tree, is_shown: bool) -> Tree | None:
+    """The replacement for a node, or None if it stays or was changed in place."""
+    match node:
+        case {"RangeVar": {"schemaname": schema} as relation}:
+            relation["schemaname"] = SCHEMAS.get(schema, schema)
+        case {"ColumnRef": {"fields": [_, _, _] as parts}} | {"A_Expr": {"name": [_, _] as parts}}:
+            del parts[: name_parts(parts)[0] in SCHEMAS]
+        case {"FuncCall": {"funcformat": "COERCE_EXPLICIT_CALL", "funcname": parts} as call}:
+            name = name_parts(parts)[-1]
+            if name_parts(parts)[0] in SCHEMAS and not name.endswith("_escape"):  # LIKE and SIMILAR TO have such a call
+                del parts[:-1]
+            if name == "sha256":
+                return _call_node("unhex", dict(node))
+            if name.startswith("to_") and name[3:] in NAME_OF and len(call.get("args", ())) == 1:
+                return _object_lookup_node(name[3:], call["args"][0], is_shown)
+        case {"A_Expr": {"name": sign, "lexpr": text, "rexpr": {"FuncCall": {"funcname": parts, "args": pattern}}}}:
+            if name_parts(parts) == ["pg_catalog", "like_escape"]:
+                return _call_node(LIKE[name_parts(sign)[-1]], text, *pattern)
+        case {"CollateClause": {"arg": dict(value), "collname": parts}} if name_parts(parts)[-1] in ("default", "C"):
+            return value
+        case {"SQLValueFunction": fields} if variable := VARIABLES.get(_value_function_name(fields)):
+            return _call_node("getvariable", {"A_Const": {"sval": {"sval": variable}}})
+        case {"A_Indirection": {"arg": {"ColumnRef": column}, "indirection": [{"A_Indices": index}]}}:
+            if name_parts(column["fields"])[-1] in VECTORS and "is_slice" not in index:
+                index["uidx"] = _call_node("add", index["uidx"], {"A_Const": {"ival": {"ival": 1}}})
+        case {"TypeCast": cast}:
+            return _rewrite_cast(cast, is_shown)
+        case {"RangeFunction": {"functions": [{"List": {"items": [{"FuncCall": call}, _]}}]} as source}:
+            if (name := name_parts(call["funcname"])[-1]) in SCALAR_SOURCES:
+                alias = source.get("alias", {"aliasname": name})
+                target = {"ResTarget": {"name": alias["aliasname"], "val": {"FuncCall": call}}}
+                return {"RangeSubselect": {"subquery": {"SelectStmt": {"targetList": [target]}}, "alias": alias}}
+    return None
+
+
+def _object_lookup_node(kind: str, value: Tree, is_shown: bool) -> Tree:
+    found = _call_node(kind, value)
+    return _call_node(NAME_OF[kind], found) if is_shown else found
+
+
+def _rewrite_cast(cast: Tree, is_shown: bool) -> Tree | None:
+    kind, target = _cast_type_name(cast), cast["typeName"]
+    if kind in NAME_OF and "arrayBounds" not in target:
+        return _object_lookup_node(kind, cast["arg"], is_shown)
+    if kind.startswith(("regproc", "regoper", "regrole", "regconfig", "regcollation", "regdictionary", *NAME_OF)):
+        return dict(cast["arg"])
+    if kind == "varchar" and "typmods" in target and "arrayBounds" in target:
+        raise SqlError("0A000", "a cast to varchar(n)[] is not supported", "cast to text[]")
+    if kind in (*TYPES, "text", "json", "jsonb", "date", "uuid", "bytea"):  # the printer would keep their schema
+        target["names"] = _name_nodes(TYPES.get(kind, kind))
+    return None

@@ -10,65 +10,84 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 
 import pyarrow as pa
-from sqlglot import exp
 
-from workers.engines.sql.pgwire.catalog import Catalogs, View
-from workers.engines.sql.pgwire.dialect import about, looks_around
-from workers.engines.sql.pgwire.parameter_types import inferred
-from workers.engines.sql.pgwire.settings import Settings
+from workers.engines.sql.locks.advisory import AdvisoryQuery
+from workers.engines.sql.parse.postgres import Statement
+from workers.engines.sql.pgwire.catalog import CatalogCache, CatalogView
+from workers.engines.sql.pgwire.dialect import as_catalog_query, may_query_catalog
+from workers.engines.sql.pgwire.parameter_types import infer_types
+from workers.engines.sql.pgwire.settings import SessionSettings
 from workers.engines.sql.pgwire.statements import PARAMETERS_MAX
-from workers.engines.sql.session import Answer, Mode, Session
-from workers.engines.sql.transaction import Isolation
+from workers.engines.sql.session import CommitMode, Session, StatementResult
+from workers.engines.sql.txn.transaction import Isolation
 
-AGAIN_S = 0.05  # until a question that has been cancelled is told so again: it may not have begun the first time
+AGAIN_S = 0.05  # a cancellation is repeated at this interval, since the query may not have started
 
 
-class Asker:
-    """One client's questions."""
+class Dispatcher:
+    """Routes one client's statements to the catalog or to its session."""
 
-    def __init__(self, user: str, database: str, session: Session, catalogs: Catalogs) -> None:
+    def __init__(self, user: str, database: str, session: Session, catalogs: CatalogCache) -> None:
         self.user, self._database, self.session, self._catalogs = user, database, session, catalogs
-        self._view: View | None = None
-        self._settings = Settings(user, {})
+        self._view: CatalogView | None = None
+        self._settings = SessionSettings(user, {})
         self._asked, self._busy = 0, False
-        self._transaction = -1  # the number of the one that has the session's `now`
+        self._transaction = -1  # the transaction for which `session.now` was set
 
-    def use(self, settings: Settings) -> None:
+    def use_settings(self, settings: SessionSettings) -> None:
         """Sets the settings of the next statements."""
         self._settings, self.session.dialect = settings, settings.dialect
+        self.session.locks.timeout_ms = settings.duration_ms("lock_timeout")
 
-    def prepare(self, timeout_ms: int, mode: Mode, isolation: Isolation) -> None:
-        """Sets how the next statement runs. timeout_ms: 0 = as the node has it."""
+    def prepare(self, timeout_ms: int, mode: CommitMode, isolation: Isolation) -> None:
+        """Sets how the next statement runs. A timeout of 0 selects the node's limit."""
         self.session.timeout_ms, self.session.mode = timeout_ms, mode
-        self.session.isolate(isolation)
+        self.session.is_read_write = not self._settings.read_only
+        self.session.set_isolation(isolation)
         if self._transaction != self._settings.transactions:
             self._transaction, self.session.now = self._settings.transactions, datetime.now(UTC)
 
-    async def answer(self, text: str, parameters: Sequence[str | None]) -> Answer:
+    async def run_statement(self, text: str, parameters: Sequence[str | None]) -> StatementResult:
         """Raises SqlError."""
         self._asked, self._busy = self._asked + 1, True
         try:
-            question, tables = await self._catalog_question(text)
-            if question is not None:
-                return await self._look(question, tables, parameters, self.session.timeout_ms)
-            return await self.session.answer(text, parameters)
+            if (advisory := AdvisoryQuery(text)).calls:
+                return await self.session.call_advisory_lock_function(
+                    advisory, lambda query: self._query_rows(query, parameters)
+                )
+            return await self._route_statement(text, parameters)
         finally:
             self._busy = False
 
+    async def _route_statement(self, text: str, parameters: Sequence[str | None]) -> StatementResult:
+        question, tables = await self._classify_query(text)
+        if question is not None:
+            return await self._query_catalog(question, tables, parameters, self.session.timeout_ms)
+        return await self.session.run_statement(text, parameters)
+
+    async def _query_rows(self, text: str, parameters: Sequence[str | None]) -> pa.Table:
+        return (await self._route_statement(text, parameters)).table
+
     async def describe(self, text: str) -> pa.Schema | None:
         """Raises SqlError."""
-        question, tables = await self._catalog_question(text)
+        if (advisory := AdvisoryQuery(text)).calls:
+            text = advisory.without_calls()
+        question, tables = await self._classify_query(text)
         if question is None:
             return await self.session.describe(text)
-        answer = await self._look(question, tables, [None] * PARAMETERS_MAX, 0)  # small: its rows cost nothing
+        # A catalog query is cheap enough to run.
+        answer = await self._query_catalog(question, tables, [None] * PARAMETERS_MAX, 0)
         return None if answer.table is None else answer.table.schema
 
-    async def infer(self, text: str, count: int) -> list[int]:
+    async def infer_parameter_types(self, text: str, count: int) -> list[int]:
         """The types that the parameters should have."""
-        return await asyncio.to_thread(inferred, text, count, await self._tables())
+        if (advisory := AdvisoryQuery(text)).calls:
+            text = advisory.with_typed_keys()
+        return await asyncio.to_thread(infer_types, text, count, await self._tables())
 
     def cancel(self) -> None:
-        """The answer that is being made ends with SQLSTATE 57014."""
+        """Cancels the running statement with SQLSTATE 57014."""
+        self.session.locks.cancel()  # COMMIT and COPY can wait too
         self._cancel(self._asked)
 
     def _cancel(self, number: int) -> None:
@@ -81,22 +100,22 @@ class Asker:
     async def _tables(self) -> dict[str, pa.Schema]:
         return {table.name: table.schema for table in await self.session.tables()}
 
-    async def _catalog_question(self, text: str) -> tuple[exp.Expr | None, dict[str, pa.Schema]]:
-        """None: it is about tables."""
-        if not looks_around(text):
+    async def _classify_query(self, text: str) -> tuple[Statement | None, dict[str, pa.Schema]]:
+        """Returns a catalog query and the visible tables. The query is None if the statement is not for the catalog."""
+        if not may_query_catalog(text):
             return None, {}
         tables = await self._tables()
-        return await asyncio.to_thread(about, text, tables), tables
+        return await asyncio.to_thread(as_catalog_query, text, tables), tables
 
-    async def _look(
-        self, question: exp.Expr, tables: dict[str, pa.Schema], parameters: Sequence[str | None], timeout_ms: int
-    ) -> Answer:
-        self._view = view = self._catalogs.view(tables, self.user, self._database, self._settings)
+    async def _query_catalog(
+        self, question: Statement, tables: dict[str, pa.Schema], parameters: Sequence[str | None], timeout_ms: int
+    ) -> StatementResult:
+        self._view = view = self._catalogs.view_for_user(tables, self.user, self._database, self._settings)
         timeout_ms = min(timeout_ms or self.session.timeout_max_ms, self.session.timeout_max_ms)
         timer = asyncio.get_running_loop().call_later(timeout_ms / 1000, view.stop)
         try:
-            table = await asyncio.to_thread(view.answer, question, parameters, self.session.now)
+            table = await asyncio.to_thread(view.run_query, question, parameters, self.session.now)
         finally:
             timer.cancel()
             self._view = None
-        return Answer(f"SELECT {table.num_rows}", table)
+        return StatementResult(f"SELECT {table.num_rows}", table)

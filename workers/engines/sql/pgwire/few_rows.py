@@ -15,23 +15,28 @@ import pyarrow as pa
 
 ROWS_MAX = 16
 NULL = b"\xff" * 4
-START = datetime(2000, 1, 1)  # of PostgreSQL's binary dates
+START = datetime(2000, 1, 1)  # the epoch of PostgreSQL's binary dates
 MICROSECOND = timedelta(microseconds=1)
 TIMESTAMP = pa.timestamp("us").id
 Cells = Callable[[pa.Array, bool], pa.Array]
 
 
-def messages(table: pa.Table, binary: Sequence[bool], cells: Cells) -> bytes:
-    """cells: the general encoding of a column."""
-    columns = [_column(column, form, cells) for column, form in zip(table.columns, binary, strict=True)]
-    found = list[bytes]()
+def data_row_messages(table: pa.Table, binary: Sequence[bool], cells: Cells) -> bytes:
+    """Encodes rows as DataRow messages. `cells` is the fallback for unusual columns."""
+    return encode_data_rows(
+        [_encode_column(column, form, cells) for column, form in zip(table.columns, binary, strict=True)]
+    )
+
+
+def encode_data_rows(columns: list[list[bytes | None]]) -> bytes:
+    found: list[bytes] = []
     for row in zip(*columns, strict=True):
         body = b"".join([NULL if value is None else len(value).to_bytes(4) + value for value in row])
         found.append(struct.pack(">cih", b"D", len(body) + 6, len(row)) + body)
     return b"".join(found)
 
 
-def _column(column: pa.ChunkedArray, binary: bool, cells: Cells) -> list[bytes | None]:
+def _encode_column(column: pa.ChunkedArray, binary: bool, cells: Cells) -> list[bytes | None]:
     kind = column.type
     write = (BINARY if binary else TEXT).get(kind.id)
     if write is not None and (kind.id != TIMESTAMP or (kind.unit == "us" and kind.tz in (None, "UTC"))):
@@ -40,18 +45,18 @@ def _column(column: pa.ChunkedArray, binary: bool, cells: Cells) -> list[bytes |
     return list(cells(column.combine_chunks(), binary).to_pylist())
 
 
-def _float(value: float) -> bytes:
+def _format_float(value: float) -> bytes:
     if value and not 1e-4 <= abs(value) < 1e10:
         raise ValueError("Python and Arrow use exponents differently")
     return repr(value).removesuffix(".0").encode()
 
 
-def _timestamp(value: datetime) -> bytes:
+def _format_timestamp(value: datetime) -> bytes:
     text = value.replace(tzinfo=None).isoformat(" ", "microseconds").rstrip("0").removesuffix(".")
     return text.encode() + b"+00" * (value.tzinfo is not None)
 
 
-def _packed(code: str) -> Callable[[Any], bytes]:
+def _binary_packer(code: str) -> Callable[[Any], bytes]:
     return struct.Struct(f">{code}").pack
 
 
@@ -59,17 +64,17 @@ TEXT: dict[int, Callable[[Any], bytes]] = {
     pa.string().id: str.encode,
     pa.bool_().id: lambda value: b"t" if value else b"f",
     **dict.fromkeys((pa.int16().id, pa.int32().id, pa.int64().id), lambda value: b"%d" % value),
-    pa.float64().id: _float,
+    pa.float64().id: _format_float,
     pa.date32().id: lambda value: date.isoformat(value).encode(),
-    TIMESTAMP: _timestamp,
+    TIMESTAMP: _format_timestamp,
 }
 BINARY: dict[int, Callable[[Any], bytes]] = {
     pa.string().id: str.encode,
-    pa.bool_().id: _packed("?"),
-    pa.int16().id: _packed("h"),
-    pa.int32().id: _packed("i"),
-    pa.int64().id: _packed("q"),
-    pa.float64().id: _packed("d"),
+    pa.bool_().id: _binary_packer("?"),
+    pa.int16().id: _binary_packer("h"),
+    pa.int32().id: _binary_packer("i"),
+    pa.int64().id: _binary_packer("q"),
+    pa.float64().id: _binary_packer("d"),
     pa.date32().id: lambda value: struct.pack(">i", (value - START.date()).days),
     TIMESTAMP: lambda value: struct.pack(">q", (value.replace(tzinfo=None) - START) // MICROSECOND),
 }

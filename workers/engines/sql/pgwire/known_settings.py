@@ -9,12 +9,12 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-from workers.engines.sql.lexer import SqlError
+from workers.engines.sql.errors import SqlError
 from workers.engines.sql.pgwire import types, zones
 
 VERSION, NUMBER = "15.0", "150000"
 ISOLATION, READ_ONLY, DEFERRABLE = "transaction_isolation", "transaction_read_only", "transaction_deferrable"
-MODES = (ISOLATION, READ_ONLY, DEFERRABLE)  # of one transaction; each begins as its setting default_…
+MODES = (ISOLATION, READ_ONLY, DEFERRABLE)  # transaction modes, initialised from the settings default_…
 LEVELS = ("read uncommitted", "read committed", "repeatable read", "serializable")
 MESSAGE_LEVELS = (
     "debug5",
@@ -30,7 +30,7 @@ MESSAGE_LEVELS = (
     "error",
 )
 ON, OFF = ("on", "true", "yes", "1", "t", "y"), ("off", "false", "no", "0", "f", "n")
-CHANGEABLE = {  # with their defaults
+CHANGEABLE = {  # changeable settings, with their defaults
     "application_name": "",
     "bytea_output": "hex",
     "client_min_messages": "notice",
@@ -39,13 +39,15 @@ CHANGEABLE = {  # with their defaults
     "default_transaction_isolation": "read committed",
     "default_transaction_read_only": "off",
     "extra_float_digits": "1",
+    "idle_in_transaction_session_timeout": "0",
     "intervalstyle": "postgres",
+    "lock_timeout": "0",
     "row_security": "on",
     "search_path": '"$user", public',
     "statement_timeout": "0",
     "timezone": "UTC",
 }
-FIXED = {  # with the spellings of their only value
+FIXED = {  # fixed settings, with the spellings of their only value
     "array_nulls": ON,
     "client_encoding": ("UTF8", "utf8", "utf-8", "unicode"),
     "default_table_access_method": ("heap",),
@@ -63,12 +65,12 @@ FIXED = {  # with the spellings of their only value
     "standard_conforming_strings": ON,
     "transform_null_equals": OFF,
 }
-# These tune plans, memory, logs or sockets, or concern what the node lacks: locks, triggers, functions, locales, text
-# search and XML. An idle transaction holds neither locks nor snapshots, and a commit is always durable.
+# These tune plans, memory, logs or sockets, or concern what the node lacks: triggers, functions, locales, text
+# search and XML. A deadlock is found at once, and a commit is always durable.
 WITHOUT_EFFECT = re.compile(
     r"(enable|jit|geqo|log|debug|track|tcp|max_parallel|min_parallel|vacuum)_\w+|\w+_(cost|mem|collapse_limit)|jit|geqo|"
     r"effective_\w+|temp_buffers|plan_cache_mode|constraint_exclusion|cursor_tuple_fraction|default_statistics_target|"
-    r"(lock|deadlock|idle_in_transaction_session|idle_session)_timeout|synchronous_commit|synchronize_seqscans|"
+    r"(deadlock|idle_session)_timeout|synchronous_commit|synchronize_seqscans|"
     r"lc_(messages|monetary|numeric|time)|check_function_bodies|session_replication_role|xmloption|xmlbinary|"
     r"escape_string_warning|backslash_quote|(gin|wal|commit|maintenance)_\w+|temp_(file_limit|tablespaces)|"
     r"hash_mem_multiplier|parallel_leader_participation|force_parallel_mode|max_stack_depth|compute_query_id|"
@@ -80,7 +82,7 @@ DURATION = re.compile(r"(\d{1,9})\s*(ms|s|min|h|d|)")
 UNIT_MS = {"": 1, "ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
 
 
-class Formats(NamedTuple):
+class OutputFormatSetting(NamedTuple):
     """The values of a setting that chooses how some types are printed."""
 
     printed: tuple[types.Type, ...]
@@ -89,14 +91,18 @@ class Formats(NamedTuple):
 
 
 FORMATS = {  # Clients set these when they connect, whether or not they will read such a type.
-    "bytea_output": Formats((types.BYTEA,), ("hex",), ("escape",)),
-    "extra_float_digits": Formats((types.FLOAT4, types.FLOAT8), ("1", "2", "3"), (*map(str, range(-15, 1)),)),
-    "intervalstyle": Formats((types.INTERVAL,), ("postgres",), ("postgres_verbose", "sql_standard", "iso_8601")),
+    "bytea_output": OutputFormatSetting((types.BYTEA,), ("hex",), ("escape",)),
+    "extra_float_digits": OutputFormatSetting(
+        (types.FLOAT4, types.FLOAT8), ("1", "2", "3"), (*map(str, range(-15, 1)),)
+    ),
+    "intervalstyle": OutputFormatSetting(
+        (types.INTERVAL,), ("postgres",), ("postgres_verbose", "sql_standard", "iso_8601")
+    ),
 }
 
 
-def checked(name: str, value: str, user: str) -> str:
-    """The value as SHOW gives it. Names with a dot are the application's own. Raises SqlError."""
+def validate_setting(name: str, value: str, user: str) -> str:
+    """Validates a setting, and returns its value as SHOW prints it. Any name with a dot is allowed. Raises SqlError."""
     small, plain = value.lower(), name.removeprefix("default_")
     if name in ("role", "session_authorization"):
         if value != user and (name, small) != ("role", "none"):
@@ -107,31 +113,31 @@ def checked(name: str, value: str, user: str) -> str:
             raise SqlError("0A000", f"{name} cannot be changed from '{FIXED[name][0]}'")
         return FIXED[name][0]
     if plain == ISOLATION or name == "client_min_messages":
-        return _one_of(name, small, LEVELS if plain == ISOLATION else MESSAGE_LEVELS)
+        return _require_allowed_value(name, small, LEVELS if plain == ISOLATION else MESSAGE_LEVELS)
     if plain in MODES or name == "row_security":
-        return "on" if _one_of(name, small, ON + OFF) in ON else "off"
+        return "on" if _require_allowed_value(name, small, ON + OFF) in ON else "off"
     if name in FORMATS:
-        return _one_of(name, small, FORMATS[name].supported + FORMATS[name].others)
+        return _require_allowed_value(name, small, FORMATS[name].supported + FORMATS[name].others)
     if name in CHANGEABLE:
-        return _changeable(name, value)
+        return _validate_changeable(name, value)
     if "." not in name and not WITHOUT_EFFECT.fullmatch(name):
         raise SqlError("42704", f'unrecognized configuration parameter "{name[:64]}"')
     return value
 
 
-def _one_of(name: str, value: str, values: tuple[str, ...]) -> str:
+def _require_allowed_value(name: str, value: str, values: tuple[str, ...]) -> str:
     if value not in values:
         raise SqlError("22023", f'invalid value for parameter "{name}": "{value[:64]}"', f"use {', '.join(values)}")
     return value
 
 
-def _changeable(name: str, value: str) -> str:
+def _validate_changeable(name: str, value: str) -> str:
     items = {item.strip().strip('"') for item in value.split(",")}
     match name:
         case "timezone":
-            return zones.resolved(value)[0]
-        case "statement_timeout" if not DURATION.fullmatch(value):
-            raise SqlError("22023", f"statement_timeout must be a duration such as 5s or 500ms, not {value}")
+            return zones.resolve_zone(value)[0]
+        case _ if name.endswith("_timeout") and not DURATION.fullmatch(value):
+            raise SqlError("22023", f"{name} must be a duration such as 5s or 500ms, not {value}")
         case "datestyle":  # the order cannot matter, since a date must have its year first
             if not {*value.upper().replace(",", " ").split()} <= DATE_STYLES:
                 raise SqlError("0A000", "only the ISO date style is supported")

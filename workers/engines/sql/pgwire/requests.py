@@ -5,35 +5,35 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from workers.engines.sql.session import CheckResult, Mode
-from workers.engines.sql.transaction import Isolation
+from workers.engines.sql.session import CheckResult, CommitMode
+from workers.engines.sql.txn.transaction import Isolation
 
 
 @dataclass(frozen=True, slots=True)
-class More:
+class AwaitInput:
     """Wait until the client has sent more."""
 
 
 @dataclass(frozen=True, slots=True)
-class Sent:
+class AwaitDrain:
     """Wait until the client has taken what was written."""
 
 
 @dataclass(frozen=True, slots=True)
-class Secure:
-    """Speak TLS from now on. Only where `Peer.offers_tls` says so."""
+class StartTls:
+    """Start TLS on the connection."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cancel:
-    """End the question that the client with this key waits for."""
+    """Cancel the running statement of the client with this key."""
 
     key: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class Login:
-    """Let the client in. Answer: its user's name; None: a password is needed. Raises SqlError."""
+    """Authenticate the client. Reply: its user name, or None if a password is needed. Raises SqlError."""
 
     user: str
     database: str
@@ -41,26 +41,26 @@ class Login:
 
 
 @dataclass(frozen=True, slots=True)
-class Ask:
-    """Answer: an Answer; raises SqlError."""
+class RunStatement:
+    """Run a statement. Reply: a StatementResult. Raises SqlError."""
 
     text: str
     parameters: Sequence[str | None]
     timeout_ms: int
-    mode: Mode = Mode.READ_ONLY
+    mode: CommitMode = CommitMode.READ_ONLY
     isolation: Isolation = Isolation.READ_COMMITTED
     check_result: CheckResult | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
-class Load:
+class LoadRows:
     """Insert a batch of COPY. Raises SqlError."""
 
     table: str
     columns: list[str]
     rows: list[list[str | None]]
     timeout_ms: int
-    mode: Mode
+    mode: CommitMode
     isolation: Isolation
 
 
@@ -71,7 +71,7 @@ class Commit:
 
 @dataclass(frozen=True, slots=True)
 class CommitEarly:
-    """The same, but the transaction goes on."""
+    """Store the deferred writes, and continue the transaction. Reply: whether a rollback can still undo them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,20 +87,40 @@ class Rewind:
 
 
 @dataclass(frozen=True, slots=True)
+class Unlock:
+    """Release the locks of the steps after the first ones, or (None) the session's advisory locks."""
+
+    kept: int | None
+
+
+@dataclass(frozen=True, slots=True)
 class Describe:
-    """Without running it. Answer: the schema of its rows, or None; raises SqlError."""
+    """Describe a statement without running it. Reply: the schema of its rows, or None. Raises SqlError."""
 
     text: str
 
 
 @dataclass(frozen=True, slots=True)
-class Infer:
-    """Answer: the types that the parameters of a statement should have, as PostgreSQL's numbers."""
+class InferTypes:
+    """Infer the types of a statement's parameters. Reply: their object ids."""
 
     text: str
     count: int
 
 
-Question = (
-    More | Sent | Secure | Cancel | Login | Ask | Load | Commit | CommitEarly | RollBack | Rewind | Describe | Infer
+Request = (
+    AwaitInput
+    | AwaitDrain
+    | StartTls
+    | Cancel
+    | Login
+    | RunStatement
+    | LoadRows
+    | Commit
+    | CommitEarly
+    | RollBack
+    | Rewind
+    | Unlock
+    | Describe
+    | InferTypes
 )

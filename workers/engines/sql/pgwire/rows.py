@@ -16,114 +16,126 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from workers.engines.sql.column_types import CHAR, JSONB, jsonb_text
-from workers.engines.sql.conversion import INFINITE_DAYS, INFINITE_MICROS, python_values, with_infinities
+from workers.engines.sql.memory.conversion import INFINITE_DAYS, INFINITE_MICROS, python_values, with_infinities
 from workers.engines.sql.pgwire import few_rows, zones
-from workers.engines.sql.pgwire.types import is_bytes, is_list, is_nested, type_of
-from workers.engines.sql.result_types import is_extension, name_of
+from workers.engines.sql.pgwire.types import is_bytes, is_list, is_nested, postgres_type_for_arrow
+from workers.engines.sql.plan.text_rows import TextRows
+from workers.engines.sql.rewrite.result_types import extension_type_name, is_extension_type
+from workers.engines.sql.schema.column_types import CHAR, JSONB, jsonb_text
 
-ROWS = 5_000  # made at once: some milliseconds
+ROWS = 5_000  # rows per batch, which takes a few milliseconds to encode
 BYTES = 32 << 20
 DAYS, MICROSECONDS = 10_957, 946_684_800_000_000  # from 1970 to 2000, where PostgreSQL's binary forms begin
 EMPTY = pa.scalar(b"", pa.binary())
 
 
-def messages(table: pa.Table, binary: Sequence[bool]) -> Iterator[bytes]:
-    """All rows, some at a time; binary: the form of each column."""
+def data_row_messages(table: pa.Table, binary: Sequence[bool]) -> Iterator[bytes]:
+    """Yields batches of DataRow messages. `binary` gives each column's format."""
+    if isinstance(table, TextRows) and not any(binary):
+        yield few_rows.encode_data_rows(table.cells)
+        return
     if 0 < table.num_rows <= few_rows.ROWS_MAX and table.num_columns:
-        yield few_rows.messages(table, binary, cells)
+        yield few_rows.data_row_messages(table, binary, encode_column)
         return
     for at in range(0, table.num_rows, ROWS):
-        yield from _some(table.slice(at, ROWS).combine_chunks(), binary)
+        yield from _encode_batch(table.slice(at, ROWS).combine_chunks(), binary)
 
 
-def _some(table: pa.Table, binary: Sequence[bool]) -> Iterator[bytes]:
+def _encode_batch(table: pa.Table, binary: Sequence[bool]) -> Iterator[bytes]:
     if not table.num_columns:
         yield b"D\0\0\0\6\0\0" * table.num_rows
         return
     if table.nbytes > BYTES and table.num_rows > 1:
         half = table.num_rows // 2
-        yield from _some(table.slice(0, half).combine_chunks(), binary)
-        yield from _some(table.slice(half).combine_chunks(), binary)
+        yield from _encode_batch(table.slice(0, half).combine_chunks(), binary)
+        yield from _encode_batch(table.slice(half).combine_chunks(), binary)
         return
     parts, sizes = list[Any](), np.full(table.num_rows, 6, np.int64)
     for column, form in zip(table.columns, binary, strict=True):
-        values = cells(column.chunk(0) if column.num_chunks else column.combine_chunks(), form)
+        values = encode_column(column.chunk(0) if column.num_chunks else column.combine_chunks(), form)
         lengths = pc.binary_length(values).fill_null(-1).to_numpy(zero_copy_only=False)
-        parts += [_fixed(lengths, ">i4"), values.fill_null(b"")]
+        parts += [_encode_fixed_width(lengths, ">i4"), values.fill_null(b"")]
         sizes += 4 + np.maximum(lengths, 0)
     head = pa.scalar(struct.pack(">h", table.num_columns), pa.binary())
-    rows = pc.binary_join_element_wise(pa.scalar(b"D", pa.binary()), _fixed(sizes, ">i4"), head, *parts, EMPTY)
+    rows = pc.binary_join_element_wise(
+        pa.scalar(b"D", pa.binary()), _encode_fixed_width(sizes, ">i4"), head, *parts, EMPTY
+    )
     yield b"".join(rows.to_pylist()) if rows.offset else bytes(rows.buffers()[2])
 
 
-def _fixed(values: Any, form: str) -> pa.Array:
-    """Numbers as bytes in the order of the network."""
+def _encode_fixed_width(values: Any, form: str) -> pa.Array:
+    """Encodes numbers in network byte order."""
     data = pa.py_buffer(values.astype(form).tobytes())
     return pa.FixedSizeBinaryArray.from_buffers(pa.binary(np.dtype(form).itemsize), len(values), [None, data]).cast(
         pa.binary()
     )
 
 
-def cells(column: pa.Array, binary: bool) -> pa.Array:
+def encode_column(column: pa.Array, binary: bool) -> pa.Array:
     """The bytes of each value; null stays null."""
     kind = column.type
     if pa.types.is_null(kind):
         return column.cast(pa.binary())
     if pa.types.is_dictionary(kind):
-        return cells(column.dictionary_decode(), binary)
-    if is_extension(kind):
-        return _extension(column, binary)
+        return encode_column(column.dictionary_decode(), binary)
+    if is_extension_type(kind):
+        return _encode_extension(column, binary)
     if is_nested(kind):
-        return _each(column, lambda value: json.dumps(_plain(value), ensure_ascii=False, default=str).encode())
+        return _encode_each_value(
+            column, lambda value: json.dumps(_maps_to_dicts(value), ensure_ascii=False, default=str).encode()
+        )
     if is_list(kind):
-        return _arrays(column, binary)
-    return _binary(column) if binary else _text(column)
+        return _encode_arrays(column, binary)
+    return _encode_binary(column) if binary else _encode_text(column)
 
 
-def _extension(column: pa.Array, binary: bool) -> pa.Array:
-    """The types of result_types.py."""
-    name, values = name_of(column.type), column.storage
+def _encode_extension(column: pa.Array, binary: bool) -> pa.Array:
+    """Encodes a column of uuid, json, jsonb or char(n)."""
+    name, values = extension_type_name(column.type), column.storage
     if name == JSONB:  # its binary form begins with a version
-        return _each(values, lambda text: b"\1" * binary + jsonb_text(text).encode())
+        return _encode_each_value(values, lambda text: b"\1" * binary + jsonb_text(text).encode())
     if name.startswith(CHAR):
         values = pc.utf8_rpad(values, int(name.removeprefix(CHAR)))
-    return values.cast(pa.binary()) if name or binary else _each(column, lambda value: str(value).encode())
+    return values.cast(pa.binary()) if name or binary else _encode_each_value(column, lambda value: str(value).encode())
 
 
-def _each(column: pa.Array, write: Callable[[Any], bytes]) -> pa.Array:
+def _encode_each_value(column: pa.Array, write: Callable[[Any], bytes]) -> pa.Array:
     return pa.array([None if value is None else write(value) for value in python_values(column)], pa.binary())
 
 
-def _plain(value: Any) -> Any:
+def _maps_to_dicts(value: Any) -> Any:
     """Maps, which Arrow gives as pairs, are objects in JSON."""
     if isinstance(value, list):
         pairs = value and all(isinstance(item, tuple) and len(item) == 2 for item in value)
-        return {str(key): _plain(item) for key, item in value} if pairs else [_plain(item) for item in value]
+        return (
+            {str(key): _maps_to_dicts(item) for key, item in value}
+            if pairs
+            else [_maps_to_dicts(item) for item in value]
+        )
     if isinstance(value, dict):
-        return {key: _plain(item) for key, item in value.items()}
+        return {key: _maps_to_dicts(item) for key, item in value.items()}
     return value
 
 
 # ---- text ----
 
 
-def _text(column: pa.Array) -> pa.Array:
+def _encode_text(column: pa.Array) -> pa.Array:
     kind = column.type
     if pa.types.is_boolean(kind):
         return pc.if_else(column, pa.scalar(b"t"), pa.scalar(b"f"))
     if is_bytes(kind):
-        return _each(column, lambda value: b"\\x" + value.hex().encode())
+        return _encode_each_value(column, lambda value: b"\\x" + value.hex().encode())
     if kind == pa.month_day_nano_interval():
-        return _each(column, lambda value: interval_text(value).encode())
-    if pa.types.is_decimal(kind) and kind.scale > 6:  # Arrow writes small ones with an exponent
-        return _each(column, lambda value: format(value, "f").encode())
+        return _encode_each_value(column, lambda value: interval_text(value).encode())
+    if pa.types.is_decimal(kind) and kind.scale > 6:  # Arrow prints small decimals with an exponent
+        return _encode_each_value(column, lambda value: format(value, "f").encode())
     if pa.types.is_timestamp(kind):
-        text = with_infinities(column, _timestamps)
+        text = with_infinities(column, _format_timestamps)
     elif pa.types.is_date(kind):
-        text = with_infinities(column, lambda finite: _with_era(finite.cast(pa.string())))
+        text = with_infinities(column, lambda finite: _with_bc_suffix(finite.cast(pa.string())))
     elif pa.types.is_time(kind):
-        text = _trimmed(column.cast(pa.time64("us"), safe=False))
+        text = _trim_fraction(column.cast(pa.time64("us"), safe=False))
     else:
         text = column.cast(pa.string())
     if pa.types.is_floating(kind) and not pc.all(pc.is_finite(column)).as_py():
@@ -132,25 +144,25 @@ def _text(column: pa.Array) -> pa.Array:
     return text.cast(pa.binary())
 
 
-def _timestamps(column: pa.Array) -> pa.Array:
-    """Those with a zone are shown in it: duckdb gives them the session's."""
+def _format_timestamps(column: pa.Array) -> pa.Array:
+    """Formats timestamps. A timestamptz is shown in its column's zone, which is the session's."""
     zone = column.type.tz
     micros = column.cast(pa.timestamp("us", zone), safe=False).cast(pa.int64())
     suffixes: Any = "+00" if zone else ""
     if zone and zone != "UTC":
         seconds, places = np.unique(micros.fill_null(0).to_numpy() // 1_000_000, return_inverse=True)
-        offsets = [zones.offset_s(zone, second) for second in seconds.tolist()]
+        offsets = [zones.utc_offset_s(zone, second) for second in seconds.tolist()]
         micros = pc.add(micros, np.array(offsets, np.int64)[places] * 1_000_000)
-        suffixes = pa.array(map(_offset_text, offsets), pa.string()).take(places)
-    return _with_era(pc.binary_join_element_wise(_trimmed(micros.cast(pa.timestamp("us"))), suffixes, ""))
+        suffixes = pa.array(map(_utc_offset_text, offsets), pa.string()).take(places)
+    return _with_bc_suffix(pc.binary_join_element_wise(_trim_fraction(micros.cast(pa.timestamp("us"))), suffixes, ""))
 
 
-def _offset_text(seconds: int) -> str:
+def _utc_offset_text(seconds: int) -> str:
     clock = f"{abs(seconds) // 3600:02}:{abs(seconds) // 60 % 60:02}:{abs(seconds) % 60:02}"
     return ("-" if seconds < 0 else "+") + clock.removesuffix(":00").removesuffix(":00")
 
 
-def _with_era(dates: pa.Array) -> pa.Array:
+def _with_bc_suffix(dates: pa.Array) -> pa.Array:
     """Arrow's year 0 is PostgreSQL's 1 BC."""
     early = pc.less(dates, "0001")
     if not early.true_count:
@@ -160,8 +172,8 @@ def _with_era(dates: pa.Array) -> pa.Array:
     return pc.replace_with_mask(dates, early, texts)
 
 
-def _trimmed(column: pa.Array) -> pa.Array:
-    """Without zeros at the end of a second's fraction."""
+def _trim_fraction(column: pa.Array) -> pa.Array:
+    """Formats times without trailing zeros in the fraction."""
     return pc.utf8_rtrim(pc.utf8_rtrim(column.cast(pa.string()), "0"), ".")
 
 
@@ -184,13 +196,13 @@ def interval_text(value: Any) -> str:
 # ---- binary ----
 
 
-def _binary(column: pa.Array) -> pa.Array:
+def _encode_binary(column: pa.Array) -> pa.Array:
     kind = column.type
-    shown = type_of(kind)
+    shown = postgres_type_for_arrow(kind)
     if pa.types.is_decimal(kind) or kind == pa.uint64():
-        return _each(column, lambda value: numeric(Decimal(value)))
+        return _encode_each_value(column, lambda value: encode_binary_numeric(Decimal(value)))
     if kind == pa.month_day_nano_interval():
-        return _each(column, lambda v: struct.pack(">qii", v.nanoseconds // 1000, v.days, v.months))
+        return _encode_each_value(column, lambda v: struct.pack(">qii", v.nanoseconds // 1000, v.days, v.months))
     if is_bytes(kind) or shown.length < 0:
         return column.cast(pa.binary())
     if pa.types.is_timestamp(kind):
@@ -206,7 +218,7 @@ def _binary(column: pa.Array) -> pa.Array:
     elif pa.types.is_date(kind):
         numbers = _since_2000(numbers, DAYS, INFINITE_DAYS)
     form = ">f" if pa.types.is_floating(kind) else ">i"
-    found = _fixed(numbers, "u1" if pa.types.is_boolean(kind) else f"{form}{shown.length}")
+    found = _encode_fixed_width(numbers, "u1" if pa.types.is_boolean(kind) else f"{form}{shown.length}")
     return pc.if_else(valid, found, pa.scalar(None, pa.binary()))
 
 
@@ -215,8 +227,8 @@ def _since_2000(numbers: Any, start: int, infinite: int) -> Any:
     return np.where(numbers == infinite, infinite, np.where(numbers == -infinite, -infinite - 1, numbers - start))
 
 
-def numeric(value: Decimal) -> bytes:
-    """As PostgreSQL has it: digits of base 10,000, the first one's power, the sign, and the places behind the point."""
+def encode_binary_numeric(value: Decimal) -> bytes:
+    """Encodes a binary numeric: the digit count, weight, sign and scale, followed by digits in base 10,000."""
     if not value.is_finite():
         return struct.pack(">hhHh", 0, 0, 0xC000, 0)
     sign, digits, exponent = value.as_tuple()
@@ -241,11 +253,11 @@ def numeric(value: Decimal) -> bytes:
 # ---- arrays ----
 
 
-def _arrays(column: pa.Array, binary: bool) -> pa.Array:
-    """Lists of plain values: the values of all of them are written at once."""
+def _encode_arrays(column: pa.Array, binary: bool) -> pa.Array:
+    """Encodes a column of one-dimensional arrays, converting all elements in one batch."""
     kind = column.type
     column = column.cast(pa.list_(kind.value_type))
-    values = cells(column.flatten(), binary).to_pylist()
+    values = encode_column(column.flatten(), binary).to_pylist()
     lengths, at, rows = column.value_lengths().to_pylist(), 0, list[bytes | None]()
     for length in lengths:
         some = values[at : at + (length or 0)]
@@ -253,20 +265,20 @@ def _arrays(column: pa.Array, binary: bool) -> pa.Array:
         if length is None:
             rows.append(None)
         elif binary:
-            rows.append(_array_binary(some, type_of(kind).oid))
+            rows.append(_encode_binary_array(some, postgres_type_for_arrow(kind).oid))
         else:
-            rows.append(b"{" + b",".join(map(_element, some)) + b"}")
+            rows.append(b"{" + b",".join(map(_quote_element, some)) + b"}")
     return pa.array(rows, pa.binary())
 
 
-def _array_binary(values: list[bytes | None], oid: int) -> bytes:
+def _encode_binary_array(values: list[bytes | None], oid: int) -> bytes:
     if not values:
         return struct.pack(">iii", 0, 0, oid)
     head = struct.pack(">iiiii", 1, None in values, oid, len(values), 1)
     return head + b"".join(b"\xff\xff\xff\xff" if v is None else struct.pack(">i", len(v)) + v for v in values)
 
 
-def _element(value: bytes | None) -> bytes:
+def _quote_element(value: bytes | None) -> bytes:
     if value is None:
         return b"NULL"
     if value and value.lower() != b"null" and not set(value) & set(b'{},"\\ \t\n\r\v\f'):

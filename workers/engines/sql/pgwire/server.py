@@ -18,46 +18,49 @@ from typing import Any, cast
 from cryptography import x509
 
 from nodedb_node import log
-from workers.engines.sql.lexer import SqlError
-from workers.engines.sql.pgwire.dispatch import Asker
-from workers.engines.sql.pgwire.protocol import Peer, Protocol
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.pgwire.dispatch import Dispatcher
+from workers.engines.sql.pgwire.protocol import ConnectionSecurity, Protocol
 from workers.engines.sql.pgwire.requests import (
-    Ask,
+    AwaitDrain,
+    AwaitInput,
     Cancel,
     Commit,
     CommitEarly,
     Describe,
-    Infer,
-    Load,
+    InferTypes,
+    LoadRows,
     Login,
-    More,
-    Question,
+    Request,
     Rewind,
     RollBack,
-    Secure,
-    Sent,
+    RunStatement,
+    StartTls,
+    Unlock,
 )
 from workers.engines.sql.pgwire.wire import error
 from workers.engines.sql.wire import Disconnect
 
-INPUT_BYTES_MAX = 1 << 20  # that wait beside what is being read
-UNREAD_BYTES = 1 << 20  # in the connection's buffer, above which rows wait
+INPUT_BYTES_MAX = 1 << 20  # reading pauses above this much unparsed input
+UNREAD_BYTES = 1 << 20  # sending rows pauses above this much unsent output
 HANDSHAKE_S = 4.0
 FULL = "53300", "too many clients are connected", "close some, or raise [sql] connections_max"
 ENDING = SqlError("57P01", "the node is shutting down: reconnect in a moment")
 KILLED = SqlError("57P01", "terminating connection due to administrator command")
 REVOKED = SqlError("28000", "terminating connection because its certificate was revoked")
-REVOCATIONS_S = 0.5  # between checks
+LOCK_LOST = SqlError("57P01", "terminating connection because it has lost an advisory lock")
+IDLE = SqlError("25P03", "terminating connection due to idle-in-transaction timeout")
+REVOCATIONS_S = 0.5  # the interval between checks for revoked certificates
 
-Enter = Callable[[str, str, "str | None", str, bool], Awaitable["Asker | None"]]
+Enter = Callable[[str, str, "str | None", str, bool], Awaitable["Dispatcher | None"]]
 
 
-class Gone(Exception):
-    """The client has left, or cannot be spoken with."""
+class ClientGone(Exception):
+    """The connection is closed or unusable."""
 
 
 class Server:
-    """All of them."""
+    """Accepts and tracks the connections of the PostgreSQL port."""
 
     def __init__(
         self,
@@ -67,19 +70,19 @@ class Server:
         tls: Callable[[], ssl.SSLContext | None],
         only_tls: bool,
     ) -> None:
-        """enter: lets a user in (name, database, password, address, whether that is this machine), raises SqlError;
-        None = a password is needed. tls: what is shown now."""
+        """`enter` authenticates (user, database, password, address, is local). It returns None if a password is needed,
+        or raises SqlError. `tls` returns the current TLS context."""
         self.enter, self.login_s, self.tls, self.only_tls = enter, login_s, tls, only_tls
         self._connections_max = connections_max
         self.clients: dict[bytes, Client] = {}
         self._server: asyncio.Server | None = None
 
     async def start(self, listening: socket.socket) -> None:
-        """Let clients come."""
+        """Starts accepting connections."""
         self._server = await asyncio.get_running_loop().create_server(lambda: Client(self), sock=listening)
 
-    def join(self, client: Client) -> bytes:
-        """The client's key; empty: there are too many even of those that have not said who they are."""
+    def register_client(self, client: Client) -> bytes:
+        """Registers a connection, and returns its cancel key, or empty bytes if there are too many connections."""
         if len(self.clients) >= 2 * self._connections_max:
             return b""
         key = secrets.token_bytes(8)
@@ -87,10 +90,10 @@ class Server:
         return key
 
     @property
-    def full(self) -> bool:
+    def is_over_connection_limit(self) -> bool:
         return len(self.clients) > self._connections_max
 
-    def leave(self, key: bytes) -> None:
+    def unregister_client(self, key: bytes) -> None:
         self.clients.pop(key, None)
 
     def cancel(self, key: bytes) -> None:
@@ -100,9 +103,9 @@ class Server:
 
     def disconnect(self, wanted: Disconnect) -> int:
         """Ends the matching connections, and returns their number."""
-        found = [client for client in self.clients.values() if client.matches(wanted)]
+        found = [client for client in self.clients.values() if client.matches_kill_filter(wanted)]
         for client in found:
-            client.end(KILLED)
+            client.terminate(KILLED)
         return len(found)
 
     async def watch_revocations(self, revoked: Callable[[x509.Certificate], bool]) -> None:
@@ -110,14 +113,14 @@ class Server:
         while True:
             await asyncio.sleep(REVOCATIONS_S)
             for client in [one for one in self.clients.values() if one.certificate and revoked(one.certificate)]:
-                client.end(REVOKED)
+                client.terminate(REVOKED)
 
     def stop(self) -> None:
-        """Tell all clients that it ends."""
+        """Stops listening, and closes all connections with a shutdown error."""
         if self._server is not None:
             self._server.close()
         for client in list(self.clients.values()):
-            client.end(ENDING)
+            client.terminate(ENDING)
 
 
 class Client(asyncio.Protocol):
@@ -127,7 +130,7 @@ class Client(asyncio.Protocol):
         self._server = server
         self._transport: Any = None
         self._key = b""
-        self._asker: Asker | None = None
+        self._dispatcher: Dispatcher | None = None
         self._came, self._drained = asyncio.Event(), asyncio.Event()
         self._drained.set()
         self._task: asyncio.Task[None] | None = None
@@ -141,23 +144,23 @@ class Client(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(high=UNREAD_BYTES)
-        self._key = self._server.join(self)
+        self._key = self._server.register_client(self)
         if not self._key:
             transport.close()
             return
         address = str(transport.get_extra_info("peername")[0])
         local = address in ("::1", "::ffff:127.0.0.1") or address.startswith("127.")
         self._address, self._local = address, local
-        peer = Peer(local, self._server.tls() is not None, self._server.only_tls)
+        peer = ConnectionSecurity(local, self._server.tls() is not None, self._server.only_tls)
         self._protocol = Protocol(peer, self._key)
-        self._task = asyncio.get_running_loop().create_task(self._talk())
+        self._task = asyncio.get_running_loop().create_task(self._serve_connection())
 
     def data_received(self, data: bytes) -> None:
         if self._task is None:
             return
-        self._protocol.take(data)
+        self._protocol.feed_bytes(data)
         self._came.set()
-        if self._protocol.waiting > INPUT_BYTES_MAX and not self._paused:
+        if self._protocol.unparsed_bytes > INPUT_BYTES_MAX and not self._paused:
             self._paused = True
             self._transport.pause_reading()
 
@@ -168,14 +171,14 @@ class Client(asyncio.Protocol):
         self._drained.set()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The question that runs ends, and the task with it: a thread that nobody waits for could go on for ever."""
-        self._server.leave(self._key)
+        """Cancels the running statement, whose thread could otherwise run forever, and lets the task end."""
+        self._server.unregister_client(self._key)
         self._gone = True
         self._came.set()
         self._drained.set()
         self.cancel()
 
-    def end(self, fault: SqlError) -> None:
+    def terminate(self, fault: SqlError) -> None:
         """Closes the connection; nothing more is sent or run, even if the client does not read."""
         if not self._transport.is_closing():
             self._transport.write(error(fault, fatal=True))
@@ -183,51 +186,51 @@ class Client(asyncio.Protocol):
         self._protocol.written.clear()
         self.connection_lost(None)
 
-    def matches(self, wanted: Disconnect) -> bool:
+    def matches_kill_filter(self, wanted: Disconnect) -> bool:
         if self._user is None or self._user.encode() != wanted.user:
             return False
-        if wanted.only_unfinished and not self._protocol.is_unfinished:
+        if wanted.only_unfinished and not self._protocol.has_unfinished_work:
             return False
-        peer, own = (_spelled(self._transport.get_extra_info(name)) for name in ("peername", "sockname"))
+        peer, own = (_format_address(self._transport.get_extra_info(name)) for name in ("peername", "sockname"))
         old = time.monotonic() - self._opened_s >= wanted.age_s
         return old and wanted.address in ("", peer) and wanted.local_address in ("", own)
 
     def cancel(self) -> None:
-        """End the question that runs now."""
-        if self._asker is not None:
-            self._asker.cancel()
+        """Cancels the running statement."""
+        if self._dispatcher is not None:
+            self._dispatcher.cancel()
 
     # ---- the protocol ----
 
-    async def _talk(self) -> None:
+    async def _serve_connection(self) -> None:
         try:
             async with asyncio.timeout(self._server.login_s or None) as self._limit:
-                with suppress(Gone):
-                    await self._drive()
+                with suppress(ClientGone):
+                    await self._drive_protocol()
         except TimeoutError:
-            self.end(SqlError("57014", "authentication timed out"))
+            self.terminate(SqlError("57014", "authentication timed out"))
         except Exception as fault:  # noqa: BLE001 - one client's trouble is not that of others
             log.exception("a client of the SQL port met a fault", error=fault)
-            self.end(SqlError("XX000", f"internal error: {type(fault).__name__}"))
+            self.terminate(SqlError("XX000", f"internal error: {type(fault).__name__}"))
         finally:
             self._transport.close()
-            if self._asker is not None:
-                self._asker.session.roll_back()
+            if self._dispatcher is not None:
+                await self._dispatcher.session.close()
 
-    async def _drive(self) -> None:
-        talk = self._protocol.talk()
-        send: Callable[[Any], Question] = talk.send
+    async def _drive_protocol(self) -> None:
+        talk = self._protocol.run_connection()
+        send: Callable[[Any], Request] = talk.send
         said: Any = None
         with suppress(StopIteration):
             while True:
                 question = send(said)
                 try:
-                    send, said = talk.send, await self._world(question)
+                    send, said = talk.send, await self._perform_request(question)
                 except SqlError as fault:
                     send, said = talk.throw, fault
-                    if self._asker is not None:
-                        peer = _spelled(self._transport.get_extra_info("peername"))
-                        await self._asker.session.note_failure(fault, f"addr={peer}")
+                    if self._dispatcher is not None:
+                        peer = _format_address(self._transport.get_extra_info("peername"))
+                        await self._dispatcher.session.note_failure(fault, f"addr={peer}")
         self._flush()
 
     def _flush(self) -> None:
@@ -235,63 +238,82 @@ class Client(asyncio.Protocol):
             self._transport.write(b"".join(self._protocol.written))
             self._protocol.written.clear()
 
-    async def _world(self, question: Question) -> Any:
+    async def _perform_request(self, question: Request) -> Any:
         if self._gone:
-            raise Gone
-        if self._asker is not None and not isinstance(question, More):
-            self._asker.use(self._protocol.settings)
+            raise ClientGone
+        if self._dispatcher is not None and not isinstance(question, AwaitInput):
+            self._dispatcher.use_settings(self._protocol.settings)
         match question:
-            case More():
+            case AwaitInput():
                 self._flush()
                 self._came.clear()
                 if self._paused:
                     self._paused = False
                     self._transport.resume_reading()
-                await self._came.wait()
-            case Sent():
+                await self._await_input()
+            case AwaitDrain():
                 self._flush()
                 await self._drained.wait()
-            case Secure():
-                await self._secure()
+            case StartTls():
+                await self._start_tls()
             case Cancel(key):
                 self._server.cancel(key)
             case Login(user, database, password):
-                if self._server.full:  # told now: before its greeting a client would not understand it
+                if (
+                    self._server.is_over_connection_limit
+                ):  # a client understands this error only after its startup message
                     raise SqlError(*FULL)
                 self._user = user
-                self._asker = await self._server.enter(user, database, password, self._address, self._local)
-                if self._asker is None:
+                self._dispatcher = await self._server.enter(user, database, password, self._address, self._local)
+                if self._dispatcher is None:
                     return None
                 self._limit.reschedule(None)
-                self._user = self._asker.user
-                return self._asker.user
-            case Ask(text, values, timeout_ms, mode, isolation, check_result):
-                self._asking.prepare(timeout_ms, mode, isolation)
-                self._asking.session.check_result = check_result
-                return await self._asking.answer(text, values)
-            case Load(table, columns, rows, timeout_ms, mode, isolation):
-                self._asking.prepare(timeout_ms, mode, isolation)
-                await self._asking.session.load(table, columns, rows)
+                self._user = self._dispatcher.user
+                self._dispatcher.session.locks.on_loss = lambda: self.terminate(LOCK_LOST)
+                return self._dispatcher.user
+            case _:
+                return await self._call_session(question)
+        return None
+
+    async def _await_input(self) -> None:
+        limit_ms = self._protocol.idle_limit_ms
+        timer = asyncio.get_running_loop().call_later(limit_ms / 1000, self.terminate, IDLE) if limit_ms else None
+        await self._came.wait()
+        if timer is not None:
+            timer.cancel()
+
+    async def _call_session(self, question: Request) -> Any:
+        match question:
+            case RunStatement(text, values, timeout_ms, mode, isolation, check_result):
+                self._require_dispatcher.prepare(timeout_ms, mode, isolation)
+                self._require_dispatcher.session.check_result = check_result
+                return await self._require_dispatcher.run_statement(text, values)
+            case LoadRows(table, columns, rows, timeout_ms, mode, isolation):
+                self._require_dispatcher.prepare(timeout_ms, mode, isolation)
+                await self._require_dispatcher.session.insert_copy_batch(table, columns, rows)
             case Commit():
-                await self._asking.session.commit()
+                await self._require_dispatcher.session.commit()
             case CommitEarly():
-                await self._asking.session.commit_early()
+                return await self._require_dispatcher.session.commit_early()
             case RollBack():
-                self._asking.session.abort()
+                await self._require_dispatcher.session.abort()
             case Rewind(kept):
-                self._asking.session.rewind(kept)
+                await self._require_dispatcher.session.roll_back_to_step(kept)
+            case Unlock(kept):
+                locks = self._require_dispatcher.session.locks
+                await (locks.release_all_advisory() if kept is None else locks.release_everywhere(kept))
             case Describe(text):
-                return await self._asking.describe(text)
-            case Infer(text, count):
-                return await self._asking.infer(text, count)
+                return await self._require_dispatcher.describe(text)
+            case InferTypes(text, count):
+                return await self._require_dispatcher.infer_parameter_types(text, count)
         return None
 
     @property
-    def _asking(self) -> Asker:
-        assert self._asker is not None, "nobody asks before it came in"
-        return self._asker
+    def _require_dispatcher(self) -> Dispatcher:
+        assert self._dispatcher is not None, "nobody asks before it came in"
+        return self._dispatcher
 
-    async def _secure(self) -> None:
+    async def _start_tls(self) -> None:
         self._flush()
         context, loop = self._server.tls(), asyncio.get_running_loop()
         assert context is not None, "TLS was offered"
@@ -301,13 +323,13 @@ class Client(asyncio.Protocol):
             )
         except (OSError, ssl.SSLError) as fault:
             log.debug("TLS with a client of the SQL port failed", why=fault)
-            raise Gone from None
+            raise ClientGone from None
         self._transport.set_write_buffer_limits(high=UNREAD_BYTES)
         if shown := self._transport.get_extra_info("ssl_object").getpeercert(binary_form=True):
             self.certificate = x509.load_der_x509_certificate(shown)
 
 
-def _spelled(address: tuple[str, int] | None) -> str:
-    """As CLIENT KILL takes it."""
+def _format_address(address: tuple[str, int] | None) -> str:
+    """Formats an address as CLIENT KILL expects it."""
     host, port = (address or ("", 0))[:2]
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -9,39 +9,41 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from nodedb_node import log
-from nodedb_node.host.ports import keep_alive, listener
-from workers.engines.sql.lexer import SqlError
-from workers.engines.sql.pgwire.catalog import Catalogs
-from workers.engines.sql.pgwire.dispatch import Asker
+from nodedb_node.host.ports import enable_tcp_keepalive, open_listening_socket
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.pgwire.catalog import CatalogCache
+from workers.engines.sql.pgwire.dispatch import Dispatcher
 from workers.engines.sql.pgwire.server import Server
 from workers.engines.sql.pgwire.tls import Certificate
-from workers.engines.sql.session import Node, Session
-from workers.engines.sql.wire import Door, Enter, Entered, Listen
+from workers.engines.sql.session import Session, SessionBackend
+from workers.engines.sql.wire import Authenticate, AuthResult, GetPortConfig, PortConfig
 from workers.sidecar.link import Link, Refused
 
 
 @asynccontextmanager
-async def served(node: Node, link: Link) -> AsyncIterator[Server | None]:
-    """Clients come meanwhile, if the worker has a port for them."""
-    door: Door | None = await link.call(Listen(), Door | None)
+async def serve_port(node: SessionBackend, link: Link) -> AsyncIterator[Server | None]:
+    """Serves the PostgreSQL port within the context, if this worker has the port."""
+    door: PortConfig | None = await link.call(GetPortConfig(), PortConfig | None)
     if door is None:
         yield None
         return
-    catalogs, certificate = Catalogs(), Certificate(door.clients)
+    catalogs, certificate = CatalogCache(), Certificate(door.clients)
 
-    async def enter(user: str, database: str, password: str | None, address: str, local: bool) -> Asker | None:
+    async def log_in_client(
+        user: str, database: str, password: str | None, address: str, local: bool
+    ) -> Dispatcher | None:
         try:
-            told: Entered = await link.call(Enter(user, password, address, local), Entered)
+            told: AuthResult = await link.call(Authenticate(user, password, address, local), AuthResult)
         except Refused as error:
             raise SqlError("57P03", str(error)) from None
         if told.refused:
             raise SqlError(*told.refused)
-        return Asker(told.user, database, Session(node, told.user.encode()), catalogs) if told.user else None
+        return Dispatcher(told.user, database, Session(node, told.user.encode()), catalogs) if told.user else None
 
     only = door.clients.tls == "only"
-    server = Server(enter, door.connections_max, door.clients.auth_ms / 1000, certificate.context, only)
-    listening = listener(door.host, door.port)
-    keep_alive(listening, door.clients.keepalive_s)
+    server = Server(log_in_client, door.connections_max, door.clients.auth_ms / 1000, certificate.context, only)
+    listening = open_listening_socket(door.host, door.port)
+    enable_tcp_keepalive(listening, door.clients.keepalive_s)
     await server.start(listening)
     log.info("PostgreSQL's clients are served", port=door.port)
     watching = asyncio.create_task(server.watch_revocations(certificate.revoked))

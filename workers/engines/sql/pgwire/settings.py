@@ -6,17 +6,17 @@ Invariant: after its first query, a transaction keeps its isolation level and ca
 
 from __future__ import annotations
 
-import re
 import shlex
 from typing import NamedTuple
 
 import pyarrow as pa
 
-from workers.engines.sql.lexer import SqlError, value_of
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse.postgres import Tree, constant_kind_and_text
+from workers.engines.sql.parse.scanner import quote_identifier
 from workers.engines.sql.pgwire import types, zones
 from workers.engines.sql.pgwire.known_settings import (
     CHANGEABLE,
-    DEFERRABLE,
     DURATION,
     FIXED,
     FORMATS,
@@ -24,12 +24,12 @@ from workers.engines.sql.pgwire.known_settings import (
     MODES,
     READ_ONLY,
     UNIT_MS,
-    checked,
+    validate_setting,
 )
-from workers.engines.sql.transaction import Isolation
+from workers.engines.sql.txn.transaction import Isolation
 from workers.engines.sql.wire import Dialect
 
-REPORTED = {  # to the client, at the start and when they change
+REPORTED = {  # settings that are reported to the client, at the start and when they change
     "server_version": "server_version",
     "client_encoding": "client_encoding",
     "timezone": "TimeZone",
@@ -42,34 +42,21 @@ REPORTED = {  # to the client, at the start and when they change
     "session_authorization": "session_authorization",
 }
 SAVEPOINTS_MAX = 1_000
-MAX, BYTES_MAX = 200, 1024  # of settings that a client invents
-SPELLED_OUT = {
-    "transaction isolation level": ISOLATION,
-    "time zone": "timezone",
-    "session authorization": "session_authorization",
-}
-MODE = re.compile(
-    r"(?:isolation level (serializable|repeatable read|read (?:un)?committed)|read (only|write)|"
-    r"(not )?deferrable) (?:, )?"
-)
-NO_SETTINGS = ("user", "database", "options", "replication")  # among the parameters of the startup message
+MAX, BYTES_MAX = 200, 1024  # limits on the number of settings and the length of a value
+NO_SETTINGS = ("user", "database", "options", "replication")  # startup parameters that are not settings
 
 
-def _plain(name: str) -> str:
-    return SPELLED_OUT.get(name.lower(), name.lower())
-
-
-class Saved(NamedTuple):
+class Savepoint(NamedTuple):
     """The state at a savepoint."""
 
     name: str
     now: dict[str, str]
     lasting: dict[str, str]
     modes: dict[str, str]
-    writes: int  # that the transaction had deferred
+    writes: int  # the number of deferred writes
 
 
-class Settings:
+class SessionSettings:
     """The settings of one client. Methods raise SqlError."""
 
     def __init__(self, user: str, started: dict[str, str]) -> None:
@@ -77,86 +64,98 @@ class Settings:
         self._user = user
         self._now = CHANGEABLE | {name: values[0] for name, values in FIXED.items()} | {"session_authorization": user}
         self._first = dict(self._now)
-        self._lasting = dict(self._now)  # what is left after COMMIT: the same without SET LOCAL
-        self._saved = list[Saved]()  # before the transaction's first change, and at each savepoint
+        self._lasting = dict(self._now)  # the values that remain after COMMIT, without SET LOCAL
+        self._saved = list[Savepoint]()  # before the transaction's first change, and at each savepoint
         self._modes = dict[str, str]()  # until BEGIN or the first query, only those that were set
         self._in_block = self._has_queried = False
-        self.transactions = 0  # that have ended
-        for name, value in (_options(started.get("options", "")) | started).items():
+        self.transactions = 0  # counts finished transactions
+        for name, value in (_parse_startup_options(started.get("options", "")) | started).items():
             if name.lower() not in (*NO_SETTINGS, "client_encoding") and not name.startswith("_pq_."):
                 self.put(f"default_{name}" if name.lower() in MODES else name, value)
-        self.end(commit=True)
+        self.end_transaction(commit=True)
         self._first = dict(self._now)
 
     @property
     def dialect(self) -> Dialect:
-        return Dialect(True, zones.resolved(self._now["timezone"])[1])
+        return Dialect(True, zones.resolve_zone(self._now["timezone"])[1])
 
     @property
-    def reported(self) -> dict[str, str]:
+    def reported_parameters(self) -> dict[str, str]:
         return {shown: self._now[name] for name, shown in REPORTED.items()}
 
     @property
     def timeout_ms(self) -> int:
-        """The time that a question may take; 0 = as the node has it."""
-        found = DURATION.fullmatch(self._now["statement_timeout"])
+        """The statement timeout, or 0 for the node's limit."""
+        return self.duration_ms("statement_timeout")
+
+    def duration_ms(self, name: str) -> int:
+        if self._now[name] == "0":
+            return 0
+        found = DURATION.fullmatch(self._now[name])
         return int(found[1]) * UNIT_MS[found[2]] if found else 0
 
     @property
     def read_only(self) -> bool:
-        return self._mode(READ_ONLY) == "on"
+        return self._transaction_mode(READ_ONLY) == "on"
 
     @property
     def isolation(self) -> Isolation:
-        return Isolation(self._mode(ISOLATION).replace("uncommitted", "committed"))
+        return Isolation(self._transaction_mode(ISOLATION).replace("uncommitted", "committed"))
 
-    def check_formats(self, result: pa.Table) -> None:
+    def check_output_formats(self, result: pa.Table) -> None:
         """Refuses a result that the client expects in a format that the node lacks."""
         for name, (printed, supported, _) in FORMATS.items():
-            if self._now[name] not in supported and any(types.type_of(one) in printed for one in result.schema.types):
+            if self._now[name] not in supported and any(
+                types.postgres_type_for_arrow(one) in printed for one in result.schema.types
+            ):
                 message = f"{name} = {self._now[name]} is not supported, and the result has a column that needs it"
                 raise SqlError("0A000", message, f"SET {name} = {supported[0]}")
 
     # ---- the transaction ----
 
-    def _mode(self, name: str) -> str:
+    def _transaction_mode(self, name: str) -> str:
         return self._modes.get(name) or self._now[f"default_{name}"]
 
-    def _fix_modes(self) -> None:
-        """From now on the defaults concern only later transactions."""
+    def _freeze_transaction_modes(self) -> None:
+        """Freezes the transaction's modes, so that new defaults affect only later transactions."""
         if len(self._modes) < len(MODES):
-            self._modes = {name: self._mode(name) for name in MODES}
+            self._modes = {name: self._transaction_mode(name) for name in MODES}
 
-    def _set_mode(self, name: str, value: str) -> None:
+    def _set_transaction_mode(self, name: str, value: str) -> None:
         is_late = self._has_queried or len(self._saved) > 1
-        if is_late and value != self._mode(name) and (name, value) != (READ_ONLY, "on"):
+        if is_late and value != self._transaction_mode(name) and (name, value) != (READ_ONLY, "on"):
             raise SqlError("25001", f"{name} must be set before any query or savepoint")
         self._modes[name] = value
 
-    def begin(self, words: list[str]) -> None:
-        """Begins a transaction block, given the words after BEGIN."""
-        for name, value in _modes(words[words[:1] in (["transaction"], ["work"]) :]).items():
-            self._set_mode(name, value)
-        self._fix_modes()
-        self._save_start()
+    def begin_transaction(self, options: list[Tree]) -> None:
+        """Begins a transaction block."""
+        for name, value in _parse_transaction_modes(options).items():
+            self._set_transaction_mode(name, value)
+        self._freeze_transaction_modes()
+        self._save_initial_values()
         self._in_block = True
 
-    def note_query(self) -> None:
-        self._fix_modes()
+    def mark_query_started(self) -> None:
+        self._freeze_transaction_modes()
         self._has_queried = True
 
-    def _save_start(self) -> None:
+    def _save_initial_values(self) -> None:
         if not self._saved:
-            self._saved.append(Saved("", dict(self._now), dict(self._lasting), {}, 0))
+            self._saved.append(Savepoint("", dict(self._now), dict(self._lasting), {}, 0))
 
-    def save(self, savepoint: str, writes: int) -> None:
+    def add_savepoint(self, savepoint: str, writes: int) -> None:
         if len(self._saved) > SAVEPOINTS_MAX:
             raise SqlError("54000", f"a transaction can have at most {SAVEPOINTS_MAX} savepoints")
         if not self._in_block:
             raise SqlError("25P01", "SAVEPOINT can only be used in transaction blocks")
-        self._saved.append(Saved(savepoint, dict(self._now), dict(self._lasting), dict(self._modes), writes))
+        self._saved.append(Savepoint(savepoint, dict(self._now), dict(self._lasting), dict(self._modes), writes))
 
-    def release(self, savepoint: str, roll_back: bool) -> int:
+    @property
+    def writes_at_last_savepoint(self) -> int:
+        """The `writes` of the last savepoint, which is all that a failed transaction can keep."""
+        return self._saved[-1].writes if self._saved else 0
+
+    def release_savepoint(self, savepoint: str, roll_back: bool) -> int:
         """Forgets a savepoint and all later ones, or rolls back to it, and returns its `writes`."""
         places = [place for place, saved in enumerate(self._saved) if place and saved.name == savepoint]
         if not places:
@@ -168,7 +167,7 @@ class Settings:
         del self._saved[places[-1] + roll_back :]
         return saved.writes
 
-    def end(self, commit: bool) -> bool:
+    def end_transaction(self, commit: bool) -> bool:
         """Ends the transaction, and returns whether a setting may have changed by that."""
         saved, self._saved, self._modes = self._saved, [], {}
         self._in_block = self._has_queried = False
@@ -180,93 +179,65 @@ class Settings:
 
     # ---- SHOW, SET and RESET ----
 
-    def knows(self, name: str) -> bool:
-        return _plain(name) in (*self._now, *MODES, "all")
+    def has_setting(self, name: str) -> bool:
+        return name.lower() in (*self._now, *MODES, "all")
 
     def get(self, name: str) -> str:
-        name = _plain(name)
-        return self._mode(name) if name in MODES else self._now[name]
+        name = name.lower()
+        return self._transaction_mode(name) if name in MODES else self._now[name]
 
     def all(self) -> dict[str, str]:
         return {name: self.get(name) for name in sorted((*self._now, *MODES))}
 
     def put(self, name: str, value: str, local: bool = False) -> None:
-        """local: only until the transaction ends."""
-        name = _plain(name)
+        """Changes a setting. With `local`, the change ends with the transaction."""
+        name = name.lower()
         if len(value) > BYTES_MAX or (name not in self._now and len(self._now) >= MAX):
             raise SqlError("54000", "there are too many settings, or the value is too long")
         if name == "timezone" and value.lower() in ("default", "local"):
             value = self._first[name]
-        value = checked(name, value, self._user)
+        value = validate_setting(name, value, self._user)
         if name in MODES:
-            self._set_mode(name, value)
+            self._set_transaction_mode(name, value)
             return
-        self._save_start()
+        self._save_initial_values()
         self._now[name] = value
         if not local:
             self._lasting[name] = value
 
     def reset(self, name: str, local: bool = False) -> None:
         """RESET ALL leaves the modes of the transaction as they are."""
-        name = _plain(name)
+        name = name.lower()
         if name == "all":
-            self._save_start()
+            self._save_initial_values()
             self._now, self._lasting = dict(self._first), dict(self._first)
         else:
             self.put(name, self._now[f"default_{name}"] if name in MODES else self._first.get(name, ""), local)
 
-    def set(self, words: list[str]) -> bool:
-        """Runs SET, given the words after it. Returns whether it lasts only until the transaction ends."""
-        local = words[:1] == ["local"]
-        if words[:1] in (["session"], ["local"]) and words[1:2] not in ([], ["authorization"], ["."]):
-            words = words[1:]
-        match words:
-            case ["time", "zone", "interval", offset, *_]:  # unlike a zone's name, it counts eastward
-                clock = value_of(offset)
-                name, value = "timezone", ["GMT" + ("+" if clock[:1] == "-" else "-") + clock.lstrip("+-")]
-            case ["transaction", "snapshot", *_]:
-                raise SqlError("0A000", "SET TRANSACTION SNAPSHOT is not supported")
-            case ["transaction", *modes] | ["characteristics", "as", "transaction", *modes] if modes:
-                for mode, given in _modes(modes).items():
-                    self.put(mode if words[0] == "transaction" else f"default_{mode}", given, local)
-                return local or words[0] == "transaction"
-            case ["names", *value]:
-                name, value = "client_encoding", value or ["default"]
-            case [name, "=" | "to", *value] if value:
-                name = value_of(name)
-            case [name, ".", rest, "=" | "to", *value] if value:
-                name = f"{value_of(name)}.{value_of(rest)}"
-            case ["time", "zone", *value] | ["session", "authorization", *value] if value:
-                name = " ".join(words[:2])
-            case ["role" | "schema" as word, *value] if value:
-                name = "search_path" if word == "schema" else word
+    def set(self, fields: Tree) -> bool:
+        """Runs SET or RESET. Returns whether it lasts only until the transaction ends."""
+        name, values, local = fields.get("name", "all"), fields.get("args", []), "is_local" in fields
+        match fields["kind"]:
+            case "VAR_SET_MULTI" if name != "TRANSACTION SNAPSHOT":
+                for mode, given in _parse_transaction_modes(values).items():
+                    self.put(mode if name == "TRANSACTION" else f"default_{mode}", given, local)
+                return local or name == "TRANSACTION"
+            case "VAR_SET_VALUE":
+                self.put(name, ", ".join(_setting_text(one, len(values) > 1) for one in values), local)
+            case "VAR_SET_DEFAULT" | "VAR_RESET" | "VAR_RESET_ALL":
+                self.reset(name, local)
             case _:
-                raise SqlError("42601", "SET needs a name and a value: SET name = 'value'")
-        if value == ["default"]:
-            self.reset(name, local)
-        else:
-            self.put(name, _joined(value), local)
-        return local or _plain(name) in MODES
+                raise SqlError("0A000", "SET TRANSACTION SNAPSHOT and SET … FROM CURRENT are not supported")
+        return local or name.lower() in MODES
 
 
-def _modes(words: list[str]) -> dict[str, str]:
+def _parse_transaction_modes(options: list[Tree]) -> dict[str, str]:
     """The modes that follow BEGIN or SET TRANSACTION."""
-    text, at, found = "".join(f"{word} " for word in words), 0, dict[str, str]()
-    while mode := MODE.match(text, at):
-        level, access, negation = mode.groups()
-        if level:
-            found[ISOLATION] = level
-        elif access:
-            found[READ_ONLY] = "on" if access == "only" else "off"
-        else:
-            found[DEFERRABLE] = "off" if negation else "on"
-        at = mode.end()
-    if at < len(text):
-        raise SqlError("42601", f'syntax error at "{text[at:].strip()[:64]}": expected a transaction mode')
-    return found
+    given = {one["DefElem"]["defname"]: _setting_text(one["DefElem"]["arg"]) for one in options}
+    return {name: {"0": "off", "1": "on"}.get(value, value) for name, value in given.items()}
 
 
-def _options(text: str) -> dict[str, str]:
+def _parse_startup_options(text: str) -> dict[str, str]:
     """The settings in the startup parameter `options`: -c name=value, or --name=value."""
     try:
         pairs = [word.removeprefix("-c").removeprefix("--").partition("=") for word in shlex.split(text)]
@@ -275,6 +246,12 @@ def _options(text: str) -> dict[str, str]:
     return {name.replace("-", "_"): value for name, equals, value in pairs if equals}
 
 
-def _joined(words: list[str]) -> str:
-    """A list keeps its commas, a negative number its sign."""
-    return "".join(", " if word == "," else word if word[0] == '"' and words[1:] else value_of(word) for word in words)
+def _setting_text(node: Tree, is_listed: bool = False) -> str:
+    """In a list, a name such as "$user" keeps its quotes."""
+    if "TypeCast" in node:  # SET TIME ZONE INTERVAL, which counts eastward, unlike a zone's name
+        clock = _setting_text(node["TypeCast"]["arg"])
+        return "GMT" + ("+" if clock[:1] == "-" else "-") + clock.lstrip("+-")
+    if "A_Const" not in node:
+        raise SqlError("42601", "SET cannot have parameters", "use set_config()")
+    text = constant_kind_and_text(node["A_Const"])[1] or ""
+    return quote_identifier(text) if is_listed and not text.isidentifier() else text

@@ -15,27 +15,27 @@ from cryptography import x509
 
 from nodedb_node import log
 from nodedb_node.config import ClientsSection
-from nodedb_node.files import Watched
+from nodedb_node.files import WatchedFiles
 
-LOOK_S = 1.0
+RECHECK_S = 1.0
 CRL = re.compile(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.DOTALL)
 MUST = {"no": ssl.CERT_NONE, "optional": ssl.CERT_OPTIONAL, "yes": ssl.CERT_REQUIRED}
 
 
 class Certificate:
-    """The certificate that clients are shown, as its files are now."""
+    """The server's TLS certificate, which is reloaded when its files change."""
 
     def __init__(self, clients: ClientsSection, port: str = "SQL") -> None:
         self._clients, self._port = clients, port
-        self._files = Watched([clients.tls_cert, clients.tls_key, clients.tls_ca, clients.tls_crl])
+        self._files = WatchedFiles([clients.tls_cert, clients.tls_key, clients.tls_ca, clients.tls_crl])
         self._looked = time.monotonic()
         self._revoked = set[tuple[x509.Name, int]]()  # issuer and serial number
         self._context = None if clients.tls == "off" else self._read()
 
     def context(self) -> ssl.SSLContext | None:
-        """None: TLS is off, or its files cannot be used."""
+        """Returns the current TLS context, or None if TLS is off or its files are unusable."""
         now = time.monotonic()
-        if self._clients.tls != "off" and now - self._looked > LOOK_S:
+        if self._clients.tls != "off" and now - self._looked > RECHECK_S:
             self._looked = now
             if self._files.changed():
                 self._context = self._read() or self._context

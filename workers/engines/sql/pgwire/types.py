@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import pyarrow as pa
 
-from workers.engines.sql.result_types import declared_of, is_extension, name_of
+from workers.engines.sql.rewrite.result_types import declared_type_from_metadata, extension_type_name, is_extension_type
 
 
 class Type(NamedTuple):
@@ -17,9 +17,9 @@ class Type(NamedTuple):
 
     oid: int
     name: str
-    title: str  # as format_type and information_schema have it
+    title: str  # the name in format_type and information_schema
     duck: str
-    length: int  # of a value in bytes; -1 = they differ
+    length: int  # bytes per value, or -1 for a variable length
     category: str
     array: int
 
@@ -52,6 +52,7 @@ TYPES = (
 )
 BY_OID = {type.oid: type for type in TYPES}
 BY_ARRAY = {type.array: type for type in TYPES}
+NAMES = pa.list_(pa.field(NAME.name, pa.string()))  # name[]; Arrow takes it as equal to any list of strings
 
 _OF_ARROW = {
     pa.bool_(): BOOL,
@@ -71,7 +72,7 @@ _OF_ARROW = {
     pa.month_day_nano_interval(): INTERVAL,
     pa.string(): TEXT,
 }
-_BY_ID = {kind.id: shown for kind, shown in _OF_ARROW.items()}  # to hash a type takes long
+_BY_ID = {kind.id: shown for kind, shown in _OF_ARROW.items()}  # hashing an Arrow type is slow
 _LISTS = {kind.id for kind in (pa.list_(pa.null()), pa.large_list(pa.null()), pa.list_(pa.null(), 1))}
 
 
@@ -84,20 +85,20 @@ def is_bytes(kind: pa.DataType) -> bool:
 
 
 def is_nested(kind: pa.DataType) -> bool:
-    """Shown as JSON."""
+    """Whether the type is a struct, map or nested list, which clients receive as JSON."""
     return pa.types.is_nested(kind) and not (is_list(kind) and not pa.types.is_nested(kind.value_type))
 
 
-def type_of(kind: pa.DataType) -> Type:
-    """The type by which values of this one are shown; of a list, that of its values."""
+def postgres_type_for_arrow(kind: pa.DataType) -> Type:
+    """Returns the PostgreSQL type for an Arrow type, or for a list's elements."""
     if kind.id in _BY_ID:
         return _BY_ID[kind.id]
-    if is_extension(kind):
-        return {"": UUID, "JSON": JSON, "JSONB": JSONB}.get(name_of(kind), BPCHAR)
+    if is_extension_type(kind):
+        return {"": UUID, "JSON": JSON, "JSONB": JSONB}.get(extension_type_name(kind), BPCHAR)
     if is_nested(kind):
         return JSON
     if is_list(kind):
-        return type_of(kind.value_type)
+        return NAME if kind.value_field.name == NAME.name else postgres_type_for_arrow(kind.value_type)
     if pa.types.is_timestamp(kind):
         return TIMESTAMPTZ if kind.tz else TIMESTAMP
     if pa.types.is_time(kind):
@@ -107,18 +108,18 @@ def type_of(kind: pa.DataType) -> Type:
     return BYTEA if is_bytes(kind) else TEXT
 
 
-def oid_of(kind: pa.DataType) -> int:
-    shown = type_of(kind)
+def oid_for_arrow_type(kind: pa.DataType) -> int:
+    shown = postgres_type_for_arrow(kind)
     return shown.array if is_list(kind) and not is_nested(kind) else shown.oid
 
 
 def oid_of_field(field: pa.Field) -> int:
-    """That of a table's column."""
-    return JSONB.oid if declared_of(field) == "JSONB" else oid_of(field.type)
+    """Returns the type id of a table's column."""
+    return JSONB.oid if declared_type_from_metadata(field) == "JSONB" else oid_for_arrow_type(field.type)
 
 
-def duck_of(oid: int) -> str:
-    """The type to which a parameter of this one is cast; empty = it stays as it was written."""
+def duckdb_cast_type(oid: int) -> str:
+    """Returns the duckdb type to which a parameter is cast, or an empty string if it needs no cast."""
     if oid in BY_ARRAY:
         return f"{BY_ARRAY[oid].duck}[]"
     found = BY_OID.get(oid)

@@ -8,13 +8,15 @@ import uuid
 from collections.abc import Callable
 from datetime import date, datetime, timedelta
 
-from workers.engines.sql.column_types import bytea_value
-from workers.engines.sql.lexer import SqlError
+from workers.engines.sql.errors import SqlError
 from workers.engines.sql.pgwire import types
+from workers.engines.sql.schema.column_types import bytea_value
 
 NUMBERS = {types.INT2.oid: ">h", types.INT4.oid: ">i", types.INT8.oid: ">q", types.OID.oid: ">I"}
 NUMBERS |= {types.FLOAT4.oid: ">f", types.FLOAT8.oid: ">d"}
 TEXTS = (0, types.TEXT.oid, types.VARCHAR.oid, types.BPCHAR.oid, types.NAME.oid, types.JSON.oid)
+INTEGERS = (types.INT2.oid, types.INT4.oid, types.INT8.oid)
+INTEGER = re.compile(r"\s*[+-]?\d+\s*", re.ASCII)
 START = datetime(2000, 1, 1)
 DATES = (types.DATE.oid, types.TIMESTAMP.oid, types.TIMESTAMPTZ.oid)
 ZONED_DATE = re.compile(rb"(\d{4}-\d\d-\d\d) ([+-]\d\d(?::\d\d){0,2})")  # as JDBC's setDate sends it
@@ -27,37 +29,39 @@ ARRAY_ITEM = re.compile(rf'\s*+(?:"((?:[^"\\]|\\.)*+)"|((?:\s*+{_UNQUOTED})++))\
 ESCAPED = re.compile(r"\\(.)", re.DOTALL)
 
 
-def needs_type(data: bytes) -> bool:
+def may_need_conversion(data: bytes) -> bool:
     """Whether the text of an untyped parameter must be converted if it is an array or a date."""
     return is_array_literal(data[:64].decode("latin-1")) or bool(ZONED_DATE.fullmatch(data))
 
 
-def text_of(oid: int, binary: bool, data: bytes) -> str:
-    """One value; raises SqlError."""
+def parameter_to_text(oid: int, binary: bool, data: bytes) -> str:
+    """Converts a parameter's value to text. Raises SqlError."""
     try:
         if oid in types.BY_ARRAY:
-            return _list(_elements(data) if binary else _array(data.decode()), types.BY_ARRAY[oid].oid)
+            return _format_list(
+                _decode_binary_array(data) if binary else _parse_array(data.decode()), types.BY_ARRAY[oid].oid
+            )
         if oid in DATES and binary and data in INFINITIES:
             return INFINITIES[data]
         if oid in DATES and not binary and (date_ := ZONED_DATE.fullmatch(data)):
             return date_.expand(rb"\1 00:00:00\2").decode()
-        return _binary(oid)(data) if binary else data.decode()
+        return _binary_decoder(oid)(data) if binary else data.decode()
     except (ValueError, struct.error, OverflowError, IndexError) as error:
         raise SqlError("22P03", f"invalid value for the type of a parameter: {error}") from None
 
 
-def _blob(text: str) -> str:
-    """As duckdb reads the elements of a list."""
+def _escape_blob(text: str) -> str:
+    """Escapes a bytea as an element of a duckdb list."""
     return "".join(f"\\x{byte:02X}" for byte in bytea_value(text))
 
 
-def _jsonb(data: bytes) -> str:
+def _decode_jsonb(data: bytes) -> str:
     if data[0] != 1:
         raise ValueError(f"unsupported jsonb version number {data[0]}")
     return data[1:].decode()
 
 
-def _binary(oid: int) -> Callable[[bytes], str]:
+def _binary_decoder(oid: int) -> Callable[[bytes], str]:
     if oid in NUMBERS:
         return lambda data: repr(struct.unpack(NUMBERS[oid], data)[0])
     if oid in TEXTS:
@@ -65,25 +69,25 @@ def _binary(oid: int) -> Callable[[bytes], str]:
     readers: dict[int, Callable[[bytes], str]] = {
         types.BOOL.oid: lambda data: "true" if data[0] else "false",
         types.BYTEA.oid: lambda data: "\\x" + data.hex(),
-        types.JSONB.oid: _jsonb,
+        types.JSONB.oid: _decode_jsonb,
         types.UUID.oid: lambda data: str(uuid.UUID(bytes=data)),
         types.DATE.oid: lambda data: str(date(2000, 1, 1) + timedelta(days=struct.unpack(">i", data)[0])),
-        types.TIME.oid: lambda data: str((START + _micros(data)).time()),
-        types.TIMESTAMP.oid: lambda data: str(START + _micros(data)),
-        types.TIMESTAMPTZ.oid: lambda data: f"{START + _micros(data)}+00",
+        types.TIME.oid: lambda data: str((START + _decode_micros(data)).time()),
+        types.TIMESTAMP.oid: lambda data: str(START + _decode_micros(data)),
+        types.TIMESTAMPTZ.oid: lambda data: f"{START + _decode_micros(data)}+00",
         types.INTERVAL.oid: lambda data: "{} microseconds {} days {} months".format(*struct.unpack(">qii", data)),
-        types.NUMERIC.oid: _numeric,
+        types.NUMERIC.oid: _decode_numeric,
     }
     if oid not in readers:
         raise SqlError("0A000", f"parameters of type {oid} must be sent in text format")
     return readers[oid]
 
 
-def _micros(data: bytes) -> timedelta:
+def _decode_micros(data: bytes) -> timedelta:
     return timedelta(microseconds=struct.unpack(">q", data)[0])
 
 
-def _numeric(data: bytes) -> str:
+def _decode_numeric(data: bytes) -> str:
     count, weight, sign, places = struct.unpack_from(">hhHh", data)
     if sign not in (0, 0x4000):
         raise ValueError("numeric cannot be NaN or infinite")
@@ -99,19 +103,21 @@ def _numeric(data: bytes) -> str:
 # ---- arrays ----
 
 
-def listed(text: str, oid: int = 0) -> str:
-    """An array that PostgreSQL writes {1,2}, as duckdb writes a list; raises ValueError."""
-    return _list(_array(text), oid)
+def array_to_list(text: str, oid: int = 0) -> str:
+    """Converts an array literal such as {1,2} to a duckdb list literal. Raises ValueError."""
+    return _format_list(_parse_array(text), oid)
 
 
-def _list(values: list[str | bytes | None], oid: int) -> str:
-    texts = [v if v is None or isinstance(v, str) else text_of(oid, True, v) for v in values]
-    texts = [text and _blob(text) for text in texts] if oid == types.BYTEA.oid else texts
+def _format_list(values: list[str | bytes | None], oid: int) -> str:
+    texts = [v if v is None or isinstance(v, str) else parameter_to_text(oid, True, v) for v in values]
+    if oid in INTEGERS and not all(text is None or INTEGER.fullmatch(text) for text in texts):
+        raise ValueError("an element is not an integer")  # duckdb would round it
+    texts = [text and _escape_blob(text) for text in texts] if oid == types.BYTEA.oid else texts
     quoted = ("NULL" if text is None else "'" + text.replace("\\", "\\\\").replace("'", "\\'") + "'" for text in texts)
     return f"[{', '.join(quoted)}]"
 
 
-def _elements(data: bytes) -> list[str | bytes | None]:
+def _decode_binary_array(data: bytes) -> list[str | bytes | None]:
     dimensions, _, _ = struct.unpack_from(">iii", data)
     if dimensions > 1:
         raise ValueError("only one-dimensional arrays are supported")
@@ -126,11 +132,11 @@ def _elements(data: bytes) -> list[str | bytes | None]:
 
 
 def is_array_literal(text: str) -> bool:
-    """Whether it begins like one. A list in duckdb's spelling does not."""
+    """Whether the text begins like a PostgreSQL array literal."""
     return ARRAY_START.match(text) is not None
 
 
-def _array(text: str) -> list[str | bytes | None]:
+def _parse_array(text: str) -> list[str | bytes | None]:
     """{1, NULL, "a b", c\\,d}. Raises ValueError for all that PostgreSQL refuses, and for other bounds than [1:n]."""
     start, text = ARRAY_START.match(text), text.rstrip(BLANKS)
     if start is None or not text.endswith("}"):

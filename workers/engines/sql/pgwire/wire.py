@@ -7,15 +7,15 @@ from collections.abc import Sequence
 
 import pyarrow as pa
 
-from workers.engines.sql.lexer import SqlError
-from workers.engines.sql.pgwire.types import is_list, is_nested, type_of
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.pgwire.types import is_list, is_nested, postgres_type_for_arrow
 
 VERSION = 3 << 16  # 3.0
 CANCEL, TLS, GSS = 80_877_102, 80_877_103, 80_877_104
 START_BYTES_MAX = 10_000
 BYTES_MAX = 32 << 20
 AUTHENTICATED = b"R\0\0\0\x08\0\0\0\0"
-PASSWORD = b"R\0\0\0\x08\0\0\0\x03"  # as it was typed: the node keeps no form of it that a challenge could use
+PASSWORD = b"R\0\0\0\x08\0\0\0\x03"  # requests a cleartext password, since the stored hashes cannot verify a challenge
 PARSED, BOUND, CLOSED, NO_ROWS, EMPTY, SUSPENDED = (kind + b"\0\0\0\4" for kind in (b"1", b"2", b"3", b"n", b"I", b"s"))
 ERROR_FIELDS = {
     "detail": "D", "hint": "H", "schema": "s", "table": "t", "column": "c", "constraint": "n", "routine": "R",
@@ -26,16 +26,16 @@ def message(kind: bytes, body: bytes = b"") -> bytes:
     return kind + struct.pack(">i", len(body) + 4) + body
 
 
-def ready(state: str) -> bytes:
-    """state: I = idle, T = in a transaction, E = in one that has failed."""
+def ready_for_query(state: str) -> bytes:
+    """Returns ReadyForQuery. The state is I (idle), T (in a transaction) or E (in a failed one)."""
     return message(b"Z", state.encode())
 
 
-def parameter(name: str, value: str) -> bytes:
+def parameter_status(name: str, value: str) -> bytes:
     return message(b"S", f"{name}\0{value}\0".encode())
 
 
-def complete(tag: str) -> bytes:
+def command_complete(tag: str) -> bytes:
     return message(b"C", tag.encode() + b"\0")
 
 
@@ -51,33 +51,33 @@ def warning(text: str) -> bytes:
     return message(b"N", f"SWARNING\0VWARNING\0C01000\0M{text}\0\0".encode())
 
 
-def copying(kind: bytes, count: int) -> bytes:
+def copy_response(kind: bytes, count: int) -> bytes:
     """Begins COPY with so many columns, all as text. kind: G = from the client, H = to the client."""
     return message(kind, struct.pack(">bh", 0, count) + bytes(2 * count))
 
 
-def parameters(oids: Sequence[int]) -> bytes:
+def parameter_description(oids: Sequence[int]) -> bytes:
     return message(b"t", struct.pack(f">H{len(oids)}I", len(oids), *oids))
 
 
-def columns(schema: pa.Schema, binary: Sequence[bool]) -> bytes:
-    """The names, types and forms of the columns."""
+def row_description(schema: pa.Schema, binary: Sequence[bool]) -> bytes:
+    """Returns the RowDescription message."""
     body = [struct.pack(">h", len(schema))]
     for name, kind, form in zip(schema.names, schema.types, binary, strict=True):
-        shown = type_of(kind)
+        shown = postgres_type_for_arrow(kind)
         listed = is_list(kind) and not is_nested(kind)
         oid, length = (shown.array, -1) if listed else (shown.oid, shown.length)
         body.append(name.encode() + struct.pack(">xihIhih", 0, 0, oid, length, -1, form))
     return message(b"T", b"".join(body))
 
 
-class Reader:
+class MessageReader:
     """The parts of one message; raises SqlError when it ends too early."""
 
     def __init__(self, body: bytes) -> None:
         self._body, self._at = body, 0
 
-    def text(self) -> str:
+    def read_string(self) -> str:
         end = self._body.find(b"\0", self._at)
         if end < 0:
             raise SqlError("08P01", "a string in a message is not terminated")
@@ -87,23 +87,23 @@ class Reader:
         except UnicodeDecodeError:
             raise SqlError("22021", "a string is not valid UTF-8") from None
 
-    def take(self, count: int) -> bytes:
+    def read_bytes(self, count: int) -> bytes:
         if count < 0 or self._at + count > len(self._body):
             raise SqlError("08P01", "a message is truncated")
         self._at += count
         return self._body[self._at - count : self._at]
 
-    def number(self) -> int:
-        return int.from_bytes(self.take(4), signed=True)
+    def read_int32(self) -> int:
+        return int.from_bytes(self.read_bytes(4), signed=True)
 
-    def numbers(self, form: str) -> list[int]:
-        """A count, and so many numbers."""
-        count = int.from_bytes(self.take(2))
-        return list(struct.unpack(f">{count}{form}", self.take(count * struct.calcsize(f">{form}"))))
+    def read_numbers(self, form: str) -> list[int]:
+        """Reads a 16-bit count and that many numbers."""
+        count = int.from_bytes(self.read_bytes(2))
+        return list(struct.unpack(f">{count}{form}", self.read_bytes(count * struct.calcsize(f">{form}"))))
 
-    def values(self) -> list[bytes | None]:
+    def read_values(self) -> list[bytes | None]:
         found = list[bytes | None]()
-        for _ in range(int.from_bytes(self.take(2))):
-            size = self.number()
-            found.append(None if size < 0 else self.take(size))
+        for _ in range(int.from_bytes(self.read_bytes(2))):
+            size = self.read_int32()
+            found.append(None if size < 0 else self.read_bytes(size))
         return found

@@ -7,22 +7,23 @@ import re
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo, available_timezones
 
-from workers.engines.sql.lexer import SqlError
+from workers.engines.sql.errors import SqlError
 
 UTC_NAMES = {"utc", "gmt", "etc/utc", "zulu", "z"}
-HOURS = re.compile(r"[+-]?\d{1,2}(\.\d{1,2})?", re.ASCII)  # east of Greenwich
-POSIX = re.compile(r"(?:UTC|GMT)?([+-]?)(\d{1,2})(?::([0-5]\d))?", re.ASCII | re.IGNORECASE)  # west of Greenwich
+HOURS = re.compile(r"[+-]?\d{1,2}(\.\d{1,2})?", re.ASCII)  # an offset east of Greenwich
+# An offset west of Greenwich.
+POSIX = re.compile(r"(?:UTC|GMT)?([+-]?)(\d{1,2})(?::([0-5]\d))?", re.ASCII | re.IGNORECASE)
 FIXED = re.compile(r"GMT([+-])(\d\d):(\d\d)")  # duckdb's name for a fixed offset, east of Greenwich
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 SECONDS_MIN, SECONDS_MAX = -62_135_000_000, 253_402_000_000  # Python's dates have the years 1 to 9999
 
 
 @functools.cache
-def _names() -> dict[str, str]:
+def _zone_names() -> dict[str, str]:
     return {name.lower(): name for name in available_timezones() - {"Factory", "localtime"}}
 
 
-def resolved(name: str) -> tuple[str, str]:
+def resolve_zone(name: str) -> tuple[str, str]:
     """The zone's name as clients are told it, and as duckdb knows it. Raises SqlError."""
     if name.lower() in UTC_NAMES:
         return "UTC", "UTC"
@@ -30,7 +31,7 @@ def resolved(name: str) -> tuple[str, str]:
         minutes = round(float(name) * 60)
     elif found := POSIX.fullmatch(name):
         minutes = (int(found[2]) * 60 + int(found[3] or 0)) * (1 if found[1] == "-" else -1)
-    elif known := _names().get(name.lower()):
+    elif known := _zone_names().get(name.lower()):
         return known, known
     else:
         minutes = 24 * 60
@@ -41,7 +42,7 @@ def resolved(name: str) -> tuple[str, str]:
     return (f"GMT{west}{clock}", f"GMT{east}{clock}") if minutes else ("UTC", "UTC")
 
 
-def offset_s(zone: str, unix_s: int) -> int:
+def utc_offset_s(zone: str, unix_s: int) -> int:
     """How far the clocks of a zone, named as in duckdb, are ahead of UTC at that time."""
     if fixed := FIXED.fullmatch(zone):
         return (int(fixed[2]) * 3600 + int(fixed[3]) * 60) * (-1 if fixed[1] == "-" else 1)

@@ -1,0 +1,80 @@
+"""Unchanged libraries create, migrate and query a schema, and print the same at a node as at PostgreSQL."""
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from tests.process import installs
+from tests.process.node import Node
+from tests.process.postgresql import postgresql, programs
+from tests.process.test_postgresql import again, connected
+
+pytestmark = pytest.mark.process
+
+PROGRAMS = Path(__file__).resolve().parent / "programs"
+REFUSED = {"sequelize": {"find or create": "functions are not supported"}}
+
+
+@pytest.fixture
+def ports(tmp_path: Path) -> Iterator[tuple[int, int]]:
+    """Those of an empty PostgreSQL and of an empty node."""
+    with Node(tmp_path, {"clients.deadline_ms": 120_000}, workers=2) as node, postgresql() as address:
+        port = node.settings["sql.port"] = node.port + 9
+        node.start()
+        with connected(node) as client:
+            again(lambda: client.execute("SELECT 1 FROM range(1)"))
+        yield int(psycopg.conninfo.conninfo_to_dict(address)["port"]), port
+
+
+def run(argv: list[object], port: int, directory: Path, **more: object) -> str:
+    directory.mkdir(exist_ok=True)
+    variables = {"PGHOST": "127.0.0.1", "PGPORT": port, "PGUSER": "test", "PGDATABASE": "postgres"} | more
+    environment = os.environ | {name: str(value) for name, value in variables.items()}
+    done = subprocess.run(
+        [*map(str, argv)], capture_output=True, text=True, timeout=900, cwd=directory, env=environment
+    )
+    assert done.returncode == 0, f"{done.stdout[-3000:]}{done.stderr[-3000:]}"
+    return done.stdout
+
+
+def installed(name: str) -> tuple[list[object], dict[str, Path]]:
+    """The program's command line and environment."""
+    if (path := PROGRAMS / f"use_{name}.py").exists():
+        return [sys.executable, path], {"PYTHONPATH": installs.python_packages(PROGRAMS / "requirements.txt")}
+    if (path := PROGRAMS / f"use_{name}.js").exists():
+        return ["node", path], {"NODE_PATH": installs.javascript_packages(PROGRAMS)}
+    return [installs.go_program(PROGRAMS / f"{name}.go")], {}
+
+
+@pytest.mark.parametrize("name", ["django", "alembic", "sequelize", "gorm", "knex", "typeorm"])
+def test_every_step_has_the_same_result(ports: tuple[int, int], tmp_path: Path, name: str) -> None:
+    argv, variables = installed(name)
+    outputs = [run(argv, port, tmp_path / str(port), **variables) for port in ports]
+    wanted, found = (dict(line.split(": ", 1) for line in output.splitlines()) for output in outputs)
+    assert "second start" in wanted and "FAILED" not in outputs[0]
+    for step, message in REFUSED.get(name, {}).items():
+        assert message in found.pop(step)
+        del wanted[step]
+    assert found == wanted
+
+
+def test_a_dump_goes_from_postgresql_to_a_node_and_back(ports: tuple[int, int], tmp_path: Path) -> None:
+    def dump(port: int) -> list[str]:
+        run([programs() / "pg_dump", "--no-owner", "--file", "dump.sql"], port, tmp_path)
+        return [line for line in (tmp_path / "dump.sql").read_text().splitlines() if "restrict " not in line]
+
+    def psql(port: int, *arguments: object) -> None:
+        run([programs() / "psql", "--set", "ON_ERROR_STOP=1", *arguments], port, tmp_path)
+
+    real, node = ports
+    psql(real, "--file", PROGRAMS / "dumped.sql")
+    original = dump(real)
+    psql(node, "--file", "dump.sql")
+    dump(node)
+    psql(real, "--command", 'DROP TABLE "Orders", people; DROP SEQUENCE tickets; DROP TYPE mood', "--file", "dump.sql")
+    assert dump(real) == original

@@ -1,0 +1,181 @@
+"""The lock table under random requests, and its clients over a network that loses, delays and repeats calls."""
+
+import asyncio
+import itertools
+import random
+import selectors
+from collections import Counter
+from contextlib import suppress
+from unittest.mock import AsyncMock
+
+import pytest
+
+from nodedb_node.native.kernels import slot_of_key
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.locks.client import LockClient
+from workers.engines.sql.locks.leases import LEASE_S, LOSS_KEY
+from workers.engines.sql.locks.server import LockServer
+from workers.engines.sql.locks.session_locks import SessionLocks
+from workers.engines.sql.locks.table import Acquire, LockTable, Outcome, Strength
+from workers.sidecar.link import Refused
+
+KEY_SHARE, SHARE, NO_KEY_UPDATE, UPDATE = Strength
+COMPATIBLE = [{KEY_SHARE}, {SHARE}, {KEY_SHARE, SHARE}, {KEY_SHARE, NO_KEY_UPDATE}]
+
+
+def run_transactions(seed, is_ordered):
+    """Six sessions run transactions in a random interleaving. Returns the count of each outcome."""
+    rng, table, tickets, counts = random.Random(seed), LockTable(), itertools.count(), Counter()
+    held, waiting = {session: [] for session in range(6)}, {}
+
+    def end(session):
+        for request in [*held[session], *filter(None, [waiting.pop(session, None)])]:
+            table.release(session, request.ticket)
+        held[session] = []
+
+    def take_outcomes():
+        while table.outcomes:
+            session, ticket, outcome = table.outcomes.pop(0)
+            counts[outcome] += 1
+            if session in waiting and waiting[session].ticket == ticket:
+                held[session] += [waiting.pop(session)] * (outcome is Outcome.GRANTED)
+        locks = [(session, *lock) for session, requests in held.items() for one in requests for lock in one.locks]
+        for one, other in itertools.combinations(locks, 2):
+            assert one[0] == other[0] or one[1] != other[1] or {one[2], other[2]} in COMPATIBLE
+
+    for _ in range(200):
+        session = rng.randrange(6)
+        last = held[session][-1].locks[-1][0] if is_ordered and held[session] else ""
+        names = [name for name in rng.sample("abcde", rng.randint(1, 3)) if name > last]
+        if rng.random() < (0.03 if session in waiting else 0.3):
+            end(session)
+        elif names and session not in waiting:
+            locks = [(name, rng.choice([*Strength])) for name in (sorted(names) if is_ordered else names)]
+            waiting[session] = Acquire(next(tickets), 1, locks, rng.random() < 0.9)
+            table.acquire(session, waiting[session])
+        take_outcomes()
+    while running := [session for session in held if held[session] and session not in waiting]:
+        end(running[0])
+        take_outcomes()
+    assert not waiting, "a deadlock was missed, or a waiter was not woken"
+    assert not any(vars(table).values())
+    return counts
+
+
+@pytest.mark.parametrize("is_ordered", [False, True])
+def test_locks_exclude_and_only_cycles_fail(is_ordered):
+    counts = sum((run_transactions(seed, is_ordered) for seed in range(100)), Counter())
+    assert counts[Outcome.GRANTED] and counts[Outcome.BUSY] and bool(counts[Outcome.DEADLOCK]) != is_ordered
+
+
+def test_a_reader_queues_behind_a_writer_unless_that_would_deadlock():
+    table, requests = LockTable(), [(1, "a", SHARE), (3, "b", UPDATE), (2, "a", UPDATE), (3, "a", SHARE)]
+    for ticket, (session, *lock) in enumerate(requests):
+        table.acquire(0, Acquire(ticket, session, [tuple(lock)]))
+    assert [ticket for _, ticket, _ in table.outcomes] == [0, 1]
+    table.acquire(0, Acquire(4, 1, [("b", SHARE)]))
+    assert table.outcomes[2:] == [(0, 3, Outcome.GRANTED)]
+
+
+class SimulatedTime(selectors.SelectSelector):
+    now = 1_000.0
+
+    def select(self, timeout=None):
+        self.now += timeout + 1e-7
+        assert self.now < 10_000, "no progress"
+        return []
+
+    def loop(self):
+        loop = asyncio.SelectorEventLoop(self)
+        loop.time = lambda: self.now
+        return loop
+
+
+def simulate(work):
+    with asyncio.Runner(loop_factory=SimulatedTime().loop) as runner:
+        return runner.run(work)
+
+
+class Network:
+    def __init__(self, seed):
+        self.rng, self.term, self.cut, self.run = random.Random(seed), b"first", set(), AsyncMock(return_value=b"+OK")
+        self.server = LockServer(lambda: self.term, lambda: True, self.run, 1.0)
+
+    def client(self, node):
+        return LockClient((node, 0), self.send)
+
+    async def hop(self, call):
+        await asyncio.sleep(self.rng.choices((0.001, 0.1, 2.5), (90, 9, 1))[0])
+        if call.place[0] in self.cut or self.rng.random() < 0.05:
+            raise Refused("TRYAGAIN")
+
+    async def deliver(self, call):
+        with suppress(Refused):
+            await self.hop(call)
+            reply = await self.server.handle_request(call)
+            await self.hop(call)
+            return reply
+
+    async def send(self, call):
+        """A call arrives even if its sender has given up."""
+        if (reply := await asyncio.shield(self.deliver(call))) is None:
+            raise Refused("TRYAGAIN")
+        return reply
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_an_advisory_lock_has_one_holder_through_partitions_and_new_leaders(seed):
+    network, holders, counts = Network(seed), set(), Counter()
+
+    async def session(client):
+        locks = SessionLocks(client, 4)
+        locks.on_loss = lambda: holders.discard(locks)
+        while counts.total() < 30:
+            with suppress(SqlError):
+                await locks.acquire_advisory("a", UPDATE, None, True)
+                assert not holders
+                holders.add(locks)
+                await asyncio.sleep(network.rng.choice((0, 3 * LEASE_S)))
+                counts["kept" if locks in holders else "lost"] += 1
+                holders.discard(locks)
+                await locks.release_all_advisory()
+
+    async def main():
+        sessions = asyncio.gather(*map(session, [network.client(node) for node in range(3)] * 2))
+        while not sessions.done():
+            await asyncio.sleep(network.rng.uniform(0, 3 * LEASE_S))
+            network.cut = {network.rng.randrange(4)}
+            network.term = network.rng.choice((network.term, network.rng.randbytes(8)))
+        await sessions
+
+    simulate(main())
+    assert counts["kept"] and counts["lost"]
+
+
+def test_the_loss_of_a_row_lock_ends_a_mark_and_is_known_to_its_holder():
+    async def main():
+        network = Network(1)
+        first, second = (SessionLocks(network.client(node), 30) for node in (1, 2))
+        await first.acquire({"row": UPDATE}, 0)
+        await asyncio.sleep(3 * LEASE_S)
+        assert await first.are_still_held() and not await second.acquire({"row": SHARE}, 0, waits=False)
+        network.run.reset_mock()
+        network.cut = {1}
+        await second.acquire({"row": UPDATE}, 0)
+        network.run.assert_any_await([b"nd.sql.set", LOSS_KEY, b""])
+        network.cut = set()
+        assert not await first.are_still_held() and await second.are_still_held()
+        assert await SessionLocks(network.client(2), 30).acquire({"row": UPDATE}, 0, waits=False)  # its successor
+
+    simulate(main())
+    assert slot_of_key(LOSS_KEY) == 0
+
+
+def test_beside_older_nodes_rows_need_no_locks_and_advisory_locks_are_refused():
+    async def main():
+        locks = SessionLocks(LockClient((1, 0), AsyncMock(return_value=None)), 4)
+        assert await locks.acquire({"row": UPDATE}, 0) and await locks.are_still_held()
+        with pytest.raises(SqlError, match="older nodes"):
+            await locks.acquire_advisory("a", UPDATE, None, True)
+
+    simulate(main())

@@ -1,0 +1,21 @@
+"""The error that a statement raises for its client. Data only."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Self
+
+
+class SqlError(Exception):
+    """An error for the client: its SQLSTATE, a message, and optionally a hint at what to do."""
+
+    fields: Mapping[str, str] = {}  # further fields of PostgreSQL's error message, by the names in pgwire/wire.py
+
+    def __init__(self, code: str, message: str, hint: str = "", *denied: str) -> None:
+        """denied: for ACL LOG, a table's name or a pattern of keys, and then the verbs of a write."""
+        super().__init__(message)
+        self.code, self.message, self.hint, self.denied = code, message, hint, denied
+
+    def with_fields(self, **fields: str) -> Self:
+        self.fields = {**self.fields, **fields}
+        return self

@@ -1,0 +1,1 @@
+"""Locks on rows, tables and advisory keys, which sessions on all nodes wait for."""

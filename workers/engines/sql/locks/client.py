@@ -1,0 +1,145 @@
+"""An SQL process's connection to the lock table, which all its sessions share. Does I/O: it waits.
+
+One call at a time carries the operations, and is repeated until it is answered. While there are requests, a second call
+renews the lease and brings the outcomes of waits. With a new registration all requests are sent again.
+
+Invariant: the holder of a lock hears of its loss before the lease ends at the lock table.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import secrets
+from collections import deque
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+
+from msgspec import structs
+
+from workers.engines.sql.locks.leases import LEASE_S, LockCall, LockReply
+from workers.engines.sql.locks.table import Acquire, Outcome
+from workers.sidecar.link import Refused
+
+LOCKS_MAX = 1_000  # locks per request, and roughly per call, so that the worker's turns stay short
+TRUSTED_S = 0.8 * LEASE_S  # how long the client trusts its lease after sending a successful call
+CALL_S, RETRY_S = 2.0, 0.05
+
+
+@dataclass(eq=False, slots=True)
+class Request:
+    """A request, from its start until its release."""
+
+    wanted: Acquire
+    outcome: asyncio.Future[Outcome | None]  # None: the cluster has no lock table yet
+    on_loss: Callable[[], None] | None = None
+    is_interrupted: bool = False  # another session may have had its locks since they were granted
+
+
+class LockClient:
+    """Sends the lock requests of one process to the lock table, and renews their lease."""
+
+    def __init__(self, place: tuple[int, int], send: Callable[[LockCall], Awaitable[LockReply | None]]) -> None:
+        """`send` calls the lock table, and raises Refused."""
+        self._number, self._place, self._send = secrets.randbits(62), place, send
+        self.numbers = itertools.count(1)  # for sessions and tickets
+        self.answered_s = 0.0  # the time of the last reply
+        self._registration = self._received = self._serial = 0
+        self._requests = dict[int, Request]()  # by ticket
+        self._unsent = deque[Acquire | int]()
+        self._reclaiming = set[int]()  # tickets that only an earlier registration has granted
+        self._trusted_until_s = 0.0
+        self._sending: asyncio.Task[None] | None = None
+        self._polling: asyncio.Task[None] | None = None
+
+    def acquire(self, wanted: Acquire) -> Request:
+        """The caller must release the request, whatever its outcome."""
+        request = self._requests[wanted.ticket] = Request(wanted, asyncio.get_running_loop().create_future())
+        self._enqueue_operation(wanted)
+        if self._polling is None or self._polling.done():
+            self._polling = asyncio.create_task(self._poll_outcomes())
+        return request
+
+    def release(self, request: Request) -> None:
+        self._reclaiming.discard(request.wanted.ticket)
+        if self._requests.pop(request.wanted.ticket, None):
+            self._enqueue_operation(request.wanted.ticket)
+
+    def _enqueue_operation(self, operation: Acquire | int) -> None:
+        self._unsent.append(operation)
+        if self._sending is None or self._sending.done():
+            self._sending = asyncio.create_task(self._send_queued_operations())
+
+    async def _send_queued_operations(self) -> None:
+        while self._unsent:
+            operations, size, registration = list[Acquire | int](), 0, self._registration
+            while self._unsent and size < LOCKS_MAX:
+                operations.append(one := self._unsent.popleft())
+                size += 1 if isinstance(one, int) else len(one.locks)
+            self._serial += 1
+            while registration == self._registration and not await self._call_lock_table(self._serial, operations):
+                await asyncio.sleep(RETRY_S)
+
+    async def _poll_outcomes(self) -> None:
+        while self._requests:
+            if not await self._call_lock_table(0, []) or not self._registration:
+                await asyncio.sleep(RETRY_S)
+
+    async def _call_lock_table(self, serial: int, operations: list[Acquire | int]) -> bool:
+        """Calls the lock table once, and returns whether it replied."""
+        call = LockCall(self._number, self._place, self._registration, self._received, serial, operations)
+        begun_s = asyncio.get_running_loop().time()
+        left_s = self._trusted_until_s - begun_s
+        with suppress(Refused, TimeoutError):
+            async with asyncio.timeout(left_s if 0 < left_s < CALL_S else CALL_S):
+                reply = await self._send(call)
+            self._check_lease()
+            self.answered_s = asyncio.get_running_loop().time()
+            if reply is None:
+                self._apply_outcomes([(one.ticket, None) for one in operations if isinstance(one, Acquire)])
+            elif call.registration == self._registration:
+                self._handle_reply(reply, begun_s)
+            return True
+        self._check_lease()
+        return False
+
+    def _handle_reply(self, reply: LockReply, begun_s: float) -> None:
+        if reply.registration != self._registration:
+            self._register_with_server(reply.registration)
+            return
+        new = reply.outcomes[self._received - reply.first :]
+        self._received += len(new)
+        self._apply_outcomes([*new])
+        if not self._reclaiming:
+            self._trusted_until_s = max(self._trusted_until_s, begun_s + TRUSTED_S)
+
+    def _apply_outcomes(self, outcomes: list[tuple[int, Outcome | None]]) -> None:
+        for ticket, outcome in outcomes:
+            if (request := self._requests.get(ticket)) is None:
+                continue
+            self._reclaiming.discard(ticket)
+            if outcome is not Outcome.GRANTED:
+                del self._requests[ticket]
+            if not request.outcome.done():
+                request.outcome.set_result(outcome)
+            elif outcome is not Outcome.GRANTED and request.on_loss:
+                request.on_loss()
+
+    def _register_with_server(self, registration: int) -> None:
+        """Sends all requests again under a new registration, beginning with the locks that were held."""
+        self._registration, self._received = registration, 0
+        self._unsent.clear()
+        for request in sorted(self._requests.values(), key=lambda one: not one.outcome.done()):
+            if request.outcome.done():
+                request.is_interrupted = True
+                request.wanted = structs.replace(request.wanted, waits=False, needs_grace=False)
+                self._reclaiming.add(request.wanted.ticket)
+            self._enqueue_operation(request.wanted)
+
+    def _check_lease(self) -> None:
+        if asyncio.get_running_loop().time() >= self._trusted_until_s:
+            for request in [*self._requests.values()]:
+                if request.on_loss and request.outcome.done():
+                    request.on_loss()
+                    self.release(request)

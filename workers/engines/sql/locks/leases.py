@@ -1,0 +1,115 @@
+"""The clients of a lock table: their leases, and calls that may be lost, repeated or late. Pure.
+
+Invariant: a client's operations are applied once and in order. Its locks last as long as its registration, which ends
+when it has been silent for LEASE_S, or when another process has taken its place.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from msgspec import Struct
+
+from workers.engines.sql.locks.table import Acquire, LockTable, Outcome
+
+LEASE_S = 10.0
+LOSS_KEY = b"sql:index:{3560}:locks lost"  # a key in vShard 0 that is written before a lost lock is granted again
+
+
+class LockCall(Struct, frozen=True, tag="locks"):
+    """From an SQL process; it renews the lease. Reply: LockReply, or null while older nodes may be present."""
+
+    client: int
+    place: tuple[int, int]  # the client's node and worker
+    registration: int  # 0 in a process's first calls
+    received: int  # the number of outcomes that the client has received
+    serial: int = 0  # numbers the batches of operations, from 1
+    operations: list[Acquire | int] = []  # an integer releases that ticket; an empty list is a long poll for outcomes
+
+
+class LockReply(Struct, frozen=True, array_like=True):
+    """If the registration is not the call's, the client has lost all locks, and its operations were ignored."""
+
+    registration: int
+    first: int  # the number of earlier outcomes
+    outcomes: list[tuple[int, Outcome]]  # with their tickets
+
+
+@dataclass
+class _Client:
+    place: tuple[int, int]
+    registration: int
+    expires_s: float
+    serial: int = 0
+    first: int = 0
+    outcomes: list[tuple[int, Outcome]] = field(default_factory=list)  # not yet acknowledged by the client
+
+
+class LeasedLockTable:
+    """The lock table of one term of vShard 0's leader."""
+
+    def __init__(self, first_registration: int, grace_ends_s: float) -> None:
+        """first_registration: random. grace_ends_s: when the leases of earlier terms have expired."""
+        self._table, self._clients = LockTable(), dict[int, _Client]()
+        self._registration, self._grace_ends_s = first_registration, grace_ends_s
+        # Requests that wait for the grace period, by client and ticket.
+        self._postponed = dict[tuple[int, int], Acquire]()
+        self.losses = 1  # how often locks were taken from their holders, as by the start of this term
+        self.notified = set[int]()  # clients with new outcomes; the caller empties it
+
+    def apply_operations(self, call: LockCall, now_s: float) -> None:
+        client = self._clients.get(call.client) or self._register_client(call, now_s)
+        if call.registration == client.registration:
+            client.expires_s = now_s + LEASE_S
+            if call.received > client.first:
+                del client.outcomes[: call.received - client.first]
+                client.first = call.received
+            if call.serial > client.serial:
+                client.serial = call.serial
+                for operation in call.operations:
+                    self._apply_operation(call.client, operation, now_s)
+        self._queue_outcomes()
+
+    def build_reply(self, number: int) -> LockReply | None:
+        client = self._clients.get(number)
+        return None if client is None else LockReply(client.registration, client.first, [*client.outcomes])
+
+    def tick(self, now_s: float) -> None:
+        for number in [number for number, client in self._clients.items() if client.expires_s < now_s]:
+            self._evict_client(number)
+        if now_s >= self._grace_ends_s:
+            for (number, _), wanted in self._postponed.items():
+                self._table.acquire(number, wanted)
+            self._postponed.clear()
+        self._queue_outcomes()
+
+    def _register_client(self, call: LockCall, now_s: float) -> _Client:
+        if not call.registration:
+            for number in [number for number, client in self._clients.items() if client.place == call.place]:
+                self._evict_client(number)
+        self._registration += 1
+        client = self._clients[call.client] = _Client(call.place, self._registration, now_s + LEASE_S)
+        return client
+
+    def _apply_operation(self, client: int, operation: Acquire | int, now_s: float) -> None:
+        if isinstance(operation, int):
+            self._postponed.pop((client, operation), None)
+            self._table.release(client, operation)
+        elif operation.needs_grace and now_s < self._grace_ends_s:
+            self._postponed[client, operation.ticket] = operation
+        else:
+            self._table.acquire(client, operation)
+
+    def _evict_client(self, client: int) -> None:
+        del self._clients[client]
+        self._postponed = {key: wanted for key, wanted in self._postponed.items() if key[0] != client}
+        for ticket in self._table.waiting_tickets(client):
+            self._table.release(client, ticket)
+            self.losses += 1
+
+    def _queue_outcomes(self) -> None:
+        for number, ticket, outcome in self._table.outcomes:
+            if number in self._clients:
+                self._clients[number].outcomes.append((ticket, outcome))
+                self.notified.add(number)
+        self._table.outcomes.clear()

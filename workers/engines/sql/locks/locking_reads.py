@@ -1,0 +1,164 @@
+"""Locks the rows that the locking clauses of a statement select (clauses.py). Does I/O: it waits.
+
+Invariant: the statement reads its rows after they were locked and marked. So after a wait it sees their new values,
+and leaves out those that no longer meet its conditions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+import pyarrow as pa
+
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.locks.clauses import (
+    NOWAIT,
+    SKIP,
+    WAIT,
+    LockingSelect,
+    UntraceableRows,
+    build_select_query,
+    plan_row_locks,
+)
+from workers.engines.sql.locks.session_locks import SessionLocks, key_lock_name, table_lock_name
+from workers.engines.sql.locks.table import Strength
+from workers.engines.sql.parse import postgres
+from workers.engines.sql.parse.locking import locking_clauses
+from workers.engines.sql.run.execute import LockedView
+from workers.engines.sql.txn.transaction import READS_TOO_MUCH, ROWS_MAX, StatementStep, Transaction
+
+Views = dict[str, LockedView]
+Keys = tuple[str | None, ...]  # the keys of one result row, for each source
+
+SPARE_ROWS = 64  # extra rows that SKIP LOCKED reads beyond its LIMIT at first
+
+
+class RowLocker:
+    """Locks the rows that one statement selects. Methods raise SqlError."""
+
+    def __init__(
+        self,
+        transaction: Transaction,
+        locks: SessionLocks,
+        select: Callable[[str, Views], Awaitable[pa.Table]],
+        permitted: Callable[[str, list[str]], Awaitable[object]],
+    ) -> None:
+        """permitted: raises unless the user may run statements with these verbs on a table."""
+        self._transaction, self._locks, self._select, self._permitted = transaction, locks, select, permitted
+        self._step, self._number, self._views = StatementStep(), len(transaction.steps), Views()
+
+    async def lock(self, text: str, tables: frozenset[str]) -> tuple[str, Views]:
+        """Locks the rows that the statement selects with FOR UPDATE or a similar clause, and takes a shared lock on
+        their tables. Returns the statement to run instead, and its views of the locked rows.
+
+        `tables` has the lower-case names of the tables that the statement may use. If the selected rows cannot be
+        traced to table rows, all these tables are locked exclusively, and the statement is returned unchanged.
+        """
+        try:
+            plain, found = plan_row_locks(text, tables)
+            self._views = {source.view: LockedView(source.table) for one in found for source in one.sources}
+            for table in sorted({view.table for view in self._views.values()}):
+                await self._permitted(table, ["UPDATE"])
+                await self._locks.acquire({table_lock_name(table): Strength.SHARE}, self._number)
+            for selection in found:
+                await self._lock_selection(selection)
+        except UntraceableRows:
+            self._locks.release(self._number)
+            await self._lock_tables(text, tables)
+            return text, {}
+        self._step.locked = self._step.taken
+        self._transaction.add_step(self._step)
+        return plain, self._views
+
+    async def _lock_tables(self, text: str, tables: frozenset[str]) -> None:
+        """Locks whole tables. The statement keeps its locking clauses, so the commit checks all its reads."""
+        policies = {clause["waitPolicy"] for clause, _ in locking_clauses(postgres.parse(text))}
+        if SKIP in policies:
+            raise SqlError("0A000", "SKIP LOCKED needs an uncorrelated query whose rows are rows of tables")
+        for table in sorted(tables):
+            await self._permitted(table, ["UPDATE"])
+            if not await self._locks.acquire(
+                {table_lock_name(table): Strength.UPDATE}, self._number, NOWAIT not in policies
+            ):
+                raise _row_busy_error(table)
+
+    async def _lock_selection(self, selection: LockingSelect) -> None:
+        """Locks the rows of one SELECT. Further rows replace those that were skipped or changed before they were
+        locked."""
+        wanted, locked = await self._rows_to_lock_count(selection), set[Keys]()
+        spare = SPARE_ROWS * any(source.policy == SKIP for source in selection.sources)
+        while True:
+            rows = await self._select_keys(selection, {}, wanted + spare)
+            if min(len(rows), wanted) > ROWS_MAX:
+                raise SqlError(*READS_TOO_MUCH)
+            taken = await (self._lock_free_rows(selection, rows, wanted) if spare else self._lock_rows(selection, rows))
+            is_new = not locked.issuperset(taken)
+            locked.update(taken)
+            keys = {key for row in taken for key in row if key is not None}
+            await self._transaction.watch_and_read(self._step, keys)
+            self._step.maybe_unchanged |= keys
+            views = {
+                source.view: LockedView(source.table, [*{key for row in locked if (key := row[at]) is not None}])
+                for at, source in enumerate(selection.sources)
+                if not source.is_nullable
+            }
+            if len(taken) < wanted and len(rows) == wanted + spare:
+                spare *= 4
+            elif len(taken) < wanted or not is_new or len(await self._select_keys(selection, views, wanted)) == wanted:
+                self._views |= views
+                return
+
+    async def _rows_to_lock_count(self, selection: LockingSelect) -> int:
+        """As in PostgreSQL, the rows that OFFSET passes are locked too."""
+        values = [one.get("A_Const", {}).get("ival", {}).get("ival") for one in selection.bounds]
+        if None in values:
+            values = [
+                one[0].as_py()
+                for one in (await self._run_traceable_query(build_select_query(selection.bounds), {})).columns
+            ]
+        if not values or values[0] is None:
+            return ROWS_MAX + 1
+        try:
+            return min(sum(max(0, int(float(value or 0) + 0.5)) for value in values), ROWS_MAX + 1)
+        except (TypeError, ValueError, OverflowError):
+            raise SqlError("22P02", "LIMIT and OFFSET must be integers") from None
+
+    async def _run_traceable_query(self, text: str, views: Views) -> pa.Table:
+        try:
+            return await self._select(text, views)
+        except SqlError as error:
+            if error.code in ("42703", "42803", "42P01"):  # the query has an aggregate, or is correlated
+                raise UntraceableRows from None
+            raise
+
+    async def _select_keys(self, selection: LockingSelect, restricted: Views, count: int) -> list[Keys]:
+        views = self._views | restricted
+        views |= {one.view: views[one.view]._replace(shows_key=True) for one in selection.sources}
+        found = await self._run_traceable_query(f"{selection.key_query} LIMIT {count}", views)
+        rows = [*zip(*(one.to_pylist() for one in found.columns[-len(selection.sources) :]), strict=True)]
+        return rows if selection.is_ordered else sorted(rows, key=lambda row: [key or "" for key in row])
+
+    async def _lock_rows(self, selection: LockingSelect, rows: list[Keys]) -> list[Keys]:
+        """Locks the rows and returns them, or returns none if one must be skipped."""
+        for at, source in enumerate(selection.sources):
+            wanted = {key_lock_name(key): source.strength for row in rows if (key := row[at]) is not None}
+            if not await self._locks.acquire(wanted, self._number, source.policy == WAIT):
+                if source.policy == NOWAIT:
+                    raise _row_busy_error(source.table)
+                return []
+        return rows
+
+    async def _lock_free_rows(self, selection: LockingSelect, rows: list[Keys], wanted: int) -> list[Keys]:
+        """Locks and returns the first free rows. The batches grow while they succeed."""
+        taken, at, size = list[Keys](), 0, wanted
+        while some := rows[at : at + min(size, wanted - len(taken))]:
+            if await self._lock_rows(selection, some):
+                taken += some
+                at, size = at + len(some), 2 * len(some)
+            else:
+                at, size = at + (len(some) == 1), 1
+        return taken
+
+
+def _row_busy_error(table: str) -> SqlError:
+    return SqlError("55P03", f'could not obtain lock on row in relation "{table}"')

@@ -1,0 +1,185 @@
+"""The locks of one session, and its waits for them. Does I/O: it waits.
+
+Invariant: a transaction's lock lasts until the transaction ends, or is rolled back to a step before it. A wait ends
+only by a grant, a deadlock, a timeout that the client has set, a cancellation, or a lock table that cannot be reached.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import math
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.locks.client import CALL_S, LOCKS_MAX, LockClient, Request
+from workers.engines.sql.locks.table import Acquire, Outcome, Strength
+from workers.engines.sql.run.cancellation import CANCELLED
+
+Wanted = Mapping[str, Strength]  # lock modes by lock name
+
+WHOLE_TRANSACTION = -1  # in place of a step: no savepoint releases the lock
+NAME_CHARS_MAX = 128  # longer keys are hashed
+HELD_MAX, ADVISORY_MAX = 250_000, 10_000
+DEADLOCK = "40P01", "deadlock detected", "run the transaction again"
+LOCK_TIMEOUT = "55P03", "canceling statement due to lock timeout"
+STATEMENT_TIMEOUT = "57014", "canceling statement due to statement timeout"
+UNREACHABLE = "40001", "the cluster's lock table cannot be reached", "nothing was written: try again"
+TOO_MANY = "54000", f"a session can hold at most {HELD_MAX} locks, and {ADVISORY_MAX} advisory locks"
+
+
+def key_lock_name(key: str) -> str:
+    """The name of the lock on a row or a unique value."""
+    return f"key {key}" if len(key) <= NAME_CHARS_MAX else f"hash {hashlib.sha256(key.encode()).hexdigest()}"
+
+
+def table_lock_name(table: str) -> str:
+    """Returns the name of a table's lock, which is shared for writes and exclusive for DDL."""
+    return f"table {table.lower()}"
+
+
+class SessionLocks:
+    """Acquires and releases the locks of one session. Methods raise SqlError."""
+
+    def __init__(self, client: LockClient, patience_s: float) -> None:
+        """patience_s: how long the lock table may be silent."""
+        self._client, self._session, self._patience_s = client, next(client.numbers), max(patience_s, CALL_S)
+        self.timeout_ms = 0  # lock_timeout
+        self.waited_s = 0.0  # the running statement's time in lock waits; every grant increases it
+        self.on_loss: Callable[[], None] = lambda: None  # is called when an advisory lock is lost
+        self._statement_ends_s = math.inf
+        self._cancelled: asyncio.Future[None] | None = None  # during a wait
+        self._requests = list[tuple[int, Request]]()  # the transaction's requests, with their step numbers
+        self._held = dict[str, Strength]()  # the transaction's lock modes, by lock name
+        self._advisory = list[Request]()  # advisory locks that outlast the transaction
+
+    def begin_statement(self, timeout_ms: int) -> None:
+        self.waited_s = 0.0
+        self._statement_ends_s = asyncio.get_running_loop().time() + (timeout_ms / 1000 or math.inf)
+
+    def cancel(self) -> None:
+        if self._cancelled is not None and not self._cancelled.done():
+            self._cancelled.set_result(None)
+
+    # ---- the transaction's locks ----
+
+    def not_yet_held(self, wanted: Wanted) -> list[tuple[str, Strength]]:
+        return [one for one in wanted.items() if one[1] > self._held.get(one[0], 0)]
+
+    async def acquire(self, wanted: Wanted, step: int, waits: bool = True) -> bool:
+        """Takes the locks in the given order. Returns False if one is busy and `waits` is false."""
+        missing = self.not_yet_held(wanted)
+        if len(missing) + len(self._held) > HELD_MAX:
+            raise SqlError(*TOO_MANY)
+        for at in range(0, len(missing), LOCKS_MAX):
+            if (request := await self._request_locks(missing[at : at + LOCKS_MAX], waits)) is None:
+                return False
+            self._requests.append((step, request))
+            self._held.update(request.wanted.locks)
+        return True
+
+    def release(self, first_step: int = WHOLE_TRANSACTION) -> None:
+        """Releases the locks of this step and all later ones, without waiting for the lock table."""
+        requests, self._requests, self._held = self._requests, [], {}
+        for step, request in requests:
+            if step >= first_step:
+                self._client.release(request)
+            else:
+                self._requests.append((step, request))
+                self._held.update(request.wanted.locks)
+
+    async def release_everywhere(self, first_step: int = WHOLE_TRANSACTION) -> None:
+        """Releases the locks of this step and all later ones, and waits until the lock table confirms it."""
+        if any(step >= first_step for step, _ in self._requests):
+            self.release(first_step)
+            await self._flush_releases()
+
+    async def is_free(self, name: str, waits: bool) -> bool:
+        """Whether the lock table finds a moment at which no other session holds a lock exclusively."""
+        if request := await self._request_locks([(name, Strength.SHARE)], waits):
+            self._client.release(request)
+        return request is not None and request.outcome.result() is Outcome.GRANTED
+
+    async def are_still_held(self) -> bool:
+        """Whether the lock table confirms that the transaction has held its locks without a break."""
+        if request := await self._request_locks([], waits=False):
+            self._client.release(request)
+        return not any(one.is_interrupted and not one.on_loss for _, one in self._requests)
+
+    async def _flush_releases(self) -> None:
+        """Waits until sessions on other nodes see the releases so far, if the lock table can be reached."""
+        with suppress(SqlError):
+            await self.are_still_held()
+
+    # ---- advisory locks ----
+
+    async def acquire_advisory(self, name: str, strength: Strength, step: int | None, waits: bool) -> bool:
+        """Without a step, the lock outlasts the transaction, and must be released as often as it was taken."""
+        if step is not None and not self.not_yet_held({name: strength}):
+            return True
+        if len(self._advisory) >= ADVISORY_MAX or len(self._held) >= HELD_MAX:
+            raise SqlError(*TOO_MANY)
+        if (request := await self._request_locks([(name, strength)], waits, is_advisory=True)) is None:
+            return False
+        if request.outcome.result() is None:
+            raise SqlError("0A000", "older nodes have no advisory locks", "finish the upgrade")
+        if step is None:
+            self._advisory.append(request)
+        else:
+            self._requests.append((step, request))
+            self._held[name] = strength
+        return True
+
+    async def release_advisory(self, name: str, strength: Strength) -> bool:
+        """Returns whether the session held the lock."""
+        if request := next((one for one in self._advisory if one.wanted.locks == [(name, strength)]), None):
+            self._advisory.remove(request)
+            self._client.release(request)
+            await self._flush_releases()
+        return request is not None
+
+    async def release_all_advisory(self) -> None:
+        requests, self._advisory = self._advisory, []
+        for request in requests:
+            self._client.release(request)
+        if requests:
+            await self._flush_releases()
+
+    # ---- waiting ----
+
+    async def _request_locks(
+        self, locks: list[tuple[str, Strength]], waits: bool, is_advisory: bool = False
+    ) -> Request | None:
+        """The granted request, or None if it is busy. The time to get a free lock does not count for lock_timeout."""
+        if waits and self.timeout_ms and (request := await self._request_locks(locks, False, is_advisory)):
+            return request
+        request = self._client.acquire(Acquire(next(self._client.numbers), self._session, locks, waits, is_advisory))
+        request.on_loss = self.on_loss if is_advisory else None
+        try:
+            await self._wait_for_grant(request)
+        except BaseException:
+            self._client.release(request)
+            raise
+        if request.outcome.result() is Outcome.DEADLOCK:
+            raise SqlError(*DEADLOCK)
+        return None if request.outcome.result() is Outcome.BUSY else request
+
+    async def _wait_for_grant(self, request: Request) -> None:
+        loop = asyncio.get_running_loop()
+        begun_s = loop.time()
+        cancelled = self._cancelled = loop.create_future()
+        limits: list[tuple[float, tuple[str, ...]]] = [(self._statement_ends_s, STATEMENT_TIMEOUT)]
+        if self.timeout_ms and request.wanted.waits:
+            limits.append((begun_s + self.timeout_ms / 1000, LOCK_TIMEOUT))
+        try:
+            while not request.outcome.done():
+                ends_s, error = min(*limits, (max(begun_s, self._client.answered_s) + self._patience_s, UNREACHABLE))
+                if cancelled.done() or ends_s <= loop.time():
+                    raise SqlError(*CANCELLED if cancelled.done() else error)
+                events = request.outcome, cancelled
+                await asyncio.wait(events, timeout=ends_s - loop.time(), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            self._cancelled = None
+        if request.outcome.result() is Outcome.GRANTED:
+            self.waited_s += max(loop.time() - begun_s, 1e-6)

@@ -1,0 +1,1 @@
+"""The copies of tables that a process holds for queries."""

@@ -1,0 +1,217 @@
+"""Converts stored text to a column's type. Pure.
+
+Invariant: a converted value equals the stored one, or it is NULL. Nothing is rounded, cut or guessed, except that a
+floating-point column holds the nearest number of its type. Arrow converts the usual spellings of a whole batch at
+once; all others are parsed one by one.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+import struct
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta, timezone, tzinfo
+from decimal import Context, Decimal, Inexact, InvalidOperation, Overflow
+from functools import partial
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.rewrite.result_types import as_extension_type, is_extension_type
+from workers.engines.sql.schema.column_types import BYTEA, CHAR, JSON, JSONB, UUID
+from workers.engines.sql.schema.table import UNITS
+
+TYPES = {
+    "VARCHAR": pa.string(),
+    "BOOLEAN": pa.bool_(),
+    "SMALLINT": pa.int16(),
+    "INTEGER": pa.int32(),
+    "BIGINT": pa.int64(),
+    "FLOAT": pa.float32(),
+    "DOUBLE": pa.float64(),
+    "DATE": pa.date32(),
+    "TIMESTAMP": pa.timestamp("us"),
+    "TIMESTAMP WITH TIME ZONE": pa.timestamp("us", "UTC"),
+    CHAR: pa.string(),
+    UUID: pa.uuid(),
+    JSON: pa.json_(),
+    JSONB: pa.json_(),
+    BYTEA: pa.binary(),
+}
+BOOLEANS = dict.fromkeys(("true", "t", "yes", "y", "on", "1"), True)
+BOOLEANS |= dict.fromkeys(("false", "f", "no", "n", "off", "0"), False)
+INFINITE_DAYS, INFINITE_MICROS = (1 << 31) - 1, (1 << 63) - 1  # duckdb's infinity; its negative is -infinity
+INFINITIES = {"infinity": 1, "+infinity": 1, "inf": 1, "+inf": 1, "-infinity": -1, "-inf": -1}
+DAY_MICROS = 86_400_000_000
+EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+MICROS_MIN, MICROS_MAX = -62_135_596_800_000_000, 253_402_300_799_999_999  # the years 1 to 9999
+EXACT = Context(prec=60, Emin=-999, Emax=999, traps=[Inexact, InvalidOperation, Overflow])
+NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)(e[+-]?\d{1,4})?", re.ASCII | re.IGNORECASE)
+TIME = re.compile(
+    r"(\d{4})[-/](\d\d?)[-/](\d\d?)(?:[ T](\d\d?):(\d\d)(?::(\d\d)(?:\.(\d{1,6})0*)?)?)?(?: ?([AP]M))?"
+    r"(?: ?(?:Z|UTC|GMT|([+-])(\d\d)(?::?([0-5]\d))?)| ([A-Z]+(?:/[\w+-]+){1,2}))?",
+    re.ASCII | re.IGNORECASE,
+)
+CANONICAL = {BYTEA: r"^\\x([0-9a-f]{2})*$", UUID: "^([0-9a-f]{4}-?){8}$"}
+ISO_DATE = r"[1-9]\d{3}-\d\d-\d\d"
+
+
+def arrow_type(kind: str) -> pa.DataType:
+    """Arrow's type for a column type, which has duckdb's name."""
+    if kind.startswith("DECIMAL"):
+        digits, scale = kind[8:-1].split(",")
+        return pa.decimal128(int(digits), int(scale))
+    return TYPES[kind]
+
+
+def python_values(column: pa.Array) -> list[Any]:
+    """Raises SqlError for a nested date that Python cannot hold."""
+    try:
+        return list(column.to_pylist())
+    except (ValueError, OverflowError):
+        message = "a date or timestamp in a list, struct or map is infinite or outside the years 1 to 9999"
+        raise SqlError("22008", message, "cast the value to text") from None
+
+
+def with_infinities(column: pa.Array, as_text: Callable[[pa.Array], pa.Array]) -> pa.Array:
+    """The column as text. Arrow has no infinite dates and timestamps, so `as_text` gets only the finite ones."""
+    is_date = pa.types.is_date32(column.type)
+    if not is_date and not pa.types.is_timestamp(column.type):
+        return as_text(column)
+    numbers = column.cast(pa.int32() if is_date else pa.int64())
+    infinite = pc.equal(pc.abs(numbers), INFINITE_DAYS if is_date else INFINITE_MICROS)
+    if not infinite.true_count:
+        return as_text(column)
+    words = pc.if_else(pc.greater(numbers, 0), "infinity", "-infinity")
+    return pc.if_else(infinite, words, as_text(pc.if_else(infinite, None, column)))
+
+
+def convert_texts(texts: pa.Array, kind: str, unit: str = "") -> pa.Array:
+    """The texts as values of the type. With a unit, the numbers in a timestamp column are Unix times."""
+    wanted = arrow_type(kind)
+    if wanted == pa.string():
+        return texts
+    if kind in CANONICAL:  # invalid texts can appear while a column's type changes
+        texts = pc.if_else(pc.match_substring_regex(texts, CANONICAL[kind]), texts, None)
+    if kind == BYTEA:
+        return pa.array([None if text is None else bytes.fromhex(text[2:]) for text in texts.to_pylist()], wanted)
+    if is_extension_type(wanted):
+        return as_extension_type(texts, wanted)
+    pattern, cast, parse = _converters_for(wanted, unit)
+    usual = pc.match_substring_regex(texts, f"^(?:{pattern})$").fill_null(True)
+    try:
+        values = cast(texts if usual.false_count == 0 else pc.if_else(usual, texts, None))
+    except pa.ArrowInvalid:  # such as 30 February, or a number that is too large
+        usual, values = texts.is_null(), pa.nulls(len(texts), wanted)
+    if usual.false_count == 0:
+        return values
+    others = pc.invert(usual)
+    parsed = [_parse_or_none(parse, text) for text in texts.filter(others).to_pylist()]
+    return pc.replace_with_mask(values, others, pa.array(parsed, wanted))
+
+
+def _converters_for(wanted: pa.DataType, unit: str) -> tuple[str, Callable[[Any], Any], Callable[[str], Any]]:
+    """A pattern of the usual spellings, Arrow's exact conversion of them, and a parser for all spellings."""
+    cast = partial(pc.cast, target_type=wanted)
+    if pa.types.is_boolean(wanted):
+        return "true|false|0|1", cast, lambda text: BOOLEANS.get(text.lower())
+    if pa.types.is_integer(wanted):
+        return r"-?\d{1,19}", cast, partial(_parse_integer, wanted.bit_width)
+    if pa.types.is_floating(wanted):
+        return r"-?\d{1,30}(\.\d{1,30})?", cast, partial(_parse_float, wanted.bit_width)
+    if pa.types.is_decimal(wanted):
+        whole = wanted.precision - wanted.scale
+        pattern = (rf"-?\d{{1,{whole}}}" if whole else "0") + (rf"(\.\d{{1,{wanted.scale}}})?" if wanted.scale else "")
+        return pattern, cast, partial(_parse_decimal, wanted.precision, wanted.scale)
+    if pa.types.is_date(wanted):
+        return ISO_DATE, cast, _parse_date_as_days
+    if unit:
+        digits = 11 + 6 - UNITS[unit]  # keeps the year below 9999
+        source = pa.timestamp(unit, wanted.tz)
+        return (
+            rf"\d{{1,{digits}}}",
+            lambda texts: cast(texts.cast(pa.int64()).cast(source)),
+            partial(_parse_timestamp_as_micros, unit),
+        )
+
+    def in_utc(texts: pa.Array) -> pa.Array:
+        return cast(pc.replace_substring_regex(texts, r"Z|\+00(:00)?", "").cast(pa.timestamp("us")))
+
+    return (
+        ISO_DATE + r"[ T]\d\d:\d\d:\d\d(\.\d{1,6})?(Z|\+00|\+00:00)?",
+        in_utc,
+        partial(_parse_timestamp_as_micros, ""),
+    )
+
+
+def _parse_or_none(parse: Callable[[str], Any], text: str) -> Any:
+    with suppress(ValueError, ArithmeticError, LookupError, OSError):  # the last two: an unknown time zone
+        return parse(text.strip())
+    return None
+
+
+def _parse_scaled_integer(text: str, scale: int) -> int:
+    """The number times 10 to the power of scale, which must be an integer."""
+    if not NUMBER.fullmatch(text):
+        raise ValueError(text)
+    return int(EXACT.to_integral_exact(EXACT.scaleb(Decimal(text), scale)))
+
+
+def _parse_integer(bits: int, text: str) -> int | None:
+    value = _parse_scaled_integer(text, 0)
+    return value if -(1 << bits - 1) <= value < 1 << bits - 1 else None
+
+
+def _parse_decimal(digits: int, scale: int, text: str) -> Decimal | None:
+    value = _parse_scaled_integer(text, scale)
+    return EXACT.scaleb(Decimal(value), -scale) if abs(value) < 10**digits else None
+
+
+def _parse_float(bits: int, text: str) -> float | None:
+    if not NUMBER.fullmatch(text):
+        return float(text) if text.lower() in INFINITIES or text.lower() == "nan" else None
+    value: float = float(text) if bits == 64 else struct.unpack("<f", struct.pack("<f", float(text)))[0]
+    return None if math.isinf(value) or (value == 0 and Decimal(text) != 0) else value
+
+
+def _parse_time(text: str) -> datetime:
+    """A time whose date has the year first. Without a zone it is in UTC. If a change of the clocks gives it two
+    meanings, it has the later one, as in queries and in PostgreSQL."""
+    found = TIME.fullmatch(text)
+    if found is None:
+        raise ValueError(text)
+    year, month, day, hour, minute, second = (int(part or 0) for part in found.groups()[:6])
+    fraction, half_of_day, sign, offset_hours, offset_minutes, zone_name = found.groups("")[6:]
+    if half_of_day:
+        if not 1 <= hour <= 12:
+            raise ValueError(text)
+        hour = hour % 12 + 12 * (half_of_day.upper() == "PM")
+    offset = timedelta(hours=int(offset_hours or 0), minutes=int(offset_minutes or 0))
+    zone: tzinfo = ZoneInfo(zone_name) if zone_name else timezone(-offset if sign == "-" else offset)
+    time = datetime(year, month, day, hour, minute, second, int(fraction.ljust(6, "0")), zone)
+    return max(time, time.replace(fold=1), key=_since_epoch) if zone_name else time
+
+
+def _since_epoch(time: datetime) -> int:
+    return (time - EPOCH) // timedelta(microseconds=1)
+
+
+def _parse_date_as_days(text: str) -> int | None:
+    if text.lower() in INFINITIES:
+        return INFINITIES[text.lower()] * INFINITE_DAYS
+    days, time_of_day = divmod(_since_epoch(_parse_time(text).replace(tzinfo=UTC)), DAY_MICROS)
+    return None if time_of_day else days
+
+
+def _parse_timestamp_as_micros(unit: str, text: str) -> int | None:
+    if text.lower() in INFINITIES:
+        return INFINITIES[text.lower()] * INFINITE_MICROS
+    micros = (
+        _parse_scaled_integer(text, UNITS[unit]) if unit and NUMBER.fullmatch(text) else _since_epoch(_parse_time(text))
+    )
+    return micros if MICROS_MIN <= micros <= MICROS_MAX else None

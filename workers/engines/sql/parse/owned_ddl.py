@@ -1,0 +1,617 @@
+"""Reads the statements that define owned tables, sequences and enums from PostgreSQL's tree. Pure.
+
+Expressions stay as the client wrote them. Invariant: a clause is either represented in the result or refused.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from typing import Any, Literal
+
+from msgspec import structs
+
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse import postgres
+from workers.engines.sql.parse.ddl import NAME_BYTES_MAX, is_built_in_type, plain_type
+from workers.engines.sql.parse.postgres import Tree
+from workers.engines.sql.parse.scanner import strip_quotes, tokens
+from workers.engines.sql.parse.stored_expressions import DefinitionSource, referenced_columns
+from workers.engines.sql.schema.column_types import owned_column_type
+from workers.engines.sql.schema.table import (
+    ALWAYS,
+    BY_DEFAULT,
+    CASCADE,
+    ENUM,
+    INDEX,
+    INTEGERS,
+    PRIMARY,
+    REFERENCE,
+    SEQUENCE,
+    SERIAL,
+    SET_DEFAULT,
+    SET_NULL,
+    UNIQUE,
+    Column,
+    SequenceOptions,
+)
+
+CHECK = "check"  # a value of Constraint.purpose
+SERIALS = {"smallserial": "smallint", "serial2": "smallint", "serial": "integer", "serial4": "integer"}
+SERIALS |= {"bigserial": "bigint", "serial8": "bigint"}
+# These classes use ordinary equality.
+OPERATOR_CLASSES = ("text_pattern_ops", "varchar_pattern_ops", "bpchar_pattern_ops")
+ACTIONS = {"c": CASCADE, "n": SET_NULL, "d": SET_DEFAULT}
+UNLESS_DUPLICATE = "; EXCEPTION WHEN DUPLICATE_OBJECT THEN NULL ; END"
+TIMINGS = {  # attributes that follow a column constraint as separate nodes
+    "CONSTR_ATTR_DEFERRABLE": {"deferrable": True},
+    "CONSTR_ATTR_DEFERRED": {"deferrable": True, "initdeferred": True},
+    "CONSTR_ATTR_NOT_DEFERRABLE": {},
+    "CONSTR_ATTR_IMMEDIATE": {},
+}
+CLAUSES = {  # the names of refused fields of the tree
+    "arrayBounds": "an array type", "collClause": "COLLATE", "collation": "COLLATE", "whereClause": "WHERE",
+    "expr": "an expression", "including": "INCLUDE", "indexIncludingParams": "INCLUDE", "inhRelations": "INHERITS",
+    "partspec": "PARTITION BY", "ofTypename": "OF", "skip_validation": "NOT VALID", "indexname": "USING INDEX",
+    "fk_del_set_cols": "columns after SET NULL or SET DEFAULT", "tablespacename": "TABLESPACE",
+}  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True)
+class Constraint:
+    """A constraint or an index that is to be added."""
+
+    purpose: str
+    name: str = ""  # empty: a name is generated
+    columns: list[str] = field(default_factory=list)
+    is_unique: bool = False
+    expression: str = ""
+    parent: str = ""
+    parent_columns: list[str] = field(default_factory=list)  # empty: the parent's primary key
+    options: dict[str, Any] = field(default_factory=dict)  # fields of ForeignKey
+    unless_there: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class AddColumn:
+    """ADD COLUMN, or a column of CREATE TABLE."""
+
+    column: Column
+    constraints: list[Constraint]
+    unless_there: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeColumn:
+    """ALTER COLUMN, RENAME COLUMN or COMMENT ON COLUMN."""
+
+    name: str
+    fields: dict[str, Any]  # the new values of fields of Column
+
+
+@dataclass(frozen=True, slots=True)
+class DropAction:
+    """DROP COLUMN, DROP CONSTRAINT or DROP INDEX."""
+
+    what: str  # COLUMN, CONSTRAINT or INDEX
+    name: str
+    if_there: bool
+    cascades: bool
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeType:
+    """ALTER COLUMN … TYPE."""
+
+    name: str
+    fields: dict[str, Any]  # the new values of fields of Column
+    using: str = ""
+    is_cast: bool = False  # USING only casts the column to its new type
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeSequence:
+    """ALTER SEQUENCE, or a change of a column's identity."""
+
+    options: dict[str, Any]  # fields of SequenceOptions
+    restart: int | Literal["start"] | None = None
+    owner: tuple[str, str] | None = None  # the table and the column of OWNED BY; both are empty for NONE
+    generated: str = ""
+    column: str = ""
+    identity: str = ""  # ADD, SET, DROP or DROP IF EXISTS
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeLabels:
+    """ALTER TYPE … ADD VALUE or RENAME VALUE."""
+
+    new: str
+    how: str  # LAST; or BEFORE, AFTER or RENAME the other label
+    other: str
+    unless_there: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Rename:
+    """RENAME TO or RENAME CONSTRAINT."""
+
+    new: str
+    part: str = ""  # the index or constraint; empty for the table, sequence or type itself
+
+
+@dataclass(frozen=True, slots=True)
+class Comment:
+    """COMMENT ON TABLE."""
+
+    text: str
+
+
+Action = (
+    Constraint | AddColumn | ChangeColumn | ChangeType | ChangeSequence | ChangeLabels | Rename | Comment | DropAction
+)
+
+
+@dataclass(frozen=True, slots=True)
+class CreateTable:
+    """CREATE TABLE, SEQUENCE or TYPE."""
+
+    name: str
+    unless_there: bool
+    columns: list[Column]
+    constraints: list[Constraint]
+    tag: str = "CREATE TABLE"
+    kind: str = "hash"
+
+
+@dataclass(frozen=True, slots=True)
+class Alter:
+    """ALTER of any object, CREATE INDEX or COMMENT."""
+
+    tag: str
+    table: str
+    if_there: bool
+    actions: list[Action]
+
+    @property
+    def destroys_values(self) -> bool:
+        computes = any(isinstance(one, ChangeType) and one.using and not one.is_cast for one in self.actions)
+        return computes or any(isinstance(one, DropAction) and one.what == "COLUMN" for one in self.actions)
+
+
+@dataclass(frozen=True, slots=True)
+class NamedObjectsStatement:
+    """DROP, TRUNCATE TABLE, CHECK TABLE or REINDEX."""
+
+    tag: str
+    names: list[str]
+    if_there: bool = False
+    cascades: bool = False
+    restarts: bool = False  # RESTART IDENTITY
+
+
+Statement = CreateTable | Alter | NamedObjectsStatement
+
+
+def unsupported_error(what: str, hint: str = "") -> SqlError:
+    return SqlError("0A000", f"{what} is not supported", hint)
+
+
+def parse(text: str) -> Statement | None:
+    """Parses a DDL statement. Returns None if it declares a table over a prefix, which ddl.py parses. Raises
+    SqlError."""
+    statement = postgres.parse(text)
+    start = statement.keyword_at(0), statement.keyword_at(1)
+    if start == ("CREATE", "TABLE") and _has_prefix_option(statement):
+        return None
+    for token in statement.tokens:  # the tree cuts longer names
+        if token.kind in ("word", "quoted") and len(strip_quotes(token.text).encode()) > NAME_BYTES_MAX:
+            raise SqlError("42622", f"a name can have at most {NAME_BYTES_MAX} bytes")
+    if start == ("CHECK", "TABLE"):
+        alike = postgres.parse(f"REINDEX {statement.text_between_tokens(1, len(statement.tokens))}")
+        return NamedObjectsStatement("CHECK TABLE", [_relation_name(alike.fields["relation"])])
+    if (found := _parse_statement(DefinitionSource(statement))) is None:
+        raise unsupported_error(statement.text_between_tokens(0, min(len(statement.tokens), 6))[:128])
+    return found
+
+
+def _parse_statement(source: DefinitionSource) -> Statement | None:
+    fields = source.statement.fields
+    if_there = "missing_ok" in fields
+    match source.statement.kind, fields:
+        case "CreateStmt", _:
+            return _parse_create_table(source, fields)
+        case "CreateTableAsStmt", _:
+            raise unsupported_error("CREATE TABLE … AS", "list the columns, and use INSERT … SELECT")
+        case "IndexStmt", _:
+            return Alter("CREATE INDEX", _relation_name(fields["relation"]), False, [_parse_index(fields)])
+        case "AlterTableStmt", {"objtype": "OBJECT_TABLE"}:
+            actions = [_parse_alter_action(source, one["AlterTableCmd"]) for one in fields["cmds"]]
+            _check_conversions(actions)
+            return Alter("ALTER TABLE", _relation_name(fields["relation"]), if_there, actions)
+        case "RenameStmt", _:
+            return _parse_rename(fields)
+        case "DropStmt", {"removeType": "OBJECT_TABLE" | "OBJECT_INDEX" | "OBJECT_SEQUENCE" | "OBJECT_TYPE" as kind}:
+            names = [_unqualified_name(_name_parts(one)) for one in fields["objects"]]
+            return NamedObjectsStatement(
+                f"DROP {kind.removeprefix('OBJECT_')}", names, if_there, _has_cascade_option(fields)
+            )
+        case "TruncateStmt", _:
+            names = [_relation_name(one["RangeVar"]) for one in fields["relations"]]
+            return NamedObjectsStatement(
+                "TRUNCATE TABLE", names, False, _has_cascade_option(fields), "restart_seqs" in fields
+            )
+        case "ReindexStmt", {"kind": "REINDEX_OBJECT_TABLE"}:
+            _refuse_other_fields(fields, "REINDEX", "kind relation")
+            return NamedObjectsStatement("REINDEX", [_relation_name(fields["relation"])])
+        case "CommentStmt", {"objtype": "OBJECT_TABLE"}:
+            return Alter(
+                "COMMENT", _unqualified_name(_name_parts(fields["object"])), False, [Comment(fields.get("comment", ""))]
+            )
+        case "CommentStmt", {"objtype": "OBJECT_COLUMN"}:
+            table, column = _qualified_column(_name_parts(fields["object"]))
+            return Alter("COMMENT", table, False, [ChangeColumn(column, {"comment": fields.get("comment", "")})])
+        case "CreateSeqStmt", _:
+            return _parse_create_sequence(fields)
+        case "AlterSeqStmt", _:
+            return Alter(
+                "ALTER SEQUENCE",
+                _relation_name(fields["sequence"]),
+                if_there,
+                [_parse_sequence_options(fields["options"])],
+            )
+        case "CreateEnumStmt", _:
+            return _parse_create_enum(fields)
+        case "AlterEnumStmt", _:
+            return Alter(
+                "ALTER TYPE",
+                _unqualified_name(_name_parts(fields["typeName"])),
+                False,
+                [_parse_enum_label_change(source.statement)],
+            )
+        case "DoStmt", _:
+            return _parse_enum_in_do_block(_name_parts(fields["args"]))
+    return None
+
+
+def _parse_rename(fields: Tree) -> Alter | None:
+    new, if_there = fields["newname"], "missing_ok" in fields
+    match kind := fields["renameType"].removeprefix("OBJECT_"):
+        case "TABLE" | "INDEX" | "SEQUENCE":
+            return Alter(f"ALTER {kind}", _relation_name(fields["relation"]), if_there, [Rename(new)])
+        case "TYPE":
+            return Alter(
+                "ALTER TYPE", _unqualified_name(_name_parts(fields["object"])), False, [Rename(_new_type_name(new))]
+            )
+        case "TABCONSTRAINT":
+            return Alter("ALTER TABLE", _relation_name(fields["relation"]), if_there, [Rename(new, fields["subname"])])
+        case "COLUMN" if fields["relationType"] == "OBJECT_TABLE":
+            change = ChangeColumn(fields["subname"], {"name": new})
+            return Alter("ALTER TABLE", _relation_name(fields["relation"]), if_there, [change])
+    return None
+
+
+def parse_set_constraints(text: str) -> tuple[list[str], bool]:
+    """SET CONSTRAINTS: the names, or none for ALL, and whether they are deferred. Raises SqlError."""
+    if (statement := postgres.parse(text)).kind == "VariableSetStmt":
+        raise SqlError("42704", 'unrecognized configuration parameter "constraints"')
+    fields = statement.fields
+    return [_relation_name(one["RangeVar"]) for one in fields.get("constraints", ())], "deferred" in fields
+
+
+def _has_prefix_option(statement: postgres.Statement) -> bool:
+    """Whether an option of WITH is that of a table over a prefix. With PATH or UNIT such a statement has no tree."""
+    words = [(strip_quotes(token.text).lower(), token.depth) for token in statement.tokens]
+    options = words[words.index(("with", 0)) :] if ("with", 0) in words else []
+    return ("prefix", 1) in options or ("type", 1) in options
+
+
+def _refuse_other_fields(fields: Tree, what: str, known: str) -> None:
+    """Refuses a node that has other fields."""
+    for name in sorted(fields.keys() - {"location", *known.split()}):
+        raise unsupported_error(f"{what} with {CLAUSES.get(name, name.replace('_', ' ').upper())}")
+
+
+def _name_parts(node: Any) -> list[str]:
+    """Returns the parts of the qualified name in a node."""
+    return [one["sval"] for one in postgres.find_nodes(node, "String")]
+
+
+def _unqualified_name(parts: list[str]) -> str:
+    if parts[:-1] not in ([], ["public"]):
+        raise SqlError("3F000", f'schema "{parts[0]}" does not exist: all tables are in the schema public')
+    return parts[-1]
+
+
+def _qualified_column(parts: list[str]) -> tuple[str, str]:
+    if len(parts) < 2:
+        raise SqlError("42601", "the column's name must be qualified by its table")
+    return _unqualified_name(parts[:-1]), parts[-1]
+
+
+def _relation_name(fields: Tree) -> str:
+    if fields["relpersistence"] != "p":
+        raise unsupported_error("a temporary or unlogged relation")
+    return _unqualified_name([fields[part] for part in ("catalogname", "schemaname", "relname") if part in fields])
+
+
+def _has_cascade_option(fields: Tree) -> bool:
+    return fields.get("behavior") == "DROP_CASCADE"
+
+
+# ---- tables and columns ----
+
+
+def _parse_create_table(source: DefinitionSource, fields: Tree) -> CreateTable:
+    _refuse_other_fields(fields, "a table", "relation tableElts options if_not_exists oncommit")
+    _check_storage_options(fields)
+    name, columns, constraints = _relation_name(fields["relation"]), list[Column](), list[Constraint]()
+    if fields["oncommit"] != "ONCOMMIT_NOOP":
+        raise unsupported_error("a table with ON COMMIT")
+    for element in fields.get("tableElts", ()):
+        if "Constraint" in element:
+            constraints.append(_parse_constraint(source, element["Constraint"], []))
+        elif "ColumnDef" in element:
+            added = _parse_column(source, element["ColumnDef"])
+            columns.append(added.column)
+            constraints += added.constraints
+        else:
+            raise unsupported_error("a table with LIKE")
+    return CreateTable(name, "if_not_exists" in fields, columns, constraints)
+
+
+def _check_storage_options(fields: Tree) -> None:
+    """Refuses all storage options except `fillfactor`, which cannot change a result."""
+    for option in postgres.find_nodes(fields.get("options"), "DefElem"):
+        if option["defname"] != "fillfactor":
+            raise SqlError("22023", f'unrecognized parameter "{option["defname"]}": use prefix and type')
+
+
+def _is_reserved_type(name: str) -> bool:
+    return (small := name.lower()) in SERIALS or is_built_in_type(small) or owned_column_type(small, []) is not None
+
+
+def _parse_type(fields: Tree) -> dict[str, Any]:
+    """The fields of Column that a TypeName determines."""
+    _refuse_other_fields(fields, "a column", "names typmods typemod")
+    parts = _name_parts(fields["names"])
+    name = parts[-1] if parts[0] == "pg_catalog" else _unqualified_name(parts)
+    numbers = [one.get("A_Const", {}).get("ival") for one in fields.get("typmods", ())]
+    sizes = [-1 if one is None else one.get("ival", 0) for one in numbers]
+    if any(size < 0 for size in sizes):
+        raise SqlError("42601", f'the sizes of type "{name}" must be whole numbers')
+    if not sizes and not _is_reserved_type(name):
+        return {"type": "VARCHAR", "chars_max": 0, "is_varchar": False, "enum": name}
+    name = name.lower()
+    kind, chars_max = owned_column_type(name, sizes) or plain_type(SERIALS.get(name, name), sizes)
+    return {
+        "type": kind,
+        "chars_max": chars_max,
+        "is_varchar": name == "varchar" and not sizes,
+        **({"not_null": True, "generated": SERIAL} if name in SERIALS else {}),
+    }
+
+
+def _parse_column(source: DefinitionSource, definition: Tree) -> AddColumn:
+    _refuse_other_fields(definition, "a column", "colname typeName is_local constraints")
+    name, fields, constraints = definition["colname"], _parse_type(definition["typeName"]), list[Tree]()
+    options = [one["Constraint"] for one in definition.get("constraints", ())]
+    for option, following in zip(options, [*options[1:], {}], strict=False):
+        if option["contype"] in TIMINGS and constraints:
+            constraints[-1] = constraints[-1] | TIMINGS[option["contype"]]
+        elif (more := _parse_column_option(source, option, following.get("location"))) is None:
+            constraints.append(option)
+        else:
+            has_two_defaults = all(one.keys() & {"default", "generated"} for one in (more, fields))
+            if has_two_defaults or any(fields.get(key, value) != value for key, value in more.items()):
+                raise SqlError("42601", f'column "{name}" has conflicting declarations')
+            fields |= more
+    if "generated" in fields and fields["type"] not in INTEGERS:
+        raise SqlError("22023", "an identity column must be smallint, integer or bigint")
+    column = structs.replace(Column(name, "", name), **fields)
+    return AddColumn(column, [_parse_constraint(source, one, [name]) for one in constraints])
+
+
+def _parse_column_option(source: DefinitionSource, option: Tree, until: int | None) -> dict[str, Any] | None:
+    """The fields of Column that it sets, or None for a constraint. until: the location of the next option."""
+    match option["contype"]:
+        case "CONSTR_NOTNULL" | "CONSTR_NULL" as kind:
+            return {"not_null": kind == "CONSTR_NOTNULL"}
+        case "CONSTR_DEFAULT":
+            return {"default": source.expression(option["raw_expr"], source.nesting_depth(option), until)}
+        case "CONSTR_IDENTITY":
+            found = _parse_identity(option)
+            options = SequenceOptions(**found.options) if found.options else None
+            return {"generated": found.generated, "not_null": True, "sequence": options}
+        case "CONSTR_GENERATED":
+            raise unsupported_error("a generated column other than AS IDENTITY")
+    return None
+
+
+# ---- constraints and indexes ----
+
+
+def _parse_constraint(source: DefinitionSource, fields: Tree, columns: list[str]) -> Constraint:
+    """Parses a constraint. `columns` names the column for a column constraint, and is empty for a table constraint."""
+    name, common = fields.get("conname", ""), "contype conname is_enforced initially_valid"
+    match kind := fields["contype"].removeprefix("CONSTR_"):
+        case "CHECK":
+            _refuse_other_fields(fields, "a check constraint", f"{common} raw_expr")
+            return Constraint(
+                CHECK, name, expression=source.expression(fields["raw_expr"], source.nesting_depth(fields) + 1)
+            )
+        case "PRIMARY" | "UNIQUE":
+            _refuse_other_fields(fields, "a unique constraint", f"{common} keys")
+            return Constraint(
+                PRIMARY if kind == "PRIMARY" else UNIQUE, name, columns or _name_parts(fields["keys"]), True
+            )
+        case "FOREIGN":
+            own = "pktable pk_attrs fk_attrs fk_matchtype fk_upd_action fk_del_action deferrable initdeferred"
+            _refuse_other_fields(fields, "a foreign key", f"{common} {own}")
+            found = Constraint(
+                REFERENCE, name, columns or _name_parts(fields["fk_attrs"]), options=_parse_key_options(fields)
+            )
+            return replace(
+                found, parent=_relation_name(fields["pktable"]), parent_columns=_name_parts(fields.get("pk_attrs"))
+            )
+    raise unsupported_error(f"the constraint {kind}")
+
+
+def _parse_key_options(fields: Tree) -> dict[str, Any]:
+    if fields["fk_matchtype"] != "s":
+        raise unsupported_error("a foreign key with MATCH FULL or MATCH PARTIAL")
+    found: dict[str, Any] = {"is_deferrable": "deferrable" in fields, "is_deferred": "initdeferred" in fields}
+    for event, action in (("delete", fields["fk_del_action"]), ("update", fields["fk_upd_action"])):
+        found |= {f"restricts_{event}": action == "r", f"on_{event}": ACTIONS.get(action, "")}
+    return found
+
+
+def _parse_index(fields: Tree) -> Constraint:
+    """Parses CREATE INDEX. CONCURRENTLY and sort orders make no difference here."""
+    _refuse_other_fields(
+        fields, "an index", "idxname relation accessMethod indexParams options unique concurrent if_not_exists"
+    )
+    _check_storage_options(fields)
+    if fields["accessMethod"] not in ("btree", "hash"):
+        raise unsupported_error(f"an index USING {fields['accessMethod']}", "FT.CREATE can index the table's rows")
+    parts = [one["IndexElem"] for one in fields["indexParams"]]
+    for part in parts:
+        _refuse_other_fields(part, "an index", "name opclass ordering nulls_ordering")
+        if "opclass" in part and (name := _name_parts(part["opclass"])[-1]) not in OPERATOR_CLASSES:
+            raise unsupported_error(f"the operator class {name}")
+    found = Constraint(INDEX, fields.get("idxname", ""), [part["name"] for part in parts], "unique" in fields)
+    return replace(found, unless_there="if_not_exists" in fields)
+
+
+# ---- ALTER TABLE ----
+
+
+def _parse_alter_action(source: DefinitionSource, fields: Tree) -> Action:
+    name, definition, is_optional = fields.get("name", ""), fields.get("def", {}), "missing_ok" in fields
+    match kind := fields["subtype"].removeprefix("AT_"):
+        case "AddColumn":
+            return replace(_parse_column(source, definition["ColumnDef"]), unless_there=is_optional)
+        case "AddConstraint":
+            return _parse_constraint(source, definition["Constraint"], [])
+        case "DropColumn" | "DropConstraint":
+            return DropAction(kind.removeprefix("Drop").upper(), name, is_optional, _has_cascade_option(fields))
+        case "SetNotNull" | "DropNotNull":
+            return ChangeColumn(name, {"not_null": kind == "SetNotNull"})
+        case "ColumnDefault":
+            return ChangeColumn(name, {"default": source.expression(definition) if definition else ""})
+        case "AlterColumnType":
+            return _parse_type_change(source, name, definition["ColumnDef"])
+        case "AddIdentity":
+            return replace(_parse_identity(definition["Constraint"]), column=name, identity="ADD")
+        case "SetIdentity":
+            return replace(_parse_sequence_options(definition), column=name, identity="SET")
+        case "DropIdentity":
+            return ChangeSequence({}, column=name, identity="DROP" + " IF EXISTS" * is_optional)
+    raise unsupported_error("ALTER TABLE …" + "".join(" " * letter.isupper() + letter.upper() for letter in kind))
+
+
+def _parse_type_change(source: DefinitionSource, name: str, definition: Tree) -> ChangeType:
+    _refuse_other_fields(definition, "a column", "typeName raw_default")
+    kind, using = _parse_type(definition["typeName"]), definition.get("raw_default", {})
+    if "generated" in kind:
+        raise SqlError("42704", "serial is no type", "use ADD GENERATED BY DEFAULT AS IDENTITY")
+    if not using or _name_parts(using.get("ColumnRef")) == [name]:
+        return ChangeType(name, kind)
+    cast = using.get("TypeCast", {})
+    is_cast = _name_parts(cast.get("arg", {}).get("ColumnRef")) == [name] and _parse_type(cast["typeName"]) == kind
+    return ChangeType(name, kind, source.expression(using), is_cast)
+
+
+def _check_conversions(actions: list[Action]) -> None:
+    """PostgreSQL computes all new values from the old row, but the node converts one column after the other."""
+    converted = set[str]()
+    for change in (one for one in actions if isinstance(one, ChangeType)):
+        if stale := converted & (referenced_columns(change.using) if change.using else {change.name.lower()}):
+            what = f'reading column "{min(stale)}" after the same statement has changed its type'
+            raise unsupported_error(what, "change that column last")
+        converted.add(change.name.lower())
+
+
+# ---- sequences and enums ----
+
+
+def _parse_bigint(node: Tree) -> int:
+    text = str(node["Integer"].get("ival", 0)) if "Integer" in node else node["Float"]["fval"]
+    if not text.removeprefix("-").isdecimal() or len(text) > 20 or not -(1 << 63) <= int(text) < 1 << 63:
+        raise SqlError("22003", f'"{text[:64]}" is not a value of type bigint')
+    return int(text)
+
+
+def _parse_sequence_options(options: Any) -> ChangeSequence:
+    """Parses a sequence's options. CACHE is ignored, since it only permits gaps."""
+    found, given = ChangeSequence({}), postgres.find_nodes(options, "DefElem")
+    if len({one["defname"] for one in given}) < len(given):
+        raise SqlError("42601", "conflicting or redundant options")
+    for name, value in ((one["defname"], one.get("arg", {})) for one in given):
+        match name:
+            case "start" | "increment" | "minvalue" | "maxvalue":
+                found.options[name] = _parse_bigint(value) if value else None
+            case "sequence_name":
+                found.options["name"] = _unqualified_name(_name_parts(value))
+            case "as":
+                if found.options.setdefault("type", _parse_type(value["TypeName"])["type"]) not in INTEGERS:
+                    raise SqlError("22023", "sequence type must be smallint, integer, or bigint")
+            case "restart":
+                found = replace(found, restart=_parse_bigint(value) if value else "start")
+            case "owned_by":
+                found = replace(
+                    found, owner=("", "") if _name_parts(value) == ["none"] else _qualified_column(_name_parts(value))
+                )
+            case "generated":
+                found = replace(found, generated=ALWAYS if chr(_parse_bigint(value)) == "a" else BY_DEFAULT)
+            case _ if name != "cache" and (name != "cycle" or value["Boolean"].get("boolval")):
+                raise unsupported_error(f"a sequence with {name.upper()}")
+    return found
+
+
+def _new_sequence(fields: Tree) -> ChangeSequence:
+    found = _parse_sequence_options(fields.get("options"))
+    if found.restart is not None or any(found.owner or ()):
+        raise unsupported_error("a new sequence with RESTART or OWNED BY", "use ALTER SEQUENCE afterwards")
+    return found
+
+
+def _parse_identity(fields: Tree) -> ChangeSequence:
+    return replace(_new_sequence(fields), generated=ALWAYS if fields["generated_when"] == "a" else BY_DEFAULT)
+
+
+def _parse_create_sequence(fields: Tree) -> CreateTable:
+    column = Column("last_value", "BIGINT", "", sequence=SequenceOptions(**_new_sequence(fields).options))
+    name = _relation_name(fields["sequence"])
+    return CreateTable(name, "if_not_exists" in fields, [column], [], "CREATE SEQUENCE", SEQUENCE)
+
+
+def _new_type_name(name: str) -> str:
+    if _is_reserved_type(name):
+        raise unsupported_error(f'an enum with the name of the built-in type "{name}"')
+    return name
+
+
+def _parse_create_enum(fields: Tree) -> CreateTable:
+    if not (labels := tuple(_name_parts(fields.get("vals")))):
+        raise unsupported_error("an enum without labels")
+    name = _new_type_name(_unqualified_name(_name_parts(fields["typeName"])))
+    return CreateTable(name, False, [Column("label", "VARCHAR", "", labels=labels)], [], "CREATE TYPE", ENUM)
+
+
+def _parse_enum_label_change(statement: postgres.Statement) -> ChangeLabels:
+    """The tree leaves out an empty label, so the keyword before the last one tells the form."""
+    fields, word = statement.fields, statement.keyword_at(len(statement.tokens) - 2)
+    how = "RENAME" if word == "TO" else word if word in ("BEFORE", "AFTER") else "LAST"
+    other = fields.get("oldVal" if how == "RENAME" else "newValNeighbor", "")
+    return ChangeLabels(fields.get("newVal", ""), how, other, "skipIfNewValExists" in fields)
+
+
+def _parse_enum_in_do_block(bodies: list[str]) -> CreateTable:
+    """CREATE TYPE has no IF NOT EXISTS, so libraries put it into a block that catches the error."""
+    words = " ".join(token.text.upper() for token in tokens(bodies[0])).removesuffix(" ;")
+    if words.startswith("BEGIN CREATE TYPE ") and words.endswith(UNLESS_DUPLICATE):
+        first, *others = postgres.split_statements(bodies[0])
+        if len(others) == 2 and isinstance(
+            found := parse(first.text_between_tokens(1, len(first.tokens))), CreateTable
+        ):
+            return replace(found, unless_there=True, tag="DO")
+    raise SqlError("0A000", "procedures are not supported", "put the logic into the application")

@@ -1,0 +1,141 @@
+"""Statements as duckdb syntax trees, which duckdb itself parses and prints. Pure: the database is used only for
+parsing, never for rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from copy import deepcopy
+from typing import Any
+
+import duckdb
+import msgspec
+
+Node = dict[str, Any]  # a part of duckdb's tree of a statement, as JSON
+TEXT_MAX = 16_384  # a longer statement is not analysed
+
+
+class UnanalyzableQuery(Exception):
+    """The statement cannot be analysed, so it runs unchanged."""
+
+
+UNREAD = (UnanalyzableQuery, RecursionError, duckdb.Error)  # a real error is reported when the statement runs
+
+
+def fold_case(name: str) -> str:
+    """Lowercases the ASCII letters of a name, as duckdb does to compare names."""
+    return name.encode().lower().decode()
+
+
+def parse_query(cursor: duckdb.DuckDBPyConnection, text: str) -> Node:
+    """The tree of a query; raises UnanalyzableQuery for all other texts."""
+    raw = cursor.execute("SELECT json_serialize_sql(?::VARCHAR)", [text]).fetchall()[0][0]
+    tree = msgspec.json.decode(raw)
+    if tree["error"] or len(tree["statements"]) != 1:
+        raise UnanalyzableQuery
+    node: Node = tree["statements"][0]["node"]
+    return node
+
+
+def print_query(cursor: duckdb.DuckDBPyConnection, node: Node) -> str:
+    """The text of a tree."""
+    raw = msgspec.json.encode({"error": False, "statements": [{"node": node, "named_param_map": []}]}).decode()
+    return str(cursor.execute("SELECT json_deserialize_sql(?::JSON)", [raw]).fetchall()[0][0])
+
+
+def constant_node(kind: str, text: str) -> Node:
+    return {"class": "CONSTANT", "type": "VALUE_CONSTANT", "literal": {"kind": kind, "text": text}}
+
+
+def string_constant_value(node: Node) -> str | None:
+    """The value of a string constant."""
+    is_string = node["class"] == "CONSTANT" and node["literal"]["kind"] == "STRING"
+    return str(node["literal"]["text"]) if is_string else None
+
+
+def integer_node(value: int) -> Node:
+    return constant_node("INTEGER", str(value))
+
+
+def column_ref_node(*names: str) -> Node:
+    return {"class": "COLUMN_REF", "type": "COLUMN_REF", "alias": "", "column_names": [*names]}
+
+
+def cast_node(node: Node, kind: str, *sizes: int) -> Node:
+    type_: Node = {"class": "TYPE", "type": "TYPE", "type_name": kind, "catalog": "", "schema": ""}
+    type_["children"] = [*map(integer_node, sizes)]
+    return {"class": "CAST", "type": "OPERATOR_CAST", "alias": "", "try_cast": False, "child": node, "type_expr": type_}
+
+
+def function_call_node(name: str, *arguments: Node) -> Node:
+    return {
+        "class": "FUNCTION",
+        "type": "FUNCTION",
+        "function_name": name,
+        "arguments": [{"name": "", "expression": argument} for argument in arguments],
+        "order_bys": {"type": "ORDER_MODIFIER", "orders": []},
+    }
+
+
+def renamed_call(call: Node, name: str) -> Node:
+    """A copy that calls another function."""
+    found = deepcopy(call) | {"function_name": name, "alias": ""}
+    found.pop("qualified_name", None)
+    return found
+
+
+def replace_node(node: Node, other: Node) -> None:
+    """Replaces a node in place. The other one may contain a copy of it, but not the node itself."""
+    node.clear()
+    node |= {"alias": ""} | other
+
+
+def subquery_node(query: Node) -> Node:
+    """Wraps a query as an item of FROM."""
+    return {"type": "SUBQUERY", "alias": "", "subquery": {"node": query, "named_param_map": []}}
+
+
+def build_select(picked: list[Node], source: Node | None = None, where: Node | None = None, groups: int = 0) -> Node:
+    """A SELECT of these expressions, grouped by the first `groups` of them."""
+    return {
+        "type": "SELECT_NODE",
+        "modifiers": [],
+        "cte_map": {"map": []},
+        "select_list": picked,
+        "from_table": source or {"type": "EMPTY", "alias": "", "sample": None},
+        "where_clause": where,
+        "group_expressions": [integer_node(place + 1) for place in range(groups)],
+        "group_sets": [[*range(groups)]] if groups else [],
+        "aggregate_handling": "STANDARD_HANDLING",
+    }
+
+
+def expression_type_names(
+    cursor: duckdb.DuckDBPyConnection, picked: list[Node], source: Node | None = None
+) -> list[str]:
+    """The names of the expressions' types; raises duckdb.Error if one has none."""
+    return [str(kind) for kind in cursor.sql(print_query(cursor, build_select(picked, source))).types] if picked else []
+
+
+def walk_nodes(tree: Any, without: str = "") -> Iterator[Node]:
+    """Yields all nodes of a tree in preorder, skipping the fields named `without`."""
+    if isinstance(tree, dict):
+        yield tree
+        tree = [part for name, part in tree.items() if name != without]
+    if isinstance(tree, list):
+        for one in tree:
+            yield from walk_nodes(one, without)
+
+
+def find_expressions(tree: Any, kind: str = "") -> list[Node]:
+    """The expressions in a tree: all of them, or those of one class."""
+    return [node for node in walk_nodes(tree) if "class" in node and kind in ("", node["class"])]
+
+
+def conjuncts(condition: Node | None) -> list[Node]:
+    """The conditions that must all hold."""
+    if condition is None:
+        return []
+    if condition["type"] == "CONJUNCTION_AND":
+        return [one for child in condition["children"] for one in conjuncts(child)]
+    return [condition]

@@ -1,0 +1,1 @@
+"""Decides which rows a query reads, and where its parts run."""

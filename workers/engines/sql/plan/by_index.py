@@ -1,0 +1,302 @@
+"""The clauses of a statement that finds its rows by an index or by `key`, and runs without duckdb. Pure.
+
+Invariant: a row matches if it belongs to one of the entries and meets all other conditions. Constructors and
+methods raise UnsupportedByPlan.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import pyarrow as pa
+
+from workers.engines.sql.memory.conversion import arrow_type, convert_texts
+from workers.engines.sql.parse.dml import DEFAULT, PLAIN_QUERY, Expression, Update
+from workers.engines.sql.parse.postgres import Statement, Tree, name_parts
+from workers.engines.sql.parse.syntax_tree import fold_case
+from workers.engines.sql.plan import values
+from workers.engines.sql.plan.expressions import KEY_PLACE, Compiler, Compute, EvaluationInputs
+from workers.engines.sql.plan.fixed_keys import KEYS_MAX
+from workers.engines.sql.plan.text_rows import TextRows, encode_text_value, encoder_for_column
+from workers.engines.sql.plan.values import BOOLEAN, DOUBLE, TEXT, UnsupportedByPlan
+from workers.engines.sql.rewrite.result_types import as_extension_type, is_extension_type
+from workers.engines.sql.schema.owned_keys import key_builder
+from workers.engines.sql.schema.table import INTEGERS, Column, Index
+
+Texts = list[str | None]
+Row = tuple[str, Texts]  # a key and its row
+
+FEW_ROWS = 32  # Arrow is faster above this number of rows
+PLAIN_TYPES = (*INTEGERS, TEXT, BOOLEAN)  # types whose output depends on no session setting
+QUERY_CLAUSES = PLAIN_QUERY | {"targetList", "fromClause", "whereClause", "sortClause", "limitCount", "limitOffset"}
+
+
+def evaluate_rows(compute: Compute, frame: EvaluationInputs, rows: Sequence[Row], width: int) -> list[Any]:
+    """Evaluates an expression for each row. Without rows it runs once on NULLs, so that invalid constants are found."""
+    found: list[Any] = []
+    for frame.key, frame.row in rows or [("", [None] * width)]:
+        found.append(compute(frame))
+    return found if rows else []
+
+
+def _conjuncts(condition: Tree) -> list[Tree]:
+    if condition.get("BoolExpr", {}).get("boolop") == "AND_EXPR":
+        return [term for inner in condition["BoolExpr"]["args"] for term in _conjuncts(inner)]
+    return [condition]
+
+
+def _equality_conditions(condition: Tree) -> Iterator[tuple[Tree, Tree, list[Tree]]]:
+    """Yields each conjunct with = or IN, its tested expression, and the values that it is compared with."""
+    for term in _conjuncts(condition):
+        match term.get("A_Expr"):
+            case {"kind": kind, "name": [{"String": {"sval": "="}}], "lexpr": left, "rexpr": right}:
+                if kind == "AEXPR_IN":
+                    yield term, left, right["List"]["items"]
+                elif kind == "AEXPR_OP":
+                    yield from ((term, left, [right]), (term, right, [left]))
+
+
+class IndexSearch:
+    """A compiled WHERE clause, and the index that serves it. A table over a prefix is searched by key."""
+
+    def __init__(self, where: Tree | None, compiler: Compiler) -> None:
+        table, constants, wanted = compiler.table, compiler.without_row(), dict[int, list[Compute]]()
+        terms: dict[int, Tree] = {}
+        for term, node, others in _equality_conditions(where or {}):
+            if (place := compiler.column_position(node)) is not None and len(others) <= KEYS_MAX:
+                with suppress(UnsupportedByPlan):
+                    kind, _, column, _ = compiler.compile(node)
+                    if kind != DOUBLE:
+                        wanted[place] = [
+                            constants.compile_conversion(constants.compile(one), kind, column) for one in others
+                        ]
+                        terms[place] = term
+        usable = [
+            one for one in table.indexes if one.is_ready and wanted.keys() >= {*table.column_positions(one.columns)}
+        ]
+        if not usable and KEY_PLACE not in wanted:
+            raise UnsupportedByPlan
+        self.table, self.index = table, min(usable, key=_index_rank, default=None)
+        places = table.column_positions(self.index.columns) if self.index else [KEY_PLACE]
+        self._values = [wanted[place] for place in places]
+        self.entry_of = None if self.index is None else key_builder(table, self.index)
+        if math.prod(map(len, self._values)) > KEYS_MAX:
+            raise UnsupportedByPlan
+        rest = [term for term in _conjuncts(where or {}) if all(term is not terms[place] for place in places)]
+        self._condition = (
+            compiler.compile_condition({"BoolExpr": {"boolop": "AND_EXPR", "args": rest}}) if rest else None
+        )
+
+    def index_entry_keys(self, frame: EvaluationInputs) -> list[str]:
+        """The keys of the index's entries, which for a primary key are those of the rows."""
+        texts = [
+            [values.format_value(value) for one in some if (value := one(frame)) is not None] for some in self._values
+        ]
+        if not self.entry_of:
+            return [*filter(self.table.may_contain_key, dict.fromkeys(texts[0]))]
+        return [*dict.fromkeys(filter(None, map(self.entry_of.key_of_values, itertools.product(*texts))))]
+
+    def filter_rows(self, frame: EvaluationInputs, rows: Mapping[str, Texts]) -> dict[str, Texts]:
+        """Filters the rows that the index found by the remaining conditions."""
+        if self._condition is None:
+            return dict(rows)
+        truths = evaluate_rows(self._condition, frame, [*rows.items()], len(self.table.columns))
+        return dict(itertools.compress(rows.items(), truths))
+
+
+def _index_rank(index: Index) -> tuple[bool, bool, int]:
+    return index.number > 0, not index.is_unique, -len(index.columns)
+
+
+class CompiledSetClause:
+    """SET, and the WHERE of an upsert."""
+
+    def __init__(self, update: Update, is_upsert: bool, compiler: Compiler) -> None:
+        table = compiler.table
+        targets = zip(update.assignments.values(), table.column_positions(update.assignments), strict=True)
+        self._values = [compiler.compile_assignment(value.node, table.columns[place]) for value, place in targets]
+        self._condition = compiler.compile_condition(update.where.node) if is_upsert and update.where else None
+        self._nulls: Texts = [None] * len(table.columns)
+
+    def apply(
+        self, frame: EvaluationInputs, rows: dict[str, Texts], proposed: Mapping[str, Texts]
+    ) -> tuple[dict[str, Texts], list[Texts]]:
+        """The rows that change, and their assigned values by column."""
+        changed, assigned = dict[str, Texts](), list[Texts]()
+        for key, row in (rows or {"": self._nulls}).items():
+            frame.key, frame.row, frame.proposed = key, row, proposed.get(key, self._nulls)
+            own = [compute(frame) for compute in self._values]
+            if (self._condition is None or self._condition(frame)) and rows:
+                changed[key] = row
+                assigned.append(own)
+        return changed, [[own[at] for own in assigned] for at in range(len(self._values))]
+
+
+def _raise_unsupported(_: EvaluationInputs) -> None:
+    raise UnsupportedByPlan
+
+
+def inserted_values(rows: list[list[Expression]], columns: list[Column], compiler: Compiler) -> list[list[Compute]]:
+    """Compiles each expression of VALUES separately, so that duckdb computes only the unsupported ones."""
+
+    def compile_value(value: Expression, column: Column) -> Compute:
+        try:
+            return _raise_unsupported if value is DEFAULT else compiler.compile_assignment(value.node, column)
+        except UnsupportedByPlan:
+            return _raise_unsupported
+
+    return [[*map(compile_value, row, columns)] for row in rows]
+
+
+class OutputList:
+    """A select list, or RETURNING. Unless it has only plain columns, duckdb must give its schema once."""
+
+    def __init__(self, targets: list[Tree], compiler: Compiler) -> None:
+        if not targets:
+            raise UnsupportedByPlan
+        self._column_at, self._width = compiler.column_at, len(compiler.table.columns)
+        self.items, self.aliases = list[int | Compute](), list[str]()  # an integer is the place of a column
+        for target in (one["ResTarget"] for one in targets):
+            self.items += (added := self._compile_target(target, compiler))
+            self.aliases += [fold_case(target.get("name", ""))] * len(added)
+        self.schema: pa.Schema | None = None
+        self._writers: list[Callable[[Any], bytes]] = []
+        if compiler.dialect.postgres:
+            writer = partial(encoder_for_column, is_owned=compiler.table.is_owned, zone=compiler.dialect.zone)
+            with suppress(UnsupportedByPlan):
+                self._writers = [
+                    writer(self._column_at(one)) if isinstance(one, int) else encode_text_value for one in self.items
+                ]
+
+    @staticmethod
+    def _compile_target(target: Tree, compiler: Compiler) -> Sequence[int | Compute]:
+        node = target["val"]
+        if [*map(fold_case, name_parts(node.get("ColumnRef", {}).get("fields", ())))] in ([""], [compiler.alias, ""]):
+            return [*compiler.places.values()]
+        if (place := compiler.column_position(node)) is not None:
+            return [place]
+        kind, compute, _, _ = compiler.compile(node)
+        if kind not in PLAIN_TYPES or not (compiler.dialect.postgres or "name" in target):
+            raise UnsupportedByPlan  # the type or the name may depend on the values of constants
+        return [compute]
+
+    def plain_schema(self) -> pa.Schema:
+        columns = [self._column_at(item) for item in self.items if isinstance(item, int)]
+        if len(columns) < len(self.items) or any(self.aliases) or any(one.type not in PLAIN_TYPES for one in columns):
+            raise UnsupportedByPlan
+        return pa.schema([(one.name, arrow_type(one.type)) for one in columns])
+
+    def result(self, frame: EvaluationInputs, rows: Sequence[Row]) -> pa.Table:
+        if self.schema is None:
+            self.schema = self.plain_schema()
+        columns = [self._column_values(item, frame, rows) for item in self.items]
+        if self._writers and len(rows) <= FEW_ROWS:
+            with suppress(UnsupportedByPlan):
+                pairs = zip(self._writers, columns, strict=True)
+                cells = [[None if one is None else write(one) for one in column] for write, column in pairs]
+                return TextRows(self.schema, cells, partial(self._build_table, self.schema, columns))
+        return self._build_table(self.schema, columns)
+
+    def _column_values(self, item: int | Compute, frame: EvaluationInputs, rows: Sequence[Row]) -> list[Any]:
+        """Stored texts, or computed values."""
+        if isinstance(item, int):
+            return [key if item == KEY_PLACE else row[item] for key, row in rows]
+        return evaluate_rows(item, frame, rows, self._width)
+
+    def _build_table(self, schema: pa.Schema, columns: list[list[Any]]) -> pa.Table:
+        try:
+            return pa.Table.from_arrays([*map(self._build_array, self.items, schema.types, columns)], schema=schema)
+        except (pa.ArrowException, OverflowError):
+            raise UnsupportedByPlan from None
+
+    def _build_array(self, item: int | Compute, kind: pa.DataType, texts: list[Any]) -> pa.Array:
+        if not isinstance(item, int):
+            return pa.array(texts, kind)
+        column = self._column_at(item)
+        if len(texts) <= FEW_ROWS and not is_extension_type(kind):
+            with suppress(UnsupportedByPlan):
+                read = values.parser_for_column(column)
+                return pa.array([None if text is None else read(text) for text in texts], kind)
+        return as_extension_type(convert_texts(pa.array(texts, pa.string()), column.type, column.unit), kind)
+
+
+def queried_table(statement: Statement) -> tuple[str, str] | None:
+    """The table and the alias of a query that may be a SingleTableSelect."""
+    match statement.tree:
+        case {"SelectStmt": {"fromClause": [{"RangeVar": table}], "whereClause": where, "targetList": _} as query}:
+            alias = table.get("alias", {"aliasname": table["relname"]})
+            is_plain = len(alias) == 1 and table.get("schemaname", "public") == "public" and "catalogname" not in table
+            if is_plain and query.keys() <= QUERY_CLAUSES and any(_equality_conditions(where)):
+                return table["relname"].lower(), fold_case(alias["aliasname"])
+    return None
+
+
+class SingleTableSelect:
+    """A query on one table that selects expressions or count(*), with any of ORDER BY, LIMIT and OFFSET."""
+
+    def __init__(self, query: Tree, compiler: Compiler) -> None:
+        self.search, self._compiler = IndexSearch(query["whereClause"], compiler), compiler
+        self._counts = _is_count_star(query["targetList"])
+        if query["limitOption"] == "LIMIT_OPTION_WITH_TIES" or (self._counts and "sortClause" in query):
+            raise UnsupportedByPlan
+        self._output = None if self._counts else OutputList(query["targetList"], compiler)
+        self._order = [self._compile_sort_key(one["SortBy"]) for one in reversed(query.get("sortClause", ()))]
+        constants, bounds = (
+            compiler.without_row(),
+            (query.get(one, DEFAULT.node) for one in ("limitOffset", "limitCount")),
+        )
+        self._bounds = [constants.compile_conversion(constants.compile(one), "BIGINT") for one in bounds]
+        self.schema: pa.Schema | None = None  # the result columns that duckdb describes
+
+    def _compile_sort_key(self, order: Tree) -> tuple[Compute, bool, bool]:
+        """Compiles a sort key: a function for its column's position, whether it descends, and whether NULL is
+        largest."""
+        compiler, node, output = self._compiler, order["node"], self._output
+        if output is None or "useOp" in order:
+            raise UnsupportedByPlan
+        descends, nulls = order["sortby_dir"] == "SORTBY_DESC", order["sortby_nulls"].rpartition("_")[2]
+        nulls_first = descends and compiler.dialect.postgres if nulls == "DEFAULT" else nulls == "FIRST"
+        if "ival" in node.get("A_Const", ()):
+            number, items = compiler.compile(node).compute, dict(enumerate(output.items, 1))
+            return lambda frame: items.get(number(frame)), descends, nulls_first == descends
+        if (place := compiler.column_position(node)) is None:
+            raise UnsupportedByPlan
+        name = [*map(fold_case, name_parts(node["ColumnRef"]["fields"]))]
+        if any([alias] == name and item != place for alias, item in zip(output.aliases, output.items, strict=True)):
+            raise UnsupportedByPlan
+        return lambda _: place, descends, nulls_first == descends
+
+    def _sort(self, rows: list[Row], place: Any, descends: bool, null_is_largest: bool) -> None:
+        if not isinstance(place, int) or (column := self._compiler.column_at(place)).labels:
+            raise UnsupportedByPlan
+        read = values.parser_for_column(column)
+
+        def row_sort_key(row: Row) -> tuple[bool, Any]:
+            text = row[0] if place == KEY_PLACE else row[1][place]
+            return (null_is_largest, 0) if text is None else (not null_is_largest, read(text))
+
+        rows.sort(key=row_sort_key, reverse=descends)
+
+    def result(self, frame: EvaluationInputs, found: Mapping[str, Texts]) -> pa.Table:
+        """Filters, sorts, limits and projects the rows that the index found."""
+        rows, (offset, count) = [*self.search.filter_rows(frame, found).items()], [one(frame) for one in self._bounds]
+        if min(offset or 0, count or 0) < 0:
+            raise UnsupportedByPlan
+        if self._output is None:
+            return pa.table([[len(rows)][offset:][:count]], schema=self.schema)
+        for place, *how in self._order:
+            self._sort(rows, place(frame), *how)
+        self._output.schema = self.schema
+        return self._output.result(frame, rows[offset:][:count])
+
+
+def _is_count_star(targets: list[Tree]) -> bool:
+    match targets:
+        case [{"ResTarget": {"val": {"FuncCall": {"funcname": name, "agg_star": True, **others}}}}]:
+            return name_parts(name) == ["count"] and others.keys() == {"funcformat", "location"}
+    return False

@@ -1,0 +1,303 @@
+"""Compiles expressions over one row from PostgreSQL's tree into Python functions. Pure.
+
+    n > 0 AND name = $1  ->  a function of a Frame, which has the row and the statement's constants
+
+Invariant: the result is what duckdb would compute in the session's dialect. Anything else raises UnsupportedByPlan,
+either when it is compiled or when it is computed.
+"""
+
+from __future__ import annotations
+
+import operator
+import uuid
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from decimal import Context, Decimal
+from functools import partial
+from typing import Any, NamedTuple
+
+from workers.engines.sql.parse.dml import EXCLUDED
+from workers.engines.sql.parse.postgres import Tree, constant_kind_and_text, name_parts
+from workers.engines.sql.parse.syntax_tree import fold_case
+from workers.engines.sql.plan import values
+from workers.engines.sql.plan.values import BOOLEAN, DECIMAL, DOUBLE, READERS, TEXT, ZONED, UnsupportedByPlan
+from workers.engines.sql.schema.column_types import BYTEA, JSON, JSONB, UUID
+from workers.engines.sql.schema.table import INTEGERS, KEY, Column, Table
+from workers.engines.sql.wire import Dialect
+
+UNKNOWN = "unknown"  # the kind of a string, a parameter and NULL, which take their type from their context
+NUMBERS = (*INTEGERS, DECIMAL, DOUBLE)  # each can be converted to the later ones
+KEY_PLACE, KEY_COLUMN = -1, Column(KEY, TEXT, "")  # the key column of a table over a prefix
+TYPES = {"int2": "SMALLINT", "int4": "INTEGER", "int8": "BIGINT", "text": TEXT, "varchar": TEXT, "bool": BOOLEAN}
+TYPES |= {"date": "DATE", "timestamp": "TIMESTAMP", "timestamptz": ZONED, "uuid": UUID, "double": DOUBLE}
+TYPES |= {"json": JSON, "jsonb": JSONB, "bytea": BYTEA, "blob": BYTEA, "float4": "FLOAT"}
+POSTGRES_TYPES = TYPES | {"numeric": DECIMAL, "float8": DOUBLE}  # duckdb's `numeric` and `float` are narrower
+COMPARISONS = {
+    "=": operator.eq, "<>": operator.ne, "<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge,
+}  # fmt: skip
+WIDE = Context(prec=100)
+ARITHMETIC = {"+": (operator.add, WIDE.add), "-": (operator.sub, WIDE.subtract), "*": (operator.mul, WIDE.multiply)}
+TESTS = {"NULL": None, "UNKNOWN": None, "TRUE": True, "FALSE": False}
+PLAIN_CALL = {"funcname", "args", "funcformat", "location"}
+
+
+@dataclass(slots=True)
+class EvaluationInputs:
+    """The inputs of a compiled expression."""
+
+    constants: Sequence[str | None]
+    parameters: Sequence[str | None]
+    now: datetime
+    key: str | None = None
+    row: Sequence[str | None] = ()  # stored texts
+    proposed: Sequence[str | None] = ()  # the row that an upsert proposes
+
+
+Compute = Callable[[EvaluationInputs], Any]
+
+
+class TypedExpression(NamedTuple):
+    """A compiled expression."""
+
+    kind: str
+    compute: Compute
+    column: Column | None = None  # set if the expression is a plain column
+    is_literal: bool = False
+
+
+def literal_kind_and_text(fields: Tree) -> tuple[str, str | None]:
+    """The kind and the text of an A_Const. The kind is empty for spellings such as 1e3."""
+    kind, text = constant_kind_and_text(fields)
+    if kind != "fval" or text is None:
+        return {"ival": "INTEGER", "boolval": BOOLEAN, "bsval": ""}.get(kind, UNKNOWN), text
+    if values.INTEGER.fullmatch(text):
+        return "BIGINT", text
+    return DECIMAL if values.NUMBER.fullmatch(text) else "", text
+
+
+def _null_propagating_unary(function: Callable[[Any], Any], compute: Compute) -> Compute:
+    return lambda frame: None if (value := compute(frame)) is None else function(value)
+
+
+def _null_propagating_binary(function: Callable[[Any, Any], Any], left: Compute, right: Compute) -> Compute:
+    def compute(frame: EvaluationInputs) -> Any:
+        first, second = left(frame), right(frame)
+        return None if first is None or second is None else function(first, second)
+
+    return compute
+
+
+def _compile_and_or(decisive: bool, terms: list[Compute]) -> TypedExpression:
+    """OR or AND. All terms are computed, since any may be an error."""
+
+    def compute(frame: EvaluationInputs) -> bool | None:
+        found = [term(frame) for term in terms]
+        return decisive if decisive in found else None if None in found else not decisive
+
+    return TypedExpression(BOOLEAN, compute)
+
+
+def _parameter_value(number: int, frame: EvaluationInputs) -> str | None:
+    if not 0 < number <= len(frame.parameters):
+        raise UnsupportedByPlan
+    return frame.parameters[number - 1]
+
+
+def _check_enum_label(column: Column, text: str) -> str:
+    if text not in column.labels:
+        raise UnsupportedByPlan
+    return text
+
+
+class Compiler:
+    """Compiles the expressions of one clause. Methods raise UnsupportedByPlan."""
+
+    def __init__(
+        self, table: Table, dialect: Dialect, slots: Mapping[int, int], alias: str = "", is_upsert: bool = False
+    ) -> None:
+        """slots: the places of constants in a Frame, by the `id` of their nodes. Without an alias there is no row."""
+        self.table, self.dialect, self._slots, self.alias, self._is_upsert = table, dialect, slots, alias, is_upsert
+        self.places = {} if table.is_owned else {KEY: KEY_PLACE}
+        self.places |= {fold_case(column.name): place for place, column in enumerate(table.columns)}
+
+    def without_row(self) -> Compiler:
+        return Compiler(self.table, self.dialect, self._slots)
+
+    def column_at(self, place: int) -> Column:
+        return KEY_COLUMN if place == KEY_PLACE else self.table.columns[place]
+
+    def column_position(self, node: Tree, owner: str = "") -> int | None:
+        """Returns the position of the column that a node names, or None. `owner` replaces the table's alias."""
+        if "ColumnRef" not in node or not self.alias or (self._is_upsert and self.alias == EXCLUDED):
+            return None
+        *qualifiers, name = map(fold_case, name_parts(node["ColumnRef"]["fields"]))
+        is_own = qualifiers in ([owner or self.alias], ["public", owner or self.alias])
+        return self.places.get(name) if is_own or not (qualifiers or self._is_upsert) else None
+
+    def _stored_text(self, node: Tree) -> tuple[Column, Compute]:
+        if (place := self.column_position(node)) is not None:
+            return self.column_at(place), lambda frame: frame.key if place == KEY_PLACE else frame.row[place]
+        if self._is_upsert and (other := self.column_position(node, EXCLUDED)) is not None:
+            return self.column_at(other), lambda frame: frame.key if other == KEY_PLACE else frame.proposed[other]
+        raise UnsupportedByPlan
+
+    def _compile_literal(self, fields: Tree) -> tuple[str, Compute]:
+        """Returns a literal's type, and a function that gives its text."""
+        (kind, text), slot = literal_kind_and_text(fields), self._slots.get(id(fields))
+        if not kind:
+            raise UnsupportedByPlan
+        return kind, (lambda _: text) if slot is None else lambda frame: frame.constants[slot]
+
+    def _resolve_type(self, name: Tree) -> str:
+        *schema, last = name_parts(name["names"])
+        kind = (POSTGRES_TYPES if self.dialect.postgres else TYPES).get(last)
+        if kind is None or schema not in ([], ["pg_catalog"]) or name.keys() - {"names", "typemod", "location"}:
+            raise UnsupportedByPlan
+        return kind
+
+    def compile(self, node: Tree) -> TypedExpression:
+        match node:
+            case {"A_Const": fields}:
+                kind, text = self._compile_literal(fields)
+                return TypedExpression(
+                    kind, text if kind == UNKNOWN else _null_propagating_unary(READERS[kind], text), None, True
+                )
+            case {"ParamRef": {"number": number}}:
+                return TypedExpression(UNKNOWN, partial(_parameter_value, number))
+            case {"ColumnRef": _}:
+                column, text = self._stored_text(node)
+                kind = f"enum {column.enum}" if column.labels else values.base_type_name(column)
+                return TypedExpression(kind, _null_propagating_unary(values.parser_for_column(column), text), column)
+            case {"TypeCast": {"arg": inner, "typeName": name}}:
+                return TypedExpression(
+                    kind := self._resolve_type(name), self.compile_conversion(self.compile(inner), kind)
+                )
+            case {"BoolExpr": {"boolop": "NOT_EXPR", "args": [inner]}}:
+                return TypedExpression(BOOLEAN, _null_propagating_unary(operator.not_, self.compile_condition(inner)))
+            case {"BoolExpr": {"boolop": sign, "args": terms}}:
+                return _compile_and_or(sign == "OR_EXPR", [*map(self.compile_condition, terms)])
+            case {"NullTest": {"arg": inner, "nulltesttype": test}}:
+                return _compile_is_test(test, self.compile(inner).compute)
+            case {"BooleanTest": {"arg": inner, "booltesttype": test}}:
+                return _compile_is_test(test, self.compile_condition(inner))
+            case {"A_Expr": {"kind": kind, "name": [{"String": {"sval": sign}}], "lexpr": left, "rexpr": right}}:
+                return self._compile_operator(kind, sign, self.compile(left), right)
+            case {"CoalesceExpr": {"args": [first, second]}}:
+                kind, one, other = self.convert_to_common_type(self.compile(first), self.compile(second))
+                return TypedExpression(
+                    kind, lambda frame: next((x for x in (one(frame), other(frame)) if x is not None), None)
+                )
+            case {"SQLValueFunction": {"op": "SVFOP_CURRENT_TIMESTAMP"}} if "current_timestamp" not in self.places:
+                return self._compile_call("now", [])
+            case {"FuncCall": {"funcname": [{"String": {"sval": name}}]} as call} if call.keys() <= PLAIN_CALL:
+                return self._compile_call(name, [*map(self.compile, call.get("args", ()))])
+        raise UnsupportedByPlan
+
+    def compile_condition(self, node: Tree) -> Compute:
+        return self.compile_conversion(self.compile(node), BOOLEAN)
+
+    def compile_conversion(self, given: TypedExpression, kind: str, column: Column | None = None) -> Compute:
+        """Compiles a lossless conversion to a type, which may be that of `column`."""
+        if given.kind == kind:
+            return given.compute
+        if given.kind == UNKNOWN and column is not None:
+            return _null_propagating_unary(
+                partial(_check_enum_label, column) if column.labels else values.parser_for_column(column), given.compute
+            )
+        if given.kind == UNKNOWN and kind in READERS:
+            return _null_propagating_unary(READERS[kind], given.compute)
+        if given.kind in INTEGERS and kind in INTEGERS:
+            return _null_propagating_unary(partial(values.check_number_range, kind), given.compute)
+        if given.kind in INTEGERS and kind in (DECIMAL, DOUBLE):
+            return _null_propagating_unary(Decimal if kind == DECIMAL else float, given.compute)
+        if (given.kind, kind) == (DECIMAL, DOUBLE) and given.is_literal:
+            return _null_propagating_unary(_as_float, given.compute)
+        raise UnsupportedByPlan
+
+    def convert_to_common_type(self, left: TypedExpression, right: TypedExpression) -> tuple[str, Compute, Compute]:
+        """Converts two operands to their common type. As in duckdb, an integer literal takes the other integer's
+        type."""
+        typed = [one for one in (left, right) if one.kind != UNKNOWN]
+        if not typed or (len(typed) == 1 and typed[0].kind == DECIMAL and typed[0].column is None):
+            raise UnsupportedByPlan
+        if all(one.kind in INTEGERS for one in typed):
+            typed = [one for one in typed if not one.is_literal] or typed
+        kind = max((one.kind for one in typed), key=lambda one: NUMBERS.index(one) if one in NUMBERS else 0)
+        return (
+            kind,
+            self.compile_conversion(left, kind, right.column),
+            self.compile_conversion(right, kind, left.column),
+        )
+
+    def _compile_comparison(self, sign: str, left: TypedExpression, right: Tree) -> Compute:
+        kind, first, second = self.convert_to_common_type(left, self.compile(right))
+        if kind not in READERS and sign not in ("=", "<>"):
+            raise UnsupportedByPlan
+        return _null_propagating_binary(COMPARISONS[sign], first, second)
+
+    def _compile_operator(self, form: str, sign: str, left: TypedExpression, right: Tree) -> TypedExpression:
+        match form, right:
+            case "AEXPR_IN", {"List": {"items": items}}:
+                return _compile_and_or(sign == "=", [self._compile_comparison(sign, left, item) for item in items])
+            case "AEXPR_BETWEEN", {"List": {"items": [low, high]}}:
+                return _compile_and_or(
+                    False, [self._compile_comparison(">=", left, low), self._compile_comparison("<=", left, high)]
+                )
+            case "AEXPR_OP", _ if sign in COMPARISONS:
+                return TypedExpression(BOOLEAN, self._compile_comparison(sign, left, right))
+            case "AEXPR_OP", _:
+                other = self.compile(right)
+                kind, first, second = self.convert_to_common_type(left, other)
+                if (sign, kind) == ("||", TEXT):
+                    return TypedExpression(TEXT, _null_propagating_binary(operator.add, first, second))
+                if sign in ARITHMETIC and kind in (INTEGERS if UNKNOWN in (left.kind, other.kind) else NUMBERS):
+                    result = _null_propagating_binary(ARITHMETIC[sign][kind == DECIMAL], first, second)
+                    return TypedExpression(
+                        kind, _null_propagating_unary(partial(values.check_number_range, kind), result)
+                    )
+        raise UnsupportedByPlan
+
+    def _compile_call(self, name: str, arguments: list[TypedExpression]) -> TypedExpression:
+        match name, arguments:
+            case "now" | "transaction_timestamp", []:
+                return TypedExpression(ZONED, lambda frame: frame.now)
+            case "gen_random_uuid", []:
+                return TypedExpression(UUID, lambda _: str(uuid.uuid4()))
+            case "length" | "char_length", [text]:
+                return TypedExpression("INTEGER", _null_propagating_unary(len, self.compile_conversion(text, TEXT)))
+        raise UnsupportedByPlan
+
+    def compile_assignment(self, node: Tree, target: Column) -> Compute:
+        """The text that a column is given, which storing.py then checks and spells in the standard way."""
+        wanted = values.base_type_name(target)
+        match node:
+            case {"A_Const": fields}:
+                return self._compile_literal(fields)[1]
+            case {"TypeCast": {"arg": inner, "typeName": name}} if wanted not in READERS or wanted == DOUBLE:
+                if self._resolve_type(name) == wanted and (text := self.compile(inner)).kind == UNKNOWN:
+                    return text.compute
+            case {"ColumnRef": _}:
+                column, stored = self._stored_text(node)
+                is_checked = self.table.is_owned or self.column_position(node) is None
+                if is_checked and (column.type, column.unit) == (target.type, target.unit):
+                    return stored
+        kind, compute, _, _ = self.compile(node)
+        if kind in (UNKNOWN, TEXT):
+            return compute
+        if (kind, wanted, self.dialect.zone) == (ZONED, "TIMESTAMP", "UTC"):
+            return _null_propagating_unary(lambda time: values.format_value(time.replace(tzinfo=None)), compute)
+        if kind == wanted or (kind in INTEGERS and wanted in (*NUMBERS, TEXT)):
+            return _null_propagating_unary(values.format_value, compute)
+        raise UnsupportedByPlan
+
+
+def _compile_is_test(test: str, compute: Compute) -> TypedExpression:
+    wanted, is_negated = TESTS[test.rpartition("_")[2]], "NOT" in test
+    return TypedExpression(BOOLEAN, lambda frame: (compute(frame) is wanted) != is_negated)
+
+
+def _as_float(number: Decimal) -> float:
+    if len(number.as_tuple().digits) > 15:  # duckdb may round twice
+        raise UnsupportedByPlan
+    return float(number)

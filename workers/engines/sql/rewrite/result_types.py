@@ -1,0 +1,107 @@
+"""Gives a result's columns the types that duckdb's Arrow output loses: uuid, json, jsonb and char(n). Pure.
+
+They are extension types of Arrow, whose values stay as duckdb has them. pgwire/rows.py pads and formats them.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from workers.engines.sql.parse.syntax_tree import Node, fold_case, walk_nodes
+from workers.engines.sql.schema.column_types import CHAR, JSON, JSONB
+from workers.engines.sql.schema.table import PRIMARY, Column, Table
+
+DECLARED, LABELS, IN_PRIMARY_KEY = b"declared", b"labels", b"in primary key"  # in the metadata of a table's field
+DEFINITION = b"definition"  # in the metadata of a table's schema, for the catalog
+OF_DUCKDB = {"UUID": pa.uuid(), "JSON": pa.json_()}
+
+
+def declared_type(column: Column) -> str:
+    """Returns a column's type name if its Arrow type is ambiguous, and otherwise an empty string."""
+    return f"{CHAR}{column.chars_max}" if column.type == CHAR else column.type if column.type in (JSON, JSONB) else ""
+
+
+def field_metadata(table: Table) -> dict[str, dict[bytes, str]]:
+    """Returns the Arrow metadata of a table's columns, by name."""
+    found, key = {}, next((one.columns for one in table.indexes if one.purpose == PRIMARY and one.is_ready), [])
+    for column in table.columns:
+        notes = {DECLARED: declared_type(column), IN_PRIMARY_KEY: "yes" * (column.name in key)}
+        notes[LABELS] = json.dumps(column.labels) if column.labels else ""
+        if any(notes.values()):
+            found[column.name] = {name: text for name, text in notes.items() if text}
+    return found
+
+
+def enum_labels(field: pa.Field) -> list[str]:
+    """Returns the labels of an enum column."""
+    data = (field.metadata or {}).get(LABELS)
+    return list(json.loads(data)) if data else []
+
+
+def declared_type_from_metadata(field: pa.Field) -> str:
+    return str((field.metadata or {}).get(DECLARED, b"").decode())
+
+
+def is_extension_type(kind: pa.DataType) -> bool:
+    return isinstance(kind, pa.BaseExtensionType)
+
+
+def extension_type_name(kind: pa.DataType) -> str:
+    """Returns the declared type of a result column that is json, jsonb or char(n)."""
+    return str(kind.type_name) if isinstance(kind, pa.OpaqueType) else JSON if isinstance(kind, pa.JsonType) else ""
+
+
+def as_extension_type(column: Any, kind: pa.DataType) -> Any:
+    """Converts an array to an extension type. For any other type the array is returned unchanged."""
+    if column.type == kind or not is_extension_type(kind):
+        return column
+    if isinstance(column, pa.ChunkedArray):
+        return pa.chunked_array([as_extension_type(chunk, kind) for chunk in column.chunks], kind)
+    texts = column.storage if is_extension_type(column.type) else column.cast(pa.string())
+    if kind != pa.uuid():
+        return kind.wrap_array(texts)
+    digits = pc.replace_substring(texts, "-", "").to_pylist()
+    return pa.array([None if one is None else bytes.fromhex(one) for one in digits], kind)
+
+
+def with_declared_types(rows: pa.Table, kinds: Sequence[pa.DataType | None]) -> pa.Table:
+    """Gives columns their extension types. None leaves a column unchanged."""
+    for place, kind in enumerate(kinds):
+        if kind is not None and is_extension_type(kind):
+            rows = rows.set_column(place, rows.column_names[place], as_extension_type(rows.column(place), kind))
+    return rows
+
+
+def extension_types(relation: Any) -> list[pa.DataType | None]:
+    """Returns the extension type, or None, for each column of a duckdb relation."""
+    return [OF_DUCKDB.get(str(kind)) for kind in relation.types]
+
+
+def apply_declared_types(rows: pa.Table, names: Sequence[str]) -> pa.Table:
+    """Gives columns the extension types for their declared type names."""
+    return with_declared_types(
+        rows, [pa.opaque(pa.string(), one, "") if one not in ("", JSON) else None for one in names]
+    )
+
+
+def declared_types_by_name(tree: Node, schemas: Iterable[pa.Schema]) -> dict[str, str]:
+    """Maps a query's column names and aliases to their declared types, leaving out ambiguous names."""
+    kinds = dict[str, set[str]]()
+    for field in (field for schema in schemas for field in schema):
+        kinds.setdefault(fold_case(field.name), set()).add(declared_type_from_metadata(field))
+    for node in walk_nodes(tree):
+        for name in node.get("column_name_alias") or node.get("aliases") or ():
+            kinds.setdefault(fold_case(name), set()).add("")
+    items = [item for node in walk_nodes(tree) for item in node.get("select_list", ()) if item["alias"]]
+    for item in reversed(items):  # inner queries first
+        kinds.setdefault(fold_case(item["alias"]), set()).update(_possible_declared_types(item, kinds))
+    return {name: min(found) for name, found in kinds.items() if len(found) == 1}
+
+
+def _possible_declared_types(item: Node, kinds: dict[str, set[str]]) -> set[str]:
+    return set(kinds.get(fold_case(item["column_names"][-1]), {""})) if item["class"] == "COLUMN_REF" else {""}

@@ -1,0 +1,52 @@
+"""Functions in FROM that duckdb lacks there, or whose columns it names differently. Pure."""
+
+from __future__ import annotations
+
+from workers.engines.sql.parse.syntax_tree import (
+    Node,
+    build_select,
+    find_expressions,
+    fold_case,
+    function_call_node,
+    integer_node,
+    subquery_node,
+)
+from workers.engines.sql.rewrite.grouping import from_clause_items
+from workers.engines.sql.rewrite.json_semantics import set_returning_function_columns
+
+
+def as_subquery(source: Node) -> Node | None:
+    """Rewrites a JSON table function, or `unnest` of several arrays, as a subquery. Shorter arrays are padded with
+    NULL."""
+    call = source["function"]
+    name, arguments = call["function_name"].lower(), [one["expression"] for one in call["arguments"]]
+    if name == "unnest" and len(arguments) > 1:
+        picked, arrays = [function_call_node("unnest", one) | {"alias": name} for one in arguments], arguments
+    elif picked := [one | {"alias": one["alias"] or name} for one in set_returning_function_columns(call)]:
+        arrays = [picked[0]["child"]["arguments"][0]["expression"]]
+    else:
+        return None
+    if source.get("with_ordinality") == "WITH_ORDINALITY":
+        longest = function_call_node("greatest", *(function_call_node("len", one) for one in arrays))
+        picked.append(
+            function_call_node("unnest", function_call_node("generate_series", integer_node(1), longest))
+            | {"alias": "ordinality"}
+        )
+    return subquery_node(build_select(picked)) | {"column_name_alias": source["column_name_alias"]}
+
+
+def resolve_aliases(query: Node) -> bool:
+    """The alias of a function with one column stands for its value; duckdb would take it for a row. Returns whether
+    the query has changed."""
+    changed = False
+    for source in from_clause_items(query["from_table"]):
+        if source["type"] != "TABLE_FUNCTION" or not (alias := source["alias"]) or source["column_name_alias"]:
+            continue
+        name, columns = source["function"]["function_name"].lower(), set_returning_function_columns(source["function"])
+        if len(columns) == 1 or name in ("unnest", "generate_series"):
+            own = {id(one) for one in find_expressions(source)}
+            for use in find_expressions(query, "COLUMN_REF"):
+                if {*map(fold_case, use["column_names"])} == {fold_case(alias)} and id(use) not in own:
+                    use["column_names"], changed = [alias, (columns and columns[0]["alias"]) or name], True
+                    use["alias"] = use["alias"] or alias * any(use is item for item in query["select_list"])
+    return changed

@@ -1,0 +1,1 @@
+"""Executes queries, in one process or in all."""

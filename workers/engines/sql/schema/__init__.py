@@ -1,0 +1,1 @@
+"""The definitions of tables, and the statements that change them."""

@@ -1,0 +1,641 @@
+"""Computes the definitions that owned tables, sequences and enums have after a statement. Pure.
+
+Invariant: the definitions stay consistent. Every index and check names existing columns, and each foreign key is in
+both its tables, with an index on either side. A column of an enum has its current labels.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import Any, NamedTuple
+
+from msgspec import structs
+
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse.ddl import COLUMNS_MAX, NAME_BYTES_MAX
+from workers.engines.sql.parse.owned_ddl import (
+    CHECK,
+    Action,
+    AddColumn,
+    Alter,
+    ChangeColumn,
+    ChangeLabels,
+    ChangeSequence,
+    ChangeType,
+    Comment,
+    Constraint,
+    CreateTable,
+    DropAction,
+    NamedObjectsStatement,
+    Rename,
+    unsupported_error,
+)
+from workers.engines.sql.parse.scanner import quote_identifier, quote_literal
+from workers.engines.sql.parse.stored_expressions import (
+    nextval_sequence_name,
+    referenced_columns,
+    referenced_types_and_sequences,
+    string_constant_value,
+    with_column_renamed,
+    with_object_renamed,
+)
+from workers.engines.sql.schema.sequences import ColumnSequence, column_sequences, find_sequence
+from workers.engines.sql.schema.table import (
+    ENUM,
+    INDEX,
+    INTEGERS,
+    PRESENCE,
+    PRIMARY,
+    REFERENCE,
+    ROWS_PREFIX,
+    SERIAL,
+    UNIQUE,
+    Check,
+    Column,
+    ForeignKey,
+    Index,
+    SequenceOptions,
+    Table,
+)
+from workers.engines.sql.schema.type_changes import changed_enum_labels, check_enum_labels, conversion_expression
+
+PARTS_MAX = 64  # the most indexes, and the most checks, of one table
+INDEX_COLUMNS_MAX = 32
+EXPRESSION_CHARS_MAX = 8_192
+SUFFIXES = {PRIMARY: "pkey", UNIQUE: "key", INDEX: "idx", REFERENCE: "fkey", CHECK: "check"}
+
+
+class SequenceCounterChange(NamedTuple):
+    """A sequence that gets another key, other options or another position."""
+
+    old: ColumnSequence
+    table: str  # with `column`, the sequence's new owner
+    column: str
+    counter: int | None = None  # None continues from the current value
+
+
+class SchemaDraft:
+    """A working copy of all definitions, which a statement changes. Methods raise SqlError."""
+
+    def __init__(self, tables: Iterable[Table]) -> None:
+        self._before = {table.name.lower(): table for table in tables}
+        self._tables = dict(self._before)
+        self._used_enums = set[str]()  # used enums count as changed, which locks their labels
+        # What must be done to keys while no other session uses the tables (schema/rebuild.py):
+        self.conversions = dict[str, dict[str, str]]()  # the expressions for new values, by table and column
+        self.moved = dict[str, str]()  # the old names of tables, by their new ones
+        self.counters = list[SequenceCounterChange]()
+
+    @property
+    def changes(self) -> list[tuple[Table | None, Table]]:
+        """The changed tables, before and after. Their versions are still the old ones."""
+        pairs = ((self._before.get(name), one) for name, one in self._tables.items())
+        forced = {*self._used_enums, *self.conversions, *(one.table for one in self.counters)}
+        return [(before, one) for before, one in pairs if one != before or one.name in forced]
+
+    @property
+    def tables(self) -> list[Table]:
+        """The tables that are not dropped."""
+        return [table for _, table in sorted(self._tables.items()) if not table.is_dropped]
+
+    def converted_keys(self) -> list[ForeignKey]:
+        """The foreign keys that have a converted column on either side."""
+        return [
+            key
+            for table in self.tables
+            for key in table.foreign_keys
+            if self.conversions.get(key.child, {}).keys() & key.columns
+            or self.conversions.get(key.parent, {}).keys() & key.parent_columns
+        ]
+
+    def resolve_alter_actions(self, statement: Alter | NamedObjectsStatement) -> list[tuple[str, Action]]:
+        """The statement's actions, each with the name of the definition that holds its object."""
+        if isinstance(statement, Alter):
+            return self._resolve_alter(statement)
+        actions = list[tuple[str, Action]]()
+        for name in statement.names:
+            if table := self.table_of_index(name):
+                actions.append((table.name, DropAction("INDEX", name, statement.if_there, statement.cascades)))
+            elif not statement.if_there:
+                raise SqlError("42704", f'index "{name}" does not exist')
+        return actions
+
+    def _resolve_alter(self, statement: Alter) -> list[tuple[str, Action]]:
+        """As in PostgreSQL, ALTER TABLE also renames indexes and sequences."""
+        name, action, table = statement.table, statement.actions[0], self.find_definition(statement.table)
+        noun = statement.tag.removeprefix("ALTER ").lower() if statement.tag.startswith("ALTER") else "table"
+        new = action.new if isinstance(action, Rename) and not action.part else ""
+        if new and noun in ("table", "index") and (owner := self.table_of_index(name)):
+            return [(owner.name, Rename(new, name))]
+        if (noun == "sequence" or (new and noun == "table")) and (found := find_sequence(self.tables, name)):
+            if new and found.table.is_table:
+                action = ChangeSequence({"name": new})
+            if isinstance(action, ChangeSequence):
+                return [(found.table.name, replace(action, column=found.column.name))]
+            noun = "sequence"
+        if table is None and statement.if_there:
+            return []
+        self.require_definition(name, noun)
+        if (
+            new.lower() == name.lower() and new != self.require_owned_table(name).name
+        ):  # the two names cannot exist together
+            interim = f"renaming {self.require_owned_table(name).origin}"
+            return [(name, Rename(interim)), (interim, action)]
+        return [(name, one) for one in statement.actions]
+
+    def require_definition(self, name: str, noun: str) -> Table:
+        """The definition, if it is a table, a sequence or a type as the statement says."""
+        if noun == ENUM and not self.find_definition(name):
+            raise SqlError("42704", f'type "{name}" does not exist')
+        if (found := self.require_owned_table(name)).object_kind_name != noun:
+            raise SqlError("42809", f'"{name}" is a {found.object_kind_name}, not a{"n" * (noun == "index")} {noun}')
+        return found
+
+    def find_definition(self, name: str) -> Table | None:
+        table = self._tables.get(name.lower())
+        return None if table is None or table.is_dropped else table
+
+    def require_owned_table(self, name: str) -> Table:
+        if (table := self.find_definition(name)) is None:
+            raise SqlError("42P01", f'relation "{name}" does not exist')
+        if not table.is_owned:
+            message = f'"{name}" is a table over a prefix, whose keys any command may write'
+            raise SqlError("0A000", message, "this needs a table that was created without WITH (prefix = …)")
+        return table
+
+    def table_of_index(self, name: str) -> Table | None:
+        tables = (table for table in self._tables.values() if not table.is_dropped)
+        return next((one for one in tables if (index := _find_index(one, name)) and index.purpose != REFERENCE), None)
+
+    def _update_table(self, table: Table, **fields: Any) -> Table:
+        self._tables[table.name.lower()] = changed = structs.replace(table, **fields)
+        return changed
+
+    def _is_relation(self, name: str) -> bool:
+        return self.find_definition(name) is not None or self.table_of_index(name) is not None
+
+    # ---- tables ----
+
+    def _check_name_unused(self, name: str, kind: str) -> None:
+        if self._is_relation(name) or (kind == "sequence" and find_sequence(self.tables, name)):
+            code, what = ("42710", "type") if kind == ENUM else ("42P07", "relation")
+            raise SqlError(code, f'{what} "{name}" already exists')
+        if not {*":{}"}.isdisjoint(name):
+            raise SqlError("42602", "a table's name is part of its keys, and cannot contain a colon or braces")
+
+    def create(self, wanted: CreateTable) -> None:
+        self._check_name_unused(wanted.name, wanted.kind)
+        if not wanted.columns:
+            raise unsupported_error("a table without columns")
+        self._update_table(Table(wanted.name, 0, wanted.kind, ROWS_PREFIX.format(wanted.name), [], version=1))
+        for column in wanted.columns:
+            self._add_column(self.require_owned_table(wanted.name), AddColumn(column, []))
+        for one in sorted(wanted.constraints, key=lambda one: (one.purpose == REFERENCE, one.purpose != PRIMARY)):
+            self._add_constraint(self.require_owned_table(wanted.name), one, is_new=True)
+
+    def drop(self, names: Sequence[str], cascades: bool) -> None:
+        """Marks tables as dropped. Their definitions stay until their keys are deleted."""
+        tables = [*map(self.require_owned_table, names)]
+        for table in tables:
+            for key in self.require_owned_table(table.name).foreign_keys:
+                self._remove_foreign_key(key)
+        for table in tables:
+            self._remove_referencing_keys(
+                self.require_owned_table(table.name).referrers, f"table {table.name}", cascades
+            )
+        for table in tables:
+            self._update_table(self._tables[table.name.lower()], is_dropped=True)
+        for name in [
+            *(one.name for one in tables if one.kind == ENUM),
+            *(one.name for one in column_sequences(tables)),
+        ]:
+            self._remove_object_uses(name, cascades)
+
+    def _rename_table(self, table: Table, name: str) -> None:
+        """The new name gets a definition of its own, and the old one is dropped."""
+
+        def in_keys(keys: list[ForeignKey]) -> list[ForeignKey]:
+            sides = [{side: name for side in ("child", "parent") if getattr(key, side) == table.name} for key in keys]
+            return [structs.replace(key, **changed) for key, changed in zip(keys, sides, strict=True)]
+
+        self._check_name_unused(name, table.kind)
+        columns = [_with_sequence_name(table, column) for column in table.columns]
+        self._update_table(
+            structs.replace(table, name=name), prefix=ROWS_PREFIX.format(name), columns=columns, version=1
+        )
+        self._update_table(table, is_dropped=True, foreign_keys=[], referrers=[])
+        for other in self.tables:
+            self._update_table(other, foreign_keys=in_keys(other.foreign_keys), referrers=in_keys(other.referrers))
+        self.moved[name] = table.name
+        self.counters += [SequenceCounterChange(one, name, one.column.name) for one in column_sequences([table])]
+        if not table.is_table:
+            self._rename_object_uses(table.name, name)
+
+    def alter(self, name: str, action: Action) -> None:
+        table = self.require_owned_table(name)
+        building = next((index for index in table.indexes if not index.is_ready), None)
+        if building and not (isinstance(action, DropAction) and action.name.lower() == building.name.lower()):
+            hint = f'wait for it; if its statement was interrupted, drop "{building.name}"'
+            raise SqlError("55006", f'an index of "{table.name}" is being built', hint)
+        match action:
+            case Constraint():
+                self._add_constraint(table, action, is_new=False)
+            case AddColumn():
+                self._add_column(table, action)
+            case ChangeColumn():
+                self._change_column(table, action)
+            case ChangeType():
+                self._change_type(table, action)
+            case ChangeSequence():
+                self._change_sequence(table, action)
+            case ChangeLabels():
+                self._change_enum_labels(table, action)
+            case Rename(new, ""):
+                self._rename_table(table, new)
+            case Rename(new, old):
+                self._rename_constraint(table, old, new)
+            case Comment(text):
+                _check_expression_length(text)
+                self._update_table(table, comment=text)
+            case DropAction("COLUMN"):
+                self._remove_column(table, action)
+            case DropAction():
+                self._remove_constraint(table, action)
+
+    def mark_indexes_built(self, name: str) -> None:
+        """Marks the table's indexes as built."""
+        table = self._tables[name.lower()]
+        self._update_table(table, indexes=[structs.replace(index, is_ready=True) for index in table.indexes])
+
+    # ---- columns ----
+
+    def _add_column(self, table: Table, action: AddColumn) -> None:
+        column = action.column
+        if _find_column(table, column.name):
+            if action.unless_there:
+                return
+            raise SqlError("42701", f'column "{column.name}" of relation "{table.name}" already exists')
+        if len(table.columns) >= COLUMNS_MAX:
+            raise SqlError("54011", f"tables can have at most {COLUMNS_MAX} columns")
+        _check_expression_length(column.default)
+        used = {*table.field_paths, *table.retired, PRESENCE}
+        paths = itertools.chain([column.name], (f"{column.name}#{number}" for number in itertools.count(2)))
+        column = self._with_enum_labels(structs.replace(column, path=next(path for path in paths if path not in used)))
+        check_enum_labels(column.labels)
+        if column.generated and not column.sequence:
+            column = self._with_free_sequence_name(table, column)
+        if column.sequence:
+            ColumnSequence(table, column).check_options()
+            self._check_name_unused(column.sequence.name, "sequence")
+        self._update_table(table, columns=[*table.columns, column])
+        for constraint in action.constraints:
+            self._add_constraint(self.require_owned_table(table.name), constraint, is_new=False)
+
+    def _change_column(self, table: Table, action: ChangeColumn) -> None:
+        old, fields = _require_column(table, action.name), action.fields
+        new = structs.replace(old, **fields)
+        is_identity = old.generated not in ("", SERIAL)
+        if is_identity and ("default" in fields or not new.not_null):
+            raise SqlError("42601", f'column "{old.name}" of relation "{table.name}" is an identity column')
+        _check_expression_length(max(new.default, new.comment, key=len))
+        if "default" in fields:
+            is_own = old.has_sequence and nextval_sequence_name(new.default) == ColumnSequence(table, old).name.lower()
+            new = structs.replace(new, generated=SERIAL * is_own, default="" if is_own else new.default)
+        if not new.not_null and any(one.purpose == PRIMARY and old.name in one.columns for one in table.indexes):
+            raise SqlError("42P16", f'column "{old.name}" is in a primary key')
+        if "name" in fields and _find_column(table, new.name):
+            raise SqlError("42701", f'column "{new.name}" of relation "{table.name}" already exists')
+        table = self._put_column(table, new)
+        if new.name != old.name:
+            self._rename_column_uses(table, old.name, new.name)
+            if old.has_sequence:
+                self._rename_object_uses(ColumnSequence(table, old).name, ColumnSequence(table, new).name)
+
+    def _put_column(self, table: Table, column: Column, **fields: Any) -> Table:
+        table, column = self.require_owned_table(table.name), structs.replace(column, **fields)
+        return self._update_table(table, columns=[column if one.path == column.path else one for one in table.columns])
+
+    def _change_type(self, table: Table, action: ChangeType) -> None:
+        old = _require_column(table, action.name)
+        new = self._with_enum_labels(structs.replace(old, **{"enum": "", "labels": (), **action.fields}))
+        if new.has_sequence and new.type not in INTEGERS:
+            raise SqlError("22023", "a column with a sequence must be smallint, integer or bigint")
+        if expression := conversion_expression(old, new, action):
+            self.conversions.setdefault(table.name, {})[old.name] = expression
+        table = self._put_column(table, new)
+        if any(new.name in index.columns for index in table.indexes):
+            _check_indexable([new], INDEX)
+        for key in (*table.foreign_keys, *table.referrers):
+            self._check_key_types(key)
+
+    def _rename_column_uses(self, table: Table, old: str, new: str) -> None:
+        """Renames a column in all indexes, checks and foreign keys."""
+
+        def apply_rename(names: list[str], owner: str) -> list[str]:
+            return [new if name == old and owner == table.name else name for name in names]
+
+        def in_keys(keys: list[ForeignKey]) -> list[ForeignKey]:
+            return [
+                structs.replace(
+                    key,
+                    columns=apply_rename(key.columns, key.child),
+                    parent_columns=apply_rename(key.parent_columns, key.parent),
+                )
+                for key in keys
+            ]
+
+        indexes = [structs.replace(one, columns=apply_rename(one.columns, table.name)) for one in table.indexes]
+        checks = [Check(one.name, with_column_renamed(one.expression, old, new)) for one in table.checks]
+        self._update_table(table, indexes=indexes, checks=checks)
+        for name in {name for key in (*table.foreign_keys, *table.referrers) for name in (key.child, key.parent)}:
+            other = self.require_owned_table(name)
+            self._update_table(other, foreign_keys=in_keys(other.foreign_keys), referrers=in_keys(other.referrers))
+
+    def _remove_column(self, table: Table, action: DropAction) -> None:
+        if action.if_there and not _find_column(table, action.name):
+            return
+        column = _require_column(table, action.name)
+        if len(table.columns) == 1:
+            raise unsupported_error("a table without columns")
+        for index in table.indexes:
+            if column.name in index.columns and _find_index(self.require_owned_table(table.name), index.name):
+                self._remove_index(self.require_owned_table(table.name), index, action.cascades)
+        table = self.require_owned_table(table.name)
+        checks = [check for check in table.checks if column.name.lower() not in referenced_columns(check.expression)]
+        columns = [one for one in table.columns if one != column]
+        self._update_table(table, columns=columns, checks=checks, retired=[*table.retired, column.path])
+        if column.has_sequence:
+            self._remove_object_uses(ColumnSequence(table, column).name, action.cascades)
+
+    # ---- sequences and enums ----
+
+    def _change_sequence(self, table: Table, action: ChangeSequence) -> None:
+        old = _require_column(table, action.column)
+        is_identity, what = old.generated not in ("", SERIAL), f'column "{old.name}" of relation "{table.name}"'
+        if action.identity == "ADD" and old.type not in INTEGERS:
+            raise SqlError("22023", "an identity column must be smallint, integer or bigint")
+        if action.identity == "ADD" and (old.has_sequence or old.default or not old.not_null):
+            raise SqlError("55000", f"{what} must be NOT NULL, and have neither a default nor a sequence")
+        if action.identity in ("SET", "DROP") and not is_identity:
+            raise SqlError("55000", f"{what} is not an identity column")
+        if action.identity.startswith("DROP"):
+            if is_identity:
+                self._put_column(table, old, generated="", sequence=None)
+                self._remove_object_uses(ColumnSequence(table, old).name, cascades=False)
+            return
+        self._check_name_unused(action.options.get("name", ""), "sequence")
+        before = ColumnSequence(table, old)
+        kept = {"start": before.start} if old.has_sequence else {}
+        options = structs.replace(old.sequence or SequenceOptions(), **kept | action.options)
+        new = structs.replace(old, sequence=options, generated=action.generated or old.generated)
+        after = ColumnSequence(self._put_column(table, new), new)
+        after.check_options()
+        if action.owner is not None:
+            after = self._attach_sequence(after, *action.owner)
+        self._rename_object_uses(before.name, after.name)
+        value = after.start if action.restart == "start" or not old.has_sequence else action.restart
+        counter = None if value is None else after.counter_for_value(int(value), False, "22023")
+        self.counters.append(SequenceCounterChange(before, after.table.name, after.column.name, counter))
+
+    def _with_free_sequence_name(self, table: Table, column: Column) -> Column:
+        """Gives the column's sequence another name if a renamed table still uses the default one."""
+        taken = {one.name.lower() for one in column_sequences(self.tables) if one.column.sequence}
+        if (usual := ColumnSequence(table, column).name).lower() not in taken:
+            return column
+        names = (f"{usual}{number}" for number in itertools.count(1))
+        return structs.replace(column, sequence=SequenceOptions(next(one for one in names if one.lower() not in taken)))
+
+    def _attach_sequence(self, sequence: ColumnSequence, owner: str, name: str) -> ColumnSequence:
+        """Implements OWNED BY, which moves a sequence into a column's definition."""
+        current = (sequence.table.name, sequence.column.name) if sequence.table.is_table else ("", "")
+        if [*map(str.lower, current)] == [owner.lower(), name.lower()]:
+            return sequence
+        if (
+            sequence.table.is_table
+            or (column := _require_column(self.require_definition(owner, "table"), name)).has_sequence
+        ):
+            raise unsupported_error("taking a sequence from its column, or giving a column a second one")
+        options = structs.replace(sequence.column.sequence or SequenceOptions(), name=sequence.name, type=sequence.type)
+        options = structs.replace(options, first_key=sequence.identity)
+        self._update_table(sequence.table, is_dropped=True)
+        table = self._put_column(self.require_owned_table(owner), column, sequence=options)
+        self._change_column(table, ChangeColumn(name, {"default": column.default}))
+        return ColumnSequence(table, _require_column(table, name))
+
+    def _with_enum_labels(self, column: Column) -> Column:
+        if not column.enum:
+            return column
+        enum = self.require_definition(column.enum, ENUM)
+        self._used_enums.add(enum.name)
+        return structs.replace(column, enum=enum.name, labels=enum.columns[0].labels)
+
+    def _change_enum_labels(self, enum: Table, action: ChangeLabels) -> None:
+        labels = changed_enum_labels(enum.columns[0].labels, action)
+        self._put_column(enum, enum.columns[0], labels=labels)
+        for table, column in [
+            (one, column) for one in self.tables for column in one.columns if column.enum == enum.name
+        ]:
+            default, text = column.default, f"CAST({quote_identifier(column.name)} AS text)"
+            if action.how == "RENAME":
+                default = quote_literal(action.new) if string_constant_value(default) == action.other else default
+                expression = (
+                    f"CASE WHEN {text} = {quote_literal(action.other)} THEN {quote_literal(action.new)} ELSE {text} END"
+                )
+                self.conversions.setdefault(table.name, {})[column.name] = expression
+            self._put_column(table, column, labels=labels, default=default)
+
+    def _rename_object_uses(self, old: str, new: str) -> None:
+        """Updates the columns, defaults and checks that use a renamed sequence or enum."""
+        for table in self.tables if old != new else ():
+            columns = [structs.replace(one, enum=new) if one.enum == old else one for one in table.columns]
+            columns = [structs.replace(one, default=with_object_renamed(one.default, old, new)) for one in columns]
+            checks = [Check(one.name, with_object_renamed(one.expression, old, new)) for one in table.checks]
+            self._update_table(table, columns=columns, checks=checks)
+
+    def _remove_object_uses(self, name: str, cascades: bool) -> None:
+        """Drops the defaults and checks that use a sequence or an enum, which needs CASCADE."""
+        for table in self.tables:
+            typed = [one.name for one in table.columns if one.enum == name]
+            defaults = [one for one in table.columns if name.lower() in referenced_types_and_sequences(one.default)]
+            checks = [one for one in table.checks if name.lower() not in referenced_types_and_sequences(one.expression)]
+            if (typed or defaults or checks != table.checks) and not cascades:
+                raise SqlError("2BP01", f"cannot drop {name} because table {table.name} depends on it")
+            if typed:
+                raise unsupported_error("dropping a type with its columns", f'drop "{table.name}"."{typed[0]}" first')
+            self._update_table(table, checks=checks)
+            for column in defaults:
+                self._put_column(table, column, default="")
+
+    # ---- constraints and indexes ----
+
+    def _choose_constraint_name(self, table: Table, wanted: Constraint, columns: list[str]) -> str:
+        is_relation = wanted.purpose not in (CHECK, REFERENCE)
+        own = {one.name.lower() for one in table.indexes} | {one.name.lower() for one in table.checks}
+        if wanted.name:
+            if is_relation and self._is_relation(wanted.name):
+                raise SqlError("42P07", f'relation "{wanted.name}" already exists')
+            if wanted.name.lower() in own:
+                raise SqlError("42710", f'constraint "{wanted.name}" for relation "{table.name}" already exists')
+            return wanted.name
+        stem = "_".join([table.name, *([] if wanted.purpose == PRIMARY else columns)]).encode()
+        endings = (f"_{SUFFIXES[wanted.purpose]}{number or ''}" for number in itertools.count())
+        names = (stem[: NAME_BYTES_MAX - len(ending)].decode(errors="ignore") + ending for ending in endings)
+        return next(name for name in names if name.lower() not in own and not self._is_relation(name))
+
+    def _add_constraint(self, table: Table, wanted: Constraint, is_new: bool) -> None:
+        """Adds a constraint or an index. `is_new` says that the table has no rows yet."""
+        if wanted.unless_there and self._is_relation(wanted.name):
+            return
+        if len(table.checks if wanted.purpose == CHECK else table.indexes) >= PARTS_MAX:
+            raise SqlError("54000", f"a table can have at most {PARTS_MAX} indexes and keys, and as many checks")
+        if wanted.purpose == CHECK:
+            _check_expression_length(wanted.expression)
+            used = [
+                column.name for column in table.columns if column.name.lower() in referenced_columns(wanted.expression)
+            ]
+            name = self._choose_constraint_name(table, wanted, used if len(used) == 1 else [])
+            self._update_table(table, checks=[*table.checks, Check(name, wanted.expression)])
+            return
+        columns = [_require_column(table, name) for name in wanted.columns]
+        names = [column.name for column in columns]
+        _check_indexable(columns, wanted.purpose)
+        if wanted.purpose == PRIMARY:
+            if any(one.purpose == PRIMARY for one in table.indexes):
+                raise SqlError("42P16", f'multiple primary keys for table "{table.name}" are not allowed')
+            required = [structs.replace(one, not_null=one.not_null or one in columns) for one in table.columns]
+            table = self._update_table(table, columns=required)
+        number = 0 if is_new and wanted.purpose == PRIMARY else table.last_index + 1
+        index = Index(
+            self._choose_constraint_name(table, wanted, names), number, names, wanted.purpose, wanted.is_unique, is_new
+        )
+        if wanted.purpose == REFERENCE:
+            key = self._build_foreign_key(table, index, wanted)
+            index = structs.replace(index, columns=key.columns)
+            self._update_table(parent := self.require_owned_table(key.parent), referrers=[*parent.referrers, key])
+            table = self._update_table(self.require_owned_table(table.name), foreign_keys=[*table.foreign_keys, key])
+        self._update_table(table, indexes=[*table.indexes, index], last_index=max(number, table.last_index))
+
+    def _build_foreign_key(self, table: Table, index: Index, wanted: Constraint) -> ForeignKey:
+        parent = self.require_definition(wanted.parent, "table")
+        unique = [one for one in parent.indexes if one.is_unique and one.is_ready]
+        named = [_require_column(parent, name).name for name in wanted.parent_columns]
+        if not named and not (named := next((one.columns for one in unique if one.purpose == PRIMARY), [])):
+            raise SqlError("42704", f'there is no primary key for referenced table "{parent.name}"')
+        target = next((one for one in unique if sorted(one.columns) == sorted(named)), None)
+        if target is None:
+            raise SqlError("42830", f'there is no unique constraint matching given keys for table "{parent.name}"')
+        if len(named) != len(index.columns):
+            raise SqlError("42830", "the numbers of referencing and referenced columns disagree")
+        columns = [index.columns[named.index(name)] for name in target.columns]
+        key = ForeignKey(index.name, table.name, columns, index.number, parent.name, target.columns, target.number)
+        self._check_key_types(key)
+        return structs.replace(key, **wanted.options)
+
+    def _check_key_types(self, key: ForeignKey) -> None:
+        for own, other in zip(key.columns, key.parent_columns, strict=True):
+            if _type_family(_require_column(self.require_owned_table(key.child), own)) != _type_family(
+                _require_column(self.require_owned_table(key.parent), other)
+            ):
+                message = f'foreign key constraint "{key.name}" cannot be implemented'
+                raise SqlError("42804", message, f'the columns "{own}" and "{other}" are of different types')
+
+    def _rename_constraint(self, table: Table, old: str, new: str) -> None:
+        def apply_rename(parts: list[Any]) -> list[Any]:
+            return [structs.replace(one, name=new) if one.name.lower() == old.lower() else one for one in parts]
+
+        index = _find_index(table, old)
+        if index is None and apply_rename(table.checks) == table.checks:
+            raise SqlError("42704", f'constraint "{old}" for table "{table.name}" does not exist')
+        self._choose_constraint_name(table, Constraint(index.purpose if index else CHECK, new), [])
+        keys = apply_rename(table.foreign_keys)
+        self._update_table(
+            table, indexes=apply_rename(table.indexes), checks=apply_rename(table.checks), foreign_keys=keys
+        )
+        for before, key in zip(table.foreign_keys, keys, strict=True):
+            parent = self.require_owned_table(key.parent)
+            self._update_table(parent, referrers=[key if one == before else one for one in parent.referrers])
+
+    def _remove_constraint(self, table: Table, action: DropAction) -> None:
+        index, checks = (
+            _find_index(table, action.name),
+            [c for c in table.checks if c.name.lower() != action.name.lower()],
+        )
+        if index and action.what == "INDEX" and index.purpose != INDEX and index.is_ready:
+            message = f"cannot drop index {index.name} because a constraint on table {table.name} requires it"
+            raise SqlError("2BP01", message, "use ALTER TABLE … DROP CONSTRAINT")
+        if index and (action.what == "INDEX" or index.purpose != INDEX):
+            self._remove_index(table, index, action.cascades)
+        elif checks != table.checks:
+            self._update_table(table, checks=checks)
+        elif not action.if_there:
+            raise SqlError("42704", f'constraint "{action.name}" of relation "{table.name}" does not exist')
+
+    def _remove_index(self, table: Table, index: Index, cascades: bool) -> None:
+        for key in table.foreign_keys:
+            if key.name == index.name:
+                self._remove_foreign_key(key)
+                return
+        referrers = [key for key in table.referrers if key.parent_index == index.number]
+        self._remove_referencing_keys(referrers, f"index {index.name}", cascades)
+        table = self.require_owned_table(table.name)
+        self._update_table(table, indexes=[one for one in table.indexes if one.name != index.name])
+
+    def _remove_referencing_keys(self, keys: list[ForeignKey], what: str, cascades: bool) -> None:
+        for key in keys:
+            if not cascades:
+                message = f"cannot drop {what} because constraint {key.name} on table {key.child} depends on it"
+                raise SqlError("2BP01", message, "use CASCADE to drop the constraint too")
+            self._remove_foreign_key(key)
+
+    def _remove_foreign_key(self, key: ForeignKey) -> None:
+        parent = self.require_owned_table(key.parent)
+        self._update_table(parent, referrers=[one for one in parent.referrers if one != key])
+        child = self.require_owned_table(key.child)
+        indexes = [index for index in child.indexes if index.name != key.name]
+        self._update_table(child, foreign_keys=[one for one in child.foreign_keys if one != key], indexes=indexes)
+
+
+def _with_sequence_name(table: Table, column: Column) -> Column:
+    """Lets the column's sequence keep its name and its identity when the table is renamed."""
+    if not column.has_sequence:
+        return column
+    sequence = ColumnSequence(table, column)
+    name = sequence.name if table.is_table else ""
+    options = structs.replace(column.sequence or SequenceOptions(), name=name, first_key=sequence.identity)
+    return structs.replace(column, sequence=options)
+
+
+def _find_column(table: Table, name: str) -> Column | None:
+    return next((column for column in table.columns if column.name.lower() == name.lower()), None)
+
+
+def _require_column(table: Table, name: str) -> Column:
+    if (column := _find_column(table, name)) is None:
+        raise SqlError("42703", f'column "{name}" of relation "{table.name}" does not exist')
+    return column
+
+
+def _find_index(table: Table, name: str) -> Index | None:
+    return next((index for index in table.indexes if index.name.lower() == name.lower()), None)
+
+
+def _type_family(column: Column) -> str:
+    """Returns the column's type family, within which equal values have equal index keys."""
+    return "DECIMAL" if column.type in INTEGERS else column.type.partition("(")[0] + column.enum
+
+
+def _check_indexable(columns: list[Column], purpose: str) -> None:
+    if len(columns) > INDEX_COLUMNS_MAX:
+        raise SqlError("54011", f"cannot use more than {INDEX_COLUMNS_MAX} columns in an index")
+    for column in columns:
+        if columns.count(column) > 1 and purpose != INDEX:
+            raise SqlError("42701", f'column "{column.name}" appears twice in a constraint')
+        if column.type in ("JSON", "JSONB"):
+            raise unsupported_error("an index or a key on a column of JSON")
+
+
+def _check_expression_length(expression: str) -> None:
+    if len(expression) > EXPRESSION_CHARS_MAX:
+        raise SqlError("54000", f"a default, a check or a comment can have at most {EXPRESSION_CHARS_MAX} characters")

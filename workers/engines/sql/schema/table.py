@@ -1,0 +1,231 @@
+"""The declaration of a table, as all workers of the cluster share it. Pure.
+
+A table either presents the keys under a prefix that its user chose, or is owned by SQL, which alone writes its keys.
+Invariant: the layout of a table with a given number never changes. Any change of an owned table raises its version.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable
+from functools import cached_property
+
+from msgspec import Struct, structs
+
+from nodedb_node._native import lib
+
+Command = tuple[bytes, ...]
+
+ROW_TYPES = {"hash": 3, "json": 9}  # type numbers from csrc/store/store.h
+SERIES = "series"
+SEQUENCE, ENUM = "sequence", "type"  # kinds without rows, whose one column holds the options or the labels
+CASCADE, SET_NULL, SET_DEFAULT = "CASCADE", "SET NULL", "SET DEFAULT"  # the actions of a foreign key
+SAMPLE = ("ts", "value")  # the columns after `key` in a series table
+KEY = "key"  # the first column of each table that SQL does not own
+ROW_KEY = "the row's key".ljust(64, "_")  # the hidden first column of an owned table; too long for a user's column
+ROWS_PREFIX, ENTRIES_PREFIX = "sql:table:{}:", "sql:index:{}:"  # the prefixes of an owned table's keys, by its name
+UNDO_LOGS = "{undo}"  # stands for a table's name in the keys of txn/undo_log.py, so that they are protected too
+PRESENCE = "(row)"  # the field that keeps a row of an owned table in existence while all its values are NULL
+ALWAYS, BY_DEFAULT, SERIAL = "always", "by default", "serial"  # the kinds of generated columns
+PRIMARY, UNIQUE, INDEX, REFERENCE = "primary key", "unique", "index", "foreign key"  # what an index was made for
+FIELDS_MAX = 255  # the most fields that the feed can follow for one table
+OWN_KEYS = "\0once\0"  # the prefix of internal keys (csrc/base/database.h)
+INTEGERS = ("SMALLINT", "INTEGER", "BIGINT")
+DIGITS_MAX = 38  # the largest precision of a numeric
+NUMERIC_SCALE = 15  # the scale of a plain numeric; duckdb has no variable scale
+PLAIN_NUMERIC = f"DECIMAL({DIGITS_MAX},{NUMERIC_SCALE})"
+UNITS = {"s": 6, "ms": 3, "us": 0, "ns": -3}  # the units of Unix times, as powers of ten of a microsecond
+NEEDED_COMMANDS = {
+    "hash": {"INSERT": ["hset"], "UPDATE": ["hset", "hdel"], "DELETE": ["del"]},
+    "json": {"INSERT": ["json.set"], "UPDATE": ["json.merge"], "DELETE": ["del"]},
+}
+
+
+class SequenceOptions(Struct, frozen=True, omit_defaults=True):
+    """The declared options of a sequence. schema/sequences.py supplies the defaults."""
+
+    name: str = ""
+    type: str = ""
+    start: int | None = None
+    increment: int = 1
+    minvalue: int | None = None
+    maxvalue: int | None = None
+    first_key: str = ""  # the counter's key before a rename or OWNED BY moved it
+
+
+class Column(Struct, frozen=True, array_like=True):
+    """One column."""
+
+    name: str
+    type: str  # duckdb's name
+    path: str  # a hash's field, a JSONPath, or a series' label
+    unit: str = ""  # the unit of the Unix times in a timestamp column
+    typed_path: str = ""  # the path with the capitals of an unquoted column name; it is tried before `path`
+    chars_max: int = 0  # the maximum length of a text that SQL writes; 0: no limit
+    is_json: bool = False  # a text that SQL writes must be JSON
+    not_null: bool = False
+    default: str = ""  # an expression
+    generated: str = ""  # ALWAYS, BY_DEFAULT or SERIAL: a sequence gives the default
+    enum: str = ""  # the name of its type, if that is an enum; `type` is then VARCHAR
+    labels: tuple[str, ...] = ()  # a copy of the enum's labels, in order
+    sequence: SequenceOptions | None = None  # None gives a generated column the default options
+    comment: str = ""
+    is_varchar: bool = False  # declared as varchar without a length, which only the catalog shows
+
+    @property
+    def has_sequence(self) -> bool:
+        return bool(self.generated) or self.sequence is not None
+
+
+class Index(Struct, frozen=True, omit_defaults=True):
+    """An index of an owned table. Each PRIMARY KEY, UNIQUE and FOREIGN KEY constraint has one of the same name."""
+
+    name: str
+    number: int  # part of the entries' keys; 0 for a primary key that names the rows
+    columns: list[str]
+    purpose: str = INDEX
+    is_unique: bool = False
+    is_ready: bool = True  # false while older rows are still being indexed
+
+
+class Check(Struct, frozen=True):
+    """A CHECK constraint."""
+
+    name: str
+    expression: str
+
+
+class ForeignKey(Struct, frozen=True, omit_defaults=True):
+    """A FOREIGN KEY constraint. Both its tables have a copy, so a write needs only the definition of one."""
+
+    name: str
+    child: str  # the referencing table
+    columns: list[str]  # in the order of the parent's index
+    child_index: int
+    parent: str
+    parent_columns: list[str]
+    parent_index: int
+    restricts_delete: bool = False  # RESTRICT instead of NO ACTION
+    restricts_update: bool = False
+    is_deferrable: bool = False
+    is_deferred: bool = False  # INITIALLY DEFERRED
+    on_delete: str = ""  # CASCADE, SET_NULL or SET_DEFAULT
+    on_update: str = ""
+
+
+class Table(Struct, frozen=True, omit_defaults=True, dict=True):
+    """One table."""
+
+    name: str
+    number: int
+    kind: str  # hash, json, SERIES, SEQUENCE or ENUM
+    prefix: str
+    columns: list[Column]
+    zoned: bool = False  # never stored: a session outside UTC sees a sample's time as timestamptz
+    # The other fields are those of owned tables. msgspec copies the empty defaults.
+    version: int = 0  # counts an owned table's definitions from 1
+    origin: int = 0  # the table's first number, which survives column changes
+    indexes: list[Index] = []
+    checks: list[Check] = []
+    foreign_keys: list[ForeignKey] = []  # references from this table
+    referrers: list[ForeignKey] = []  # references to this table
+    last_index: int = 0  # numbers of indexes are never used again
+    retired: list[str] = []  # fields that rows may still have, although no column reads them
+    filling: dict[str, str] = {}  # fields that new rows get while the older rows are given them
+    is_dropped: bool = False  # its keys are being deleted, and statements no longer see it
+    comment: str = ""
+    shows_key: bool = False  # never stored: queries also see the column ROW_KEY
+
+    @property
+    def is_owned(self) -> bool:
+        return self.version > 0
+
+    @property
+    def is_table(self) -> bool:
+        return self.kind not in (SEQUENCE, ENUM)
+
+    @property
+    def object_kind_name(self) -> str:
+        """The object's kind in SQL: table, sequence or type."""
+        return "table" if self.is_table else self.kind
+
+    @property
+    def needs_newer_nodes(self) -> bool:
+        """Whether it has anything that nodes before levels.SQL_DEFINITIONS would lose."""
+        has_actions = any(key.on_delete or key.on_update for key in self.foreign_keys)
+        return (
+            has_actions or bool(self.comment) or any(one.labels or one.sequence or one.comment for one in self.columns)
+        )
+
+    @property
+    def with_key_column(self) -> Table:
+        """The table with its rows' keys as the first column."""
+        return structs.replace(self, shows_key=True) if self.is_owned else self
+
+    @property
+    def key_column(self) -> str:
+        return ROW_KEY if self.is_owned else KEY
+
+    @property
+    def index_entries_prefix(self) -> str:
+        """The key prefix of an owned table's index entries and sequences."""
+        return ENTRIES_PREFIX.format(self.name)
+
+    @property
+    def layout(self) -> tuple[object, ...]:
+        """The parts of the definition whose change requires reloading the rows."""
+        types = [(column.name, column.path, column.type, column.chars_max) for column in self.columns]
+        return self.prefix, types, any(not index.number for index in self.indexes)
+
+    def column_positions(self, names: Iterable[str]) -> list[int]:
+        """Returns the positions of the named columns."""
+        return [self.column_names.index(name.lower()) for name in names]
+
+    @cached_property
+    def column_names(self) -> list[str]:
+        """The names of `columns`, in lower case."""
+        return [column.name.lower() for column in self.columns]
+
+    @cached_property
+    def encoded_paths(self) -> list[bytes]:
+        return [path.encode() for path in self.field_paths]
+
+    @property
+    def field_paths(self) -> list[str]:
+        """What is read of each key: the path of each column, then the typed paths."""
+        others = [PRESENCE] if self.is_owned else [one.typed_path for one in self.columns if one.typed_path]
+        return [column.path for column in self.columns] + others
+
+    @property
+    def is_kept_in_memory(self) -> bool:
+        """Whether SQL processes keep the rows in memory. Samples of time series are read on demand."""
+        return self.kind in ROW_TYPES
+
+    @property
+    def column_names_and_types(self) -> list[tuple[str, str]]:
+        """All columns, with duckdb's types."""
+        time = "TIMESTAMP WITH TIME ZONE" if self.zoned else "TIMESTAMP"
+        samples = [] if self.kind != SERIES else [(SAMPLE[0], time), (SAMPLE[1], "DOUBLE")]
+        key = [(self.key_column, "VARCHAR")] if self.shows_key or not self.is_owned else []
+        return [*key, *samples, *((column.name, column.type) for column in self.columns)]
+
+    def may_contain_key(self, key: str) -> bool:
+        """Whether the key can be that of a row."""
+        return key.startswith(self.prefix) and not key.startswith(OWN_KEYS)
+
+    def required_acl_commands(self, verbs: Iterable[str]) -> list[str]:
+        """The commands that a user must be allowed to run for a statement."""
+        needed = NEEDED_COMMANDS.get(self.kind if self.is_table else "hash")
+        return [command for verb in verbs for command in needed[verb]] if needed else []
+
+    def feed(self) -> bytes:
+        """The rows and fields that the worker follows: nd_engine_feed_open (csrc/groups/engines/feed.h)."""
+        texts = [*self.field_paths, self.prefix]
+        parts = [len(name).to_bytes(2, "little") + name for name in map(str.encode, texts)]
+        kind = ROW_TYPES[self.kind] | (lib.ND_FEED_PRINTED if self.kind == "json" else 0)
+        return struct.pack("<BBH", kind, len(self.field_paths), 1) + b"".join(parts)
+
+
+def enum_labels_by_name(tables: Iterable[Table]) -> dict[str, tuple[str, ...]]:
+    """The labels of the enums among these definitions, by their names in lower case."""
+    return {one.name.lower(): one.columns[0].labels for one in tables if one.kind == ENUM}

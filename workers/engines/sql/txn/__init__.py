@@ -1,0 +1,1 @@
+"""A session's transactions: what they have read, locked and written."""

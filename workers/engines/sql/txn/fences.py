@@ -1,0 +1,58 @@
+"""Keeps a statement from relying on an outdated definition of an owned table. Does I/O: it asks the worker.
+
+Definitions reach the nodes at different times. So each table has a fence key in every vShard, and a change of the
+definition is followed by a write to all of them. A statement takes the mark of one fence, makes sure afterwards that
+its definition is the newest, and has the commit check that mark. It picks the fence in the vShard of its first key, so
+a write of one key stays in one vShard.
+
+Invariant: once `bump_schema_fences` has returned, no write can commit that was computed from an earlier definition.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.schema.owned_keys import fence_key
+from workers.engines.sql.schema.table import Table
+from workers.engines.sql.txn.marks import KeyClient, Marks, hash_tag_of_same_vshard, hash_tags
+
+# Fetches definitions by lower-case name, or all for None.
+Newest = Callable[[frozenset[str] | None], Awaitable[list[Table]]]
+TABLES_MAX = 128  # the most tables whose marks are remembered
+
+
+class TableRedefined(SqlError):
+    """The table has a newer definition, which the worker now knows. The statement can begin again."""
+
+    def __init__(self, table: Table) -> None:
+        super().__init__("40001", f'the definition of "{table.name}" has changed', "nothing was written: try again")
+
+
+def fence_key_in_same_vshard(table: Table, key: str) -> str:
+    return fence_key(table, hash_tag_of_same_vshard(key))
+
+
+async def bump_schema_fences(keys: KeyClient, table: Table, set_command: bytes = b"SET") -> None:
+    """Writes all the table's fence keys, which aborts transactions that use an older definition. Raises SqlError."""
+    fences = [fence_key(table, tag).encode() for tag in hash_tags().values()]
+    await keys.commit_without_watch([command for key in fences for command in ((set_command, key, b""), (b"DEL", key))])
+
+
+class SchemaFenceCache:
+    """Caches the fence versions at which each table's definition was confirmed as current."""
+
+    def __init__(self, newest: Newest) -> None:
+        self._newest = newest
+        self._confirmed = dict[tuple[int, int], Marks]()  # by a table's number and version
+
+    async def verify_definition_current(self, table: Table, fence: bytes, mark: bytes) -> None:
+        """Raises TableRedefined unless the definition holds for as long as the mark does."""
+        definition = table.number, table.version
+        if self._confirmed.get(definition, {}).get(fence) == mark:
+            return
+        if definition not in [(one.number, one.version) for one in await self._newest(frozenset([table.name.lower()]))]:
+            raise TableRedefined(table)
+        if definition not in self._confirmed and len(self._confirmed) >= TABLES_MAX:
+            del self._confirmed[next(iter(self._confirmed))]
+        self._confirmed.setdefault(definition, {})[fence] = mark

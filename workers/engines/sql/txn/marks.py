@@ -1,0 +1,203 @@
+"""A session's connection to its worker, which tells whether keys have changed and commits writes. Does I/O: it waits.
+
+The worker answers a sidecar's WATCH with a mark for each key (csrc/groups/watch.h). Two marks of a key are equal
+only if it has not changed between them. Invariant: a commit is applied only while all given marks hold.
+"""
+
+from __future__ import annotations
+
+import itertools
+import struct
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import cache
+from typing import Any
+
+from nodedb_node.client import ErrorReply
+from nodedb_node.native.kernels import hash_slot, slot_of_key
+from nodedb_node.partition import VSHARDS
+from nodedb_node.routing.table import vshard_of_slot
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.run.database import to_sql_error
+from workers.engines.sql.schema.table import Command
+from workers.engines.sql.txn.connection import Connection
+from workers.sidecar.link import Refused
+
+Marks = dict[bytes, bytes]  # WATCH versions, by key or by the name of a prefix in one vShard
+
+WATCH_KEYS = 1_024  # keys per WATCH command
+MARK = struct.Struct("<12sI")  # csrc/groups/txn/txn.h: the mark with whether the key exists, and the key's length
+IDLE_MAX = 32  # the most idle connections to keep
+PREFIX_NAME, PREFIX_BYTES = b"\0once\0A\0{%d}%s", 63  # as in csrc/groups/watch.h
+WRONG_TYPE = b"-WRONGTYPE", b"-ERR Existing key has wrong Redis type"  # JSON commands give the second error
+CONFLICT = "40001", "could not serialize access due to concurrent update", "nothing was written: try again"
+UNKNOWN = "40003", "the outcome of the commit is unknown", "it is applied completely or not at all: read the rows"
+
+
+@cache
+def hash_tags() -> dict[int, int]:
+    """Returns a hash tag for each vShard."""
+    found, numbers = dict[int, int](), itertools.count()
+    while len(found) < VSHARDS:
+        number = next(numbers)
+        found.setdefault(vshard_of_slot(hash_slot(b"%d" % number)), number)
+    return found
+
+
+def hash_tag_of_same_vshard(key: str) -> int:
+    """Returns the hash tag of the key's vShard."""
+    return hash_tags()[vshard_of_slot(slot_of_key(key.encode()))]
+
+
+def watch_names_for_prefix(prefix: str) -> list[bytes]:
+    """The names whose marks together cover all keys under the prefix, including those that do not exist yet."""
+    start = prefix.encode()[:PREFIX_BYTES]
+    return [PREFIX_NAME % (tag, start) for tag in hash_tags().values()]
+
+
+class ConnectionPool:
+    """A process's idle connections to its worker. They may still watch keys."""
+
+    def __init__(self, connect: Callable[[], Awaitable[Connection]]) -> None:
+        self.connect, self._idle = connect, list[Connection]()
+
+    async def take(self) -> Connection:
+        return self._idle.pop() if self._idle else await self.connect()
+
+    def give_back(self, connection: Connection) -> None:
+        if len(self._idle) < IDLE_MAX:
+            self._idle.append(connection)
+        else:
+            connection.close()
+
+
+class KeyClient:
+    """Reads, watches and commits keys over a pooled connection. Methods raise SqlError."""
+
+    def __init__(self, connections: ConnectionPool) -> None:
+        self._connections = connections
+        self._connection: Connection | None = None
+        self._watched: Marks = {}  # what the connection's next EXEC checks
+
+    def release(self) -> None:
+        if self._connection is not None:
+            self._connections.give_back(self._connection)
+        self._connection, self._watched = None, {}
+
+    async def _send(self, commands: Sequence[Command], anew: bool = False) -> list[Any]:
+        """Raises OSError. A connection is kept only after all its replies were read."""
+        connection = self._connection or await (self._connections.connect() if anew else self._connections.take())
+        watched, self._connection, self._watched = self._watched, None, {}
+        try:
+            replies = await connection.run_pipeline(commands)
+        except BaseException:
+            connection.close()
+            raise
+        self._connection, self._watched = connection, watched
+        return replies
+
+    async def call(self, commands: Sequence[Command]) -> list[Any]:
+        """The replies of commands that write nothing; None for a key of another type."""
+        if not commands:
+            return []
+        for anew in (False, True):  # the worker may have closed an idle connection
+            try:
+                replies = await self._send(commands, anew)
+            except OSError:
+                continue
+            if ErrorReply not in map(type, replies):
+                return replies
+            return _raise_errors([None if _is_wrong_type(one) else one for one in replies])
+        raise SqlError(CONFLICT[0], "the worker did not answer", CONFLICT[2])
+
+    async def increment_counter(self, key: bytes, amount: int) -> int:
+        """Increments a counter, and returns its value. A retry may leave a gap."""
+        try:
+            return int((await self.call([(b"INCRBY", key, b"%d" % amount)]))[0])
+        except SqlError as error:
+            raise SqlError(CONFLICT[0], error.message, CONFLICT[2]) if error.code == "57014" else error from None
+
+    async def watch_key_versions(self, names: Iterable[bytes]) -> Marks:
+        """Watches the keys, and returns their current versions."""
+        return (await self.watch_keys_and_read(names, []))[0]
+
+    async def watch_keys_and_read(self, names: Iterable[bytes], reads: Sequence[Command]) -> tuple[Marks, list[Any]]:
+        """Watches the keys, and then runs the reads. Returns the keys' versions and the replies."""
+        if not (watches := _build_watch_commands(names)):
+            return {}, await self.call(reads)
+        self._watched = {}
+        _, *replies = await self.call([(b"UNWATCH",), *watches, *reads])
+        found = _parse_key_versions(replies[: len(watches)])
+        self._watched = dict(found)
+        return found, replies[len(watches) :]
+
+    async def read_if_unchanged(
+        self, earlier: Marks, names: Sequence[bytes], reads: Sequence[Command]
+    ) -> tuple[Marks, list[Any]] | None:
+        """Marks more keys, runs the reads and checks all marks in one round trip, since WATCH waits for the commands
+        before it. Returns all marks and the replies, or None if a key has changed."""
+        before, after = _build_watch_commands(names), _build_watch_commands([*earlier, *names])
+        self._watched = {}
+        _, *replies = await self.call([(b"UNWATCH",), *before, *reads, (b"UNWATCH",), *after])
+        marks = _parse_key_versions(replies[: len(before)]) | earlier
+        self._watched = _parse_key_versions(replies[-len(after) :])
+        return (marks, replies[len(before) : len(before) + len(reads)]) if marks == self._watched else None
+
+    async def changed_keys(self, marks: Marks) -> set[bytes]:
+        """Returns the keys that have changed since these versions were read."""
+        current = await self.watch_key_versions(marks)
+        return {name for name, mark in marks.items() if current[name] != mark}
+
+    async def commit(self, marks: Marks, commands: Sequence[Command]) -> None:
+        """Runs the commands as one transaction if the marks hold. After 40001 nothing was written."""
+        if (marks != self._watched or not commands) and await self.changed_keys(marks):
+            raise SqlError(*CONFLICT)
+        if not commands:
+            return
+        assert marks and marks == self._watched, "every write depends on a mark"
+        await self._execute_transaction(commands)
+
+    async def commit_without_watch(self, commands: Sequence[Command]) -> None:
+        """Runs the commands as one transaction, without watching any key."""
+        await self.call([(b"UNWATCH",)])
+        await self._execute_transaction(commands)
+
+    async def _execute_transaction(self, commands: Sequence[Command]) -> None:
+        self._watched = {}
+        try:
+            *queued, replies = await self._send([(b"MULTI",), *commands, (b"EXEC",)])
+        except OSError:
+            raise SqlError(*UNKNOWN) from None
+        if replies is None:
+            raise SqlError(*CONFLICT)
+        if isinstance(replies, ErrorReply) and replies.line.startswith((b"-UNKNOWN", b"-DEADLINE")):
+            raise SqlError(*UNKNOWN)
+        _raise_errors([*queued, replies])
+        if failed := [reply for reply in replies if isinstance(reply, ErrorReply)]:
+            message = f"{len(failed)} of {len(replies)} commands of the commit failed, and the others were applied"
+            raise SqlError("58000", message, str(failed[0]))
+
+
+def _build_watch_commands(names: Iterable[bytes]) -> list[Command]:
+    listed = [*names]
+    return [(b"WATCH", *listed[at : at + WATCH_KEYS]) for at in range(0, len(listed), WATCH_KEYS)]
+
+
+def _parse_key_versions(replies: list[bytes]) -> Marks:
+    data, at = b"".join(replies), 0
+    found: Marks = {}
+    while at < len(data):
+        mark, size = MARK.unpack_from(data, at)
+        at += MARK.size + size
+        found[data[at - size : at]] = mark
+    return found
+
+
+def _is_wrong_type(reply: Any) -> bool:
+    return isinstance(reply, ErrorReply) and reply.line.startswith(WRONG_TYPE)
+
+
+def _raise_errors(replies: list[Any]) -> list[Any]:
+    for reply in replies:
+        if isinstance(reply, ErrorReply):
+            raise to_sql_error(Refused(str(reply)))
+    return replies

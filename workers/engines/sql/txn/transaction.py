@@ -1,0 +1,542 @@
+"""What a session has read and written since its last commit. Does I/O: it asks the worker for marks.
+
+Each written key has a mark (marks.py) from a time at which it was as the statement saw it, and all writes go into one
+MULTI. So a commit applies all of them to unchanged keys, or none. Locks (locks/) keep other sessions from ending these
+marks, so only Redis commands, new definitions and lost locks make a commit fail at READ COMMITTED.
+
+Above READ COMMITTED, each snapshot is taken between two equal marks of all that the transaction has read, so its
+statements see one state. A SERIALIZABLE commit also checks these marks, so that state still holds when it writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import Any, NamedTuple
+
+import pyarrow as pa
+
+from nodedb_node.membership import levels
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.locks.leases import LOSS_KEY
+from workers.engines.sql.locks.session_locks import SessionLocks, key_lock_name, table_lock_name
+from workers.engines.sql.locks.table import Strength
+from workers.engines.sql.parse.locking import LockMode
+from workers.engines.sql.run.execute import TableRead, UncommittedRows
+from workers.engines.sql.run.peers import SnapshotSizes
+from workers.engines.sql.schema.owned_keys import index_prefix
+from workers.engines.sql.schema.sequences import ColumnSequence
+from workers.engines.sql.schema.table import Command, ForeignKey, Table
+from workers.engines.sql.txn.marks import CONFLICT, ConnectionPool, KeyClient, Marks, watch_names_for_prefix
+from workers.engines.sql.txn.undo_log import UndoLog
+from workers.engines.sql.write.storing import Texts, to_arrow
+
+ROWS_MAX = 50_000  # fewer than the keys that a worker can watch
+BYTES_MAX = 16 << 20  # a transaction of the node takes 17 MiB, with its own framing
+FRAME_BYTES = 16  # the overhead for each argument of a command
+COMMITS_MAX = 500  # attempts while other columns of parent rows keep changing
+NEVER_HOLDS = b""  # the mark of a key that was seen in two states
+TOO_LARGE = (
+    "54000",
+    f"a transaction can write at most {ROWS_MAX} rows and {BYTES_MAX >> 20} MiB",
+    "write fewer rows at a time, or use COPY outside a transaction block",
+)
+READS_TOO_MUCH = "54000", f"a transaction can keep track of at most {ROWS_MAX} keys; a scanned table counts as 1024"
+OLDER_NODES = "0A000", "older nodes cannot check this transaction's reads", "finish the upgrade, or use READ COMMITTED"
+
+
+class Isolation(Enum):
+    """The isolation levels, with their SQL names."""
+
+    READ_COMMITTED = "read committed"
+    REPEATABLE_READ = "repeatable read"
+    SERIALIZABLE = "serializable"
+
+
+class StaleRead(SqlError):
+    """A row has changed since the running statement read it. The statement can be computed again."""
+
+    def __init__(self, table: Table | None = None, keys: Sequence[str] = ()) -> None:
+        """keys: rows of the table that should be locked first, or else they might change each time."""
+        super().__init__(*CONFLICT)
+        self.table, self.keys = table, keys
+
+
+class ReadsInvalidated(SqlError):
+    """Something has changed that an earlier query read. Repeating the running query does not help."""
+
+    def __init__(self) -> None:
+        super().__init__(*CONFLICT)
+
+
+class ForeignKeyChange(NamedTuple):
+    """A value of a foreign key that a write has added to the child table, or removed from the parent."""
+
+    key: ForeignKey
+    parent_entry: str  # the index keys of the value in the parent and in the child
+    child_entry: str
+    values: str  # the key as an error message shows it
+    is_new: bool
+    restricts: bool  # RESTRICT: another parent row with the value does not satisfy the check
+    action: str = ""  # the action on the rows that refer to a removed value
+    replacement: Texts | None = None  # the new values for ON UPDATE CASCADE
+
+
+Entries = dict[str, dict[str, bool]]  # by the key of an index entry: whether the keys of rows are added or removed
+
+
+@dataclass
+class StatementStep:
+    """The reads and writes of one attempt to run a statement."""
+
+    table: Table | None = None  # the written table
+    locks: LockMode = LockMode.NONE  # how the statement locks the rows that it reads
+    taken: Marks = field(default_factory=dict)  # the WATCH version of each key from before it was read
+    locked: Marks = field(default_factory=dict)
+    rows: dict[str, Texts | None] = field(default_factory=dict)  # new rows by key, or None for a deleted one
+    inserted: set[str] = field(default_factory=set)
+    maybe_unchanged: set[str] = field(default_factory=set)  # locked or updated rows that may keep their marks
+    columns: set[int] = field(default_factory=set)  # the positions of the assigned columns
+    commands: list[Command] = field(default_factory=list)
+    # For an owned table:
+    parents: Marks = field(default_factory=dict)  # referenced rows and entries, which must still exist at the commit
+    entries: Entries = field(default_factory=dict)
+    references: list[ForeignKeyChange] = field(default_factory=list)  # references that are checked at the commit
+    sequences: dict[str, int] = field(default_factory=dict)  # the counters of restarted sequences, by key
+    followers: list[StatementStep] = field(
+        default_factory=list
+    )  # the statement's further steps: referential_actions.py
+    timing: dict[str, bool] | None = None  # the modes after SET CONSTRAINTS
+    count: int | None = None  # changed rows; `rows` has two keys for a changed primary key
+    result: pa.Table | None = None  # the rows of RETURNING
+    warning: str = ""
+
+    def warn(self, message: str) -> None:
+        self.warning = message
+
+    @property
+    def size(self) -> int:
+        return sum([sum(map(len, command)) + FRAME_BYTES * len(command) for command in self.commands])
+
+    @property
+    def versions_to_check(self) -> Marks:
+        """The marks that must hold at the commit. A key that an earlier step wrote may have its mark only there."""
+        return self.locked | {key: self.taken[key] for key in map(str.encode, self.rows) if key in self.taken}
+
+
+class Transaction:
+    """The transaction of one session. Methods raise SqlError."""
+
+    def __init__(self, connections: ConnectionPool, locks: SessionLocks | None = None) -> None:
+        """The caller releases `locks`."""
+        self.keys, self._locks = KeyClient(connections), locks
+        self.isolation = Isolation.READ_COMMITTED
+        self.is_one_statement = False  # the commit follows at once, so no constraint needs to be deferred
+        self.last_values: dict[str, int] = {}  # for currval, by the sequence's identity; "" is for lastval
+        # Must be set before a step defers a reference.
+        self.check_references: Callable[[StatementStep, list[ForeignKeyChange]], Awaitable[None]]
+        self._forget_reads()
+        self._forget_steps()
+
+    def _forget_reads(self) -> None:
+        self._read: Marks = {}
+        self._read_unmarked = False  # a table was scanned beside older nodes
+        self._row_counts: dict[int, int] = {}  # the sizes of scanned tables, by their numbers
+        self.fenced: set[str] = set()  # the names of the owned tables on whose definitions it depends
+        self._is_doomed = False  # `commit_early` has failed and dropped steps, which no savepoint brings back
+        self._committed_steps = 0  # the number of steps that `commit_early` has made permanent
+
+    def _forget_steps(self) -> None:
+        self._steps: list[StatementStep] = []
+        self._checked: Marks = {}
+        self._referenced: set[bytes] = set()  # referenced keys that are not in `_checked`
+        self._rows: dict[int, dict[str, Texts | None]] = {}  # by table number
+        self._tables: dict[int, Table] = {}
+        self._size = 0
+        self._timing: dict[str, bool] = {}  # whether SET CONSTRAINTS has deferred a constraint; "" stands for all
+        self._restarts: dict[str, StatementStep] = {}  # by the key of a sequence: the last step that restarts it
+        self.entries: Entries = {}
+        self.inserted: set[str] = set()  # the keys of new rows
+        self.columns: set[tuple[int, int]] = set()  # assigned columns, as table number and column position
+
+    @property
+    def is_isolated(self) -> bool:
+        return self.isolation is not Isolation.READ_COMMITTED
+
+    @property
+    def has_written(self) -> bool:
+        return bool(self._rows)
+
+    @property
+    def has_watched_keys(self) -> bool:
+        return bool(self._checked or self._read)
+
+    @property
+    def steps(self) -> Sequence[StatementStep]:
+        return self._steps
+
+    # ---- reads ----
+
+    async def watch_and_read(
+        self, step: StatementStep, keys: Iterable[str], reads: Sequence[Command] = ()
+    ) -> list[Any]:
+        """Gives the step a mark for each key that has none. Then runs the commands, and returns their replies."""
+        unmarked = [key for key in map(str.encode, keys) if key not in step.taken]
+        marks, replies = await self.keys.watch_keys_and_read(unmarked, reads)
+        step.taken |= marks
+        return replies
+
+    async def read(self, step: StatementStep, keys: Sequence[str], reads: Sequence[Command]) -> list[Any]:
+        """Watches keys and runs reads. An isolated transaction also verifies all its reads so far."""
+        replies = await self.watch_and_read(step, keys, reads)
+        if self.is_isolated:
+            marks = {name: step.taken[name] for name in map(str.encode, keys)}
+            if self._read_unmarked:
+                raise SqlError(*OLDER_NODES)
+            if len(marks.keys() | self._read.keys()) > ROWS_MAX:
+                raise SqlError(*READS_TOO_MUCH)
+            if changed := await self.keys.changed_keys(marks | self._read):
+                raise StaleRead if changed.isdisjoint(self._read) else ReadsInvalidated
+            self._read = marks | self._read
+        return replies
+
+    async def check_stale_reads(self, step: StatementStep) -> None:
+        """Raises StaleRead if a key that the step has read has changed."""
+        if await self.keys.changed_keys(step.taken):
+            raise StaleRead
+
+    async def snapshot(
+        self, step: StatementStep, level: int, reads: list[TableRead], hold: Callable[[], Awaitable[SnapshotSizes]]
+    ) -> SnapshotSizes:
+        """Takes the snapshot of a query by `hold`, after the marks that the step needs. level: the apply level."""
+        is_first = not (self._read or self._read_unmarked or step.taken)
+        verifies = self.is_isolated and not (is_first and self.isolation is Isolation.REPEATABLE_READ)
+        if not (self.is_isolated or step.locks):  # the rows of an owned table are marked when they are read again
+            reads = [
+                one for one in reads if one.table == step.table and one.keys is not None and not one.table.is_owned
+            ]
+        self.fenced.update(one.table.name for one in reads if one.entries)
+        unmarked = level < levels.SQL_PREFIX_MARKS and any(one.keys is None for one in reads)
+        too_old = self.is_isolated and level < levels.SQL_PAUSES
+        if too_old or (unmarked and step.locks) or (verifies and (unmarked or self._read_unmarked)):
+            raise SqlError(*OLDER_NODES)
+        names = {name for one in reads if one.keys is not None or not unmarked for name in _names_to_watch(one)}
+        earlier = step.taken | self._read
+        if len(names | self._read.keys()) > ROWS_MAX:
+            raise SqlError(*READS_TOO_MUCH)
+        marks = earlier | await self.keys.watch_key_versions(names - earlier.keys())
+        held = await hold()
+        marks = {name: marks[name] for name in names}
+        if verifies:
+            await self._verify_key_versions(marks, earlier)
+        if self.is_isolated:
+            self._verify_row_counts(reads, held)
+            self._read, self._read_unmarked = self._read | marks, unmarked
+        step.taken |= marks
+        if step.locks:
+            step.locked |= marks
+        return held
+
+    async def _verify_key_versions(self, marks: Marks, earlier: Marks) -> None:
+        if changed := await self.keys.changed_keys(self._read | marks):
+            raise SqlError(*CONFLICT) if changed.isdisjoint(earlier) else ReadsInvalidated()
+
+    async def verify_reads(self) -> None:
+        """Checks the earlier reads again after a query on time series, whose samples are outside its snapshot."""
+        if self._read_unmarked:
+            raise SqlError(*OLDER_NODES)
+        await self._verify_key_versions({}, self._read)
+
+    def _verify_row_counts(self, reads: list[TableRead], held: SnapshotSizes) -> None:
+        """Raises ReadsInvalidated if a scanned table's row count has changed. WATCH misses an expired row until its
+        key is deleted."""
+        for number in (one.table.number for one in reads if one.keys is None and one.table.is_kept_in_memory):
+            if self._row_counts.setdefault(number, held.rows[number]) != held.rows[number]:
+                raise ReadsInvalidated
+
+    # ---- writes ----
+
+    async def lock(self, steps: Sequence[StatementStep]) -> bool:
+        """Waits for the locks of computed steps, and returns whether any is new. They are taken in the order of their
+        names, so two statements on the same rows cannot deadlock."""
+        if (locks := self._locks) is None:
+            return False
+        tables, keys = set[str](), dict[str, Strength]()
+        for step in steps:
+            own = {name.decode(): Strength.KEY_SHARE for name in step.parents}
+            if step.table is not None and locks.not_yet_held({table_lock_name(step.table.name): Strength.UPDATE}):
+                tables.add(table_lock_name(step.table.name))
+                own |= _written_keys(step, step.table)
+            keys |= {key: max(strength, keys.get(key, strength)) for key, strength in own.items()}
+        wanted = dict.fromkeys(sorted(tables), Strength.SHARE) | {key_lock_name(key): keys[key] for key in sorted(keys)}
+        return bool(locks.not_yet_held(wanted)) and await locks.acquire(wanted, len(self._steps))
+
+    async def verify_reads_after_locking(self, steps: Sequence[StatementStep]) -> None:
+        """Raises StaleRead if what the steps depend on has changed before they had their locks."""
+        marks = {name: mark for step in steps for name, mark in step.versions_to_check.items()}
+        await self._recheck_parent_rows(marks, self._parent_row_versions(steps).keys() - marks.keys())
+
+    def _parent_row_versions(self, steps: Sequence[StatementStep]) -> Marks:
+        return {name: mark for step in steps for name, mark in step.parents.items() if name not in self._checked}
+
+    async def _recheck_parent_rows(self, marks: Marks, parents: Collection[bytes]) -> Marks:
+        """Returns the parents' current versions. Raises StaleRead if a parent is gone, or another watched key has
+        changed."""
+        current, found = await self.keys.watch_keys_and_read([*marks, *parents], [(b"EXISTS", one) for one in parents])
+        if not all(found) or any(current[name] != mark for name, mark in marks.items()):
+            raise StaleRead
+        return {name: current[name] for name in parents}
+
+    def add_step(self, step: StatementStep) -> None:
+        new = {name: mark for name, mark in step.versions_to_check.items() if name not in self._checked}
+        parents = {name for name in step.parents if name not in self._referenced and name not in self._checked}
+        count = len(self._checked) + len(self._referenced) + len(parents | new.keys())
+        if self._size + (size := step.size) > BYTES_MAX or count > ROWS_MAX:
+            raise SqlError(*TOO_LARGE)
+        self._steps.append(step)
+        self._checked |= new
+        self._referenced |= parents
+        self._referenced.difference_update(new)
+        self._size += size
+        self._timing = self._timing if step.timing is None else step.timing
+        self._restarts |= dict.fromkeys(step.sequences, step)
+        for entry, members in step.entries.items():
+            self.entries.setdefault(entry, {}).update(members)
+        if step.table is not None and step.rows:
+            self._tables[step.table.number] = step.table
+            self._rows.setdefault(step.table.number, {}).update(step.rows)
+            self.inserted |= step.inserted
+            self.columns |= {(step.table.number, place) for place in step.columns}
+
+    async def next_sequence_values(self, sequence: ColumnSequence, count: int) -> range:
+        """Draws `count` values from a sequence. A sequence that this transaction restarted is counted locally."""
+        key, amount = sequence.key, count * sequence.increment
+        if not count:
+            return range(0)
+        if step := self._restarts.get(key):
+            step.sequences[key] += amount
+        values = sequence.values(
+            step.sequences[key] if step else await self.keys.increment_counter(key.encode(), amount), count
+        )
+        self.last_values[sequence.identity] = self.last_values[""] = values[-1]
+        return values
+
+    async def sequence_counter(self, sequence: ColumnSequence) -> int:
+        if step := self._restarts.get(sequence.key):
+            return step.sequences[sequence.key]
+        return int((await self.keys.call([(b"GET", sequence.key.encode())]))[0] or 0)
+
+    async def set_sequence_value(self, sequence: ColumnSequence, value: int, is_used: bool) -> None:
+        counter = sequence.counter_for_value(value, is_used)
+        if step := self._restarts.get(sequence.key):
+            step.sequences[sequence.key] = counter
+        else:
+            await self.keys.commit_without_watch([(b"SET", sequence.key.encode(), b"%d" % counter)])
+        if is_used:
+            self.last_values[sequence.identity] = value
+
+    def uncommitted_rows(self, table: Table) -> dict[str, Texts | None]:
+        """The rows that were written to a table. Raises SqlError if its keys were written through another one."""
+        for other in self._tables.values():
+            overlaps = table.prefix.startswith(other.prefix) or other.prefix.startswith(table.prefix)
+            if overlaps and other.number != table.number and table.is_owned and other.is_owned:
+                raise ReadsInvalidated  # the table's columns have changed
+            if overlaps and other.number != table.number:
+                message = f'this transaction has written the keys of "{table.name}" through "{other.name}"'
+                raise SqlError("0A000", message, "commit first")
+        return self._rows.get(table.number, {})
+
+    def has_row(self, key: str) -> bool | None:
+        """Whether a row that was written exists; None if it was not written."""
+        return next((rows[key] is not None for rows in self._rows.values() if key in rows), None)
+
+    def uncommitted_overlays(self, tables: list[Table]) -> dict[str, UncommittedRows]:
+        """What the session's queries see in place of the stored rows."""
+        return {
+            table.name: UncommittedRows(
+                list(rows), to_arrow(table, {key: row for key, row in rows.items() if row is not None})
+            )
+            for table in tables
+            if table.is_kept_in_memory and (rows := self.uncommitted_rows(table))
+        }
+
+    # ---- deferred constraints ----
+
+    def is_check_deferred(self, reference: ForeignKeyChange) -> bool:
+        key = reference.key
+        is_deferred = self._timing.get(key.name.lower(), self._timing.get("", key.is_deferred))
+        return key.is_deferrable and is_deferred and not (reference.restricts or self.is_one_statement)
+
+    async def set_constraint_timing(self, names: list[str], defers: bool) -> None:
+        """SET CONSTRAINTS; no names stand for all. What is no longer deferred is checked now, and at the commit."""
+        self.add_step(StatementStep(timing=(self._timing if names else {}) | dict.fromkeys(names or [""], defers)))
+        await self.check_references(
+            StatementStep(), [one for one in self._foreign_key_changes if not self.is_check_deferred(one)]
+        )
+
+    @property
+    def _foreign_key_changes(self) -> list[ForeignKeyChange]:
+        return [reference for step in self._steps for reference in step.references]
+
+    async def _check_deferred_constraints(self) -> None:
+        while references := self._foreign_key_changes:
+            with suppress(StaleRead):
+                await self.check_references(last := StatementStep(), references)
+                if await self.lock([last]):
+                    await self.verify_reads_after_locking([last])
+                self.add_step(last)
+                return
+
+    # ---- tables that a block has claimed (schema/block.py) ----
+
+    def involved_tables(self) -> set[str]:
+        """The owned tables that have deferred writes, and those whose foreign keys depend on their rows."""
+        tables = [step.table for step in self._steps if step.table and step.table.is_owned]
+        keys = [key for table in tables for key in (*table.foreign_keys, *table.referrers)]
+        names = {table.name for table in tables} | {name for key in keys for name in (key.child, key.parent)}
+        return {name.lower() for name in names}
+
+    async def unwatch_prefixes(self, prefixes: list[str]) -> None:
+        """Checks the watched keys under prefixes that are now locked, and stops watching them."""
+        starts = tuple(prefix.encode() for prefix in prefixes)
+        scans = {name for prefix in prefixes for name in watch_names_for_prefix(prefix)}
+
+        def filter_key_versions(marks: Marks) -> Marks:
+            return {name: mark for name, mark in marks.items() if name.startswith(starts) or name in scans}
+
+        await self._recheck_parent_rows(
+            filter_key_versions(self._checked), filter_key_versions(self._parent_row_versions(self._steps))
+        )
+        await self._recheck_parent_rows(filter_key_versions(self._read), ())
+        for marks in (self._read, *(one for step in self._steps for one in (step.taken, step.locked, step.parents))):
+            for name in filter_key_versions(marks):
+                del marks[name]
+        self.replace_steps(self._steps)
+
+    async def flush_before_commit(self, log: UndoLog) -> None:
+        """Writes the rows of all owned tables before the commit. The involved tables must be claimed."""
+        await self.check_references(StatementStep(), self._foreign_key_changes)
+        stored, left = list[StatementStep](), list[StatementStep]()
+        for step in self._steps:
+            if step.table and step.table.is_owned:
+                stored.append(step)
+                self._row_counts.pop(step.table.number, None)
+                step = StatementStep(locked=step.locked)
+            left.append(step)
+        commands = self._build_commit_commands(stored)
+        await self.keys.commit(await log.record(self.keys, commands), commands)
+        self.replace_steps(left)
+
+    def replace_steps(self, steps: list[StatementStep]) -> None:
+        self._forget_steps()
+        for step in steps:
+            self.add_step(step)
+
+    # ---- the end ----
+
+    def late_rollback_error(self, kept: int = 0) -> SqlError | None:
+        """The error for a rollback to this step, if it comes too late."""
+        if kept >= self._committed_steps:
+            return None
+        message = "rows that the transaction wrote were committed by a later statement, and are not rolled back"
+        return SqlError("25000", message, "all that was written after that statement is rolled back")
+
+    async def commit_early(self) -> None:
+        """Commits the steps so far, and lets the transaction go on. They stay as empty steps, for the savepoints."""
+        if self.is_isolated:
+            raise SqlError("25001", "this statement would end the isolation of the transaction", "commit first")
+        emptied = [StatementStep(timing=step.timing) for step in self._steps]
+        timing, committed = self._timing, self._committed_steps
+        last = max((at for at, step in enumerate(self._steps, 1) if step.commands), default=committed)
+        try:
+            await self.commit()
+            committed = last
+        except SqlError:
+            self._is_doomed = True
+            raise
+        finally:
+            self._steps, self._timing, self._committed_steps = emptied, timing, committed
+
+    def roll_back_to_step(self, steps: int) -> None:
+        """Keeps only the first steps. The reads stay, since the client has seen their results."""
+        kept, dropped = self._steps[:steps], self._steps[steps:]
+        for step in dropped if self.isolation is Isolation.SERIALIZABLE else []:
+            # The client has learnt that the key is unused.
+            for key in step.taken.keys() & map(str.encode, step.inserted):
+                if self._read.setdefault(key, step.taken[key]) != step.taken[key]:
+                    self._read[key] = NEVER_HOLDS
+        self.replace_steps(kept)
+
+    def roll_back(self) -> None:
+        self._forget_reads()
+        self._forget_steps()
+        self.keys.release()
+
+    def _build_commit_commands(self, steps: list[StatementStep]) -> list[Command]:
+        lasts = {key: step.sequences[key] for key, step in self._restarts.items()}
+        counters = [(b"SET", key.encode(), b"%d" % last) for key, last in lasts.items() if last]
+        return [*(command for step in steps for command in step.commands), *counters]
+
+    async def commit_undoably(self, log: UndoLog) -> None:
+        """Logs how to undo the writes, and then commits them."""
+        self.add_step(StatementStep(locked=await log.record(self.keys, self._build_commit_commands(self._steps))))
+        await self.commit()
+
+    async def commit(self) -> None:
+        """Commits the writes. The transaction ends even on failure, and after 40001 nothing was written."""
+        try:
+            if self._is_doomed:
+                raise SqlError(*CONFLICT)
+            await self._check_deferred_constraints()
+            marks, commands = self._checked, self._build_commit_commands(self._steps)
+            if self.isolation is Isolation.SERIALIZABLE and commands:
+                if any(marks.get(name, mark) != mark for name, mark in self._read.items()):
+                    raise SqlError(*CONFLICT)
+                marks = marks | self._read
+            await self._commit(marks | await self._watch_for_lock_loss() if commands else marks, commands)
+        finally:
+            self.roll_back()
+
+    async def _watch_for_lock_loss(self) -> Marks:
+        """Watches LOSS_KEY if a row is locked but unchanged. Otherwise two holders of a lost lock could both commit."""
+        steps = self._steps
+        if self._locks is None or len(steps) == 1:
+            return {}
+        changed = {key for step in steps for key in step.rows.keys() - step.maybe_unchanged}
+        if not any(step.locks or step.maybe_unchanged - changed for step in steps):
+            return {}
+        marks = await self.keys.watch_key_versions([LOSS_KEY])
+        if not await self._locks.are_still_held():
+            raise SqlError(*CONFLICT)
+        return marks
+
+    async def _commit(self, marks: Marks, commands: list[Command]) -> None:
+        """Commits, and retries while the only conflicts are updates of parent rows that still exist."""
+        parents = self._parent_row_versions(self._steps)
+        for _ in range(COMMITS_MAX):
+            try:
+                return await self.keys.commit(parents | marks, commands)
+            except SqlError as error:
+                if not parents or error.message != CONFLICT[1]:
+                    raise
+            parents = await self._recheck_parent_rows(marks, parents)
+        raise SqlError(*CONFLICT)
+
+
+def _written_keys(step: StatementStep, table: Table) -> dict[str, Strength]:
+    """The locks on a step's rows and unique values. An update that keeps a row's key lets others refer to the row."""
+    unique = tuple(index_prefix(table.name, one.number) for one in table.indexes if one.is_unique)
+    found = {entry: Strength.UPDATE for entry in step.entries if entry.startswith(unique)}
+    for key, row in step.rows.items():
+        found[key] = Strength.UPDATE if row is None or key in step.inserted else Strength.NO_KEY_UPDATE
+    return found
+
+
+def _names_to_watch(read: TableRead) -> Iterable[bytes]:
+    """Returns the names to watch for a read. Keys outside the table's prefix cannot be rows, and the user may have no
+    right to them."""
+    if read.keys is None:
+        return watch_names_for_prefix(read.table.prefix)
+    return (key.encode() for key in (*filter(read.table.may_contain_key, read.keys), *read.entries))

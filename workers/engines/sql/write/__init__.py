@@ -1,0 +1,1 @@
+"""Computes changed rows and the commands that store them."""

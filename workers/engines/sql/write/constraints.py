@@ -1,0 +1,208 @@
+"""Turns the changed rows of an owned table into commands, and enforces its keys. Does I/O: it reads keys.
+
+Invariant: a row and its index entries are written by the same transaction. Whatever a constraint relies on is marked,
+so that the commit fails if another client changes it: a unique value's entry, a referenced row, and the entry in which
+the references to a removed row would be.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.schema.owned_keys import IndexKeyBuilder, index_prefix, key_builder
+from workers.engines.sql.schema.table import CASCADE, INDEX, PRESENCE, Command, ForeignKey, Index, Table
+from workers.engines.sql.txn.transaction import ForeignKeyChange, StatementStep
+from workers.engines.sql.write.owned_reads import CachingRowReader, table_being_written
+from workers.engines.sql.write.storing import Texts
+
+
+class RowChange(NamedTuple):
+    """A row before and after a write."""
+
+    key: str  # the row's old key, or empty for a new row
+    old: Texts | None
+    new: Texts | None
+
+
+def violation_error(code: str, message: str, table: str, **fields: str) -> SqlError:
+    """Returns a constraint error with the diagnostic fields that drivers read."""
+    return SqlError(code, message).with_fields(schema="public", table=table, **fields)
+
+
+def check_not_null(table: Table, rows: Sequence[Texts]) -> None:
+    """Raises SqlError."""
+    required = [place for place, column in enumerate(table.columns) if column.not_null]
+    for place in (place for row in rows for place in required if row[place] is None):
+        what = f'column "{table.columns[place].name}" of relation "{table.name}"'
+        message = f"null value in {what} violates not-null constraint"
+        raise violation_error("23502", message, table.name, column=table.columns[place].name)
+
+
+def duplicate_key_error(table: Table, index: Index, row: Texts) -> SqlError:
+    message = f'duplicate key value violates unique constraint "{index.name}"'
+    detail = f"{key_builder(table, index).describe(row)} already exists."
+    return violation_error("23505", message, table.name, constraint=index.name, detail=detail)
+
+
+async def stage_row_changes(reader: CachingRowReader, changes: Sequence[RowChange]) -> list[ForeignKeyChange]:
+    """Checks unique keys, and adds the changes' commands to the step. Returns the references that remain to be checked.
+    Raises SqlError."""
+    table, step = table_being_written(reader), reader.step
+    if not changes:
+        return []
+    primary = next((index for index in table.indexes if not index.number), None)
+    of_primary = primary and key_builder(table, primary)
+    keys = [
+        "" if new is None else (of_primary and of_primary.key(new)) or key or table.prefix + secrets.token_hex(16)
+        for key, _, new in changes
+    ]
+    moved = [(key, one.new) for key, one in zip(keys, changes, strict=True) if one.new is not None and key != one.key]
+    gone = [one.key for key, one in zip(keys, changes, strict=True) if one.key and key != one.key]
+    claimed = [
+        one for index in table.indexes if index.number for one in _update_index_entries(step, index, changes, keys)
+    ]
+    references = [*_changed_references(table, changes)]
+    parents = [one.parent_entry for one in references if one.is_new and not reader.is_check_deferred(one)]
+    await reader.load_rows_and_entries(
+        entries=[*(key for key, _ in moved if primary), *(one[0] for one in claimed), *parents]
+    )
+    await reader.watch_table_definition(keys[0] or changes[0].key)
+    step.rows.update(dict.fromkeys(gone))
+    for key, row in moved:
+        if primary and reader.row_keys_in_index_entry(key):
+            await reader.check_stale_reads()
+            raise duplicate_key_error(table, primary, row)
+        step.rows[key] = row
+        step.inserted.add(key)
+    for entry, index, row in claimed:
+        reader.lock(entry)
+        if len(reader.row_keys_in_index_entry(entry)) > 1:
+            await reader.check_stale_reads()
+            raise duplicate_key_error(table, index, row)
+    step.commands += [(b"DEL", key.encode()) for key in gone]
+    for key, (old_key, old, new) in zip(keys, changes, strict=True):
+        if new is not None:
+            step.rows[key] = new
+            if (key, new) == (old_key, old):
+                step.maybe_unchanged.add(key)
+            step.commands += row_write_commands(table, key, old if key == old_key else None, new)
+    step.commands += index_entry_commands(step)
+    return references
+
+
+def _update_index_entries(
+    step: StatementStep, index: Index, changes: Sequence[RowChange], keys: list[str]
+) -> list[tuple[str, Index, Texts]]:
+    """Notes the index's changes in the step. Returns the entries that must not have a second row."""
+    assert step.table is not None
+    entry_of, claimed = key_builder(step.table, index).key, list[tuple[str, Index, Texts]]()
+    for key, (old_key, old, new) in zip(keys, changes, strict=True):
+        before, after = entry_of(old), entry_of(new)
+        if (before, old_key) == (after, key):
+            continue
+        if before is not None:  # another row may have taken over both the key and the value
+            step.entries.setdefault(before, {}).setdefault(old_key, False)
+        if after is not None and new is not None:
+            step.entries.setdefault(after, {})[key] = True
+            claimed += [(after, index, new)] * index.is_unique
+    return claimed
+
+
+def index_entry_commands(step: StatementStep) -> list[Command]:
+    return [
+        (name, entry.encode(), *keys)
+        for entry, members in step.entries.items()
+        for name, wanted in ((b"SADD", True), (b"SREM", False))
+        if (keys := [key.encode() for key, is_member in members.items() if is_member == wanted])
+    ]
+
+
+def row_write_commands(table: Table, key: str, old: Texts | None, new: Texts) -> list[Command]:
+    before = old or [None] * len(new)
+    fields = {one.path: text for one, text, was in zip(table.columns, new, before, strict=True) if text != was}
+    if old is None:
+        fields |= table.filling
+    if all(text is None for text in new):
+        fields[PRESENCE] = ""
+    pairs = [word.encode() for path, text in fields.items() if text is not None for word in (path, text)]
+    gone = [path.encode() for path, text in fields.items() if text is None]
+    return [(name, key.encode(), *words) for name, words in ((b"HSET", pairs), (b"HDEL", gone)) if words]
+
+
+# ---- foreign keys ----
+
+
+def _changed_references(table: Table, changes: Sequence[RowChange]) -> Iterable[ForeignKeyChange]:
+    for key in table.foreign_keys:
+        yield from new_references(table, key, changes)
+    for key in table.referrers:
+        parent, child = _key_builders(table, key, key.parent_columns)
+        for _, old, new in changes:
+            if old is not None and (entry := parent.key(old)) and entry != parent.key(new):
+                restricts = key.restricts_delete if new is None else key.restricts_update
+                action = key.on_delete if new is None else key.on_update
+                values = (
+                    [new[place] for place in table.column_positions(key.parent_columns)]
+                    if new and action == CASCADE
+                    else None
+                )
+                yield ForeignKeyChange(
+                    key, entry, child.key(old) or "", parent.describe(old), False, restricts, action, values
+                )
+
+
+def new_references(table: Table, key: ForeignKey, changes: Sequence[RowChange]) -> Iterable[ForeignKeyChange]:
+    parent, child = _key_builders(table, key, key.columns)
+    for _, old, new in changes:
+        if new is not None and (entry := parent.key(new)) and entry != parent.key(old):
+            yield ForeignKeyChange(key, entry, child.key(new) or "", parent.describe(new), True, False)
+
+
+def _key_builders(table: Table, key: ForeignKey, columns: list[str]) -> tuple[IndexKeyBuilder, IndexKeyBuilder]:
+    parent, child = index_prefix(key.parent, key.parent_index), index_prefix(key.child, key.child_index)
+    return IndexKeyBuilder(table, columns, parent), IndexKeyBuilder(table, columns, child)
+
+
+async def check_foreign_keys(reader: CachingRowReader, references: Sequence[ForeignKeyChange]) -> None:
+    """Checks that each foreign key value has a parent row, or no child row. Raises SqlError."""
+    if not references:
+        return
+    await reader.load_rows_and_entries(entries=[one.parent_entry for one in references if not one.restricts])
+    orphaned: list[ForeignKeyChange] = []
+    for one in references:
+        if not one.restricts and reader.row_keys_in_index_entry(one.parent_entry):
+            reader.require_parent_at_commit(one.parent_entry)
+        else:
+            orphaned.append(one)
+    await reader.load_rows_and_entries(entries=[one.child_entry for one in orphaned])
+    for one in orphaned:
+        reader.lock(one.child_entry)
+        if reader.row_keys_in_index_entry(one.child_entry):
+            await reader.check_stale_reads()
+            raise _foreign_key_error(one)
+
+
+def validate_set_constraints(tables: Sequence[Table], names: list[str], defers: bool) -> None:
+    """Refuses SET CONSTRAINTS of names, in lower case, on which it could have no effect. Raises SqlError."""
+    known = {one.name.lower() for table in tables for one in table.indexes if one.purpose != INDEX}
+    known |= {one.name.lower() for table in tables for one in table.checks}
+    deferrable = {key.name.lower() for table in tables for key in table.foreign_keys if key.is_deferrable}
+    for name in names:
+        if name not in known:
+            raise SqlError("42704", f'constraint "{name}" does not exist')
+        if defers and name not in deferrable:
+            raise SqlError("42809", f'constraint "{name}" is not deferrable')
+
+
+def _foreign_key_error(reference: ForeignKeyChange) -> SqlError:
+    key, violates = reference.key, f'violates foreign key constraint "{reference.key.name}"'
+    if reference.is_new:
+        message = f'insert or update on table "{key.child}" {violates}'
+        detail = f'{reference.values} is not present in table "{key.parent}".'
+    else:
+        message = f'update or delete on table "{key.parent}" {violates} on table "{key.child}"'
+        detail = f'{reference.values} is still referenced from table "{key.child}".'
+    return violation_error("23503", message, key.child, constraint=key.name, detail=detail)

@@ -1,0 +1,460 @@
+"""Computes the rows that INSERT, UPDATE and DELETE change in an owned table. Does I/O: it waits.
+
+What a plan (plan/by_index.py) can compute needs no query. Invariant: an old row is read from its key after the key
+was marked, and has the values that a query's result was computed from.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import chain, compress
+
+import pyarrow as pa
+
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse.dml import ABSENT, DEFAULT, EXCLUDED, Expression, Insert, Update
+from workers.engines.sql.parse.duckdb_writes import parse_write_with_duckdb
+from workers.engines.sql.parse.postgres import find_nodes, parse
+from workers.engines.sql.parse.scanner import identifiers_in_text, quote_identifier
+from workers.engines.sql.plan.by_index import CompiledSetClause, IndexSearch, OutputList, evaluate_rows, inserted_values
+from workers.engines.sql.plan.expressions import Compiler, Compute
+from workers.engines.sql.plan.plans import BoundPlan
+from workers.engines.sql.plan.values import UnsupportedByPlan
+from workers.engines.sql.run.database import ANSWER_BYTES_MAX, NotInMemory
+from workers.engines.sql.run.execute import TARGET
+from workers.engines.sql.schema.owned_keys import key_builder
+from workers.engines.sql.schema.sequences import ColumnSequence
+from workers.engines.sql.schema.table import ALWAYS, NUMERIC_SCALE, PLAIN_NUMERIC, ROW_KEY, Column, Index, Table
+from workers.engines.sql.txn.fences import SchemaFenceCache
+from workers.engines.sql.txn.transaction import ROWS_MAX, TOO_LARGE, StaleRead, StatementStep, Transaction
+from workers.engines.sql.write import assignment, constraints, per_row, storing
+from workers.engines.sql.write.constraints import RowChange
+from workers.engines.sql.write.owned_reads import CachingRowReader, stored_rows
+from workers.engines.sql.write.referential_actions import Children, run_actions
+from workers.engines.sql.write.storing import Texts
+from workers.engines.sql.write.writes import QueryScope, Select, uses_whole_table
+
+# Internal names, too long for a table's name.
+GIVEN, PROPOSED = (name.ljust(64, "_") for name in ("given rows", "proposed rows"))
+CELLS_MAX = 1_000  # the most values that one query computes
+SCANNED_BYTES = 8 << 20  # the size of the rows from the store that one query filters
+SCANNED_KEYS = 256  # keys that are read at once
+Cells = dict[int, dict[int, str | None]]  # given values, by the places of their columns and the numbers of their rows
+
+
+class OwnedTableWriter:
+    """Computes the step of one statement. It may be asked again after a conflict. Methods raise SqlError."""
+
+    def __init__(
+        self,
+        transaction: Transaction,
+        fences: SchemaFenceCache,
+        table: Table,
+        select: Select,
+        bound: BoundPlan,
+        scan: Callable[[str], AsyncIterator[list[bytes]]],
+    ) -> None:
+        self.table, self._transaction, self._fences, self._select = table, transaction, fences, select
+        self.children: Children | None = None  # provides writers for cascades; None makes all foreign keys NO ACTION
+        self.warn: Callable[[str], None] | None = None  # None if the client cannot receive a warning
+        self._dialect, self._bound, self._scan = bound.dialect, bound, scan
+        self._names = table.column_names
+
+    def _column_positions(self, names: Iterable[str]) -> list[int]:
+        if unknown := [name for name in names if name not in self._names]:
+            raise SqlError("42703", f'column "{unknown[0]}" of relation "{self.table.name}" does not exist')
+        return [self._names.index(name) for name in names]
+
+    def _reader(self, step: StatementStep) -> CachingRowReader:
+        return CachingRowReader(self._transaction, self._fences, step)
+
+    def _normalize_values(self, place: int, given: Texts) -> Texts:
+        column = self.table.columns[place]
+        if (
+            self.warn
+            and column.type == PLAIN_NUMERIC
+            and (rounded := assignment.round_plain_numerics(given, column)) != given
+        ):
+            self.warn(f'a value for column "{column.name}" was rounded to {NUMERIC_SCALE} decimal places')
+            given = rounded
+        return storing.normalize_values(given, self.table, column, self._dialect)
+
+    def _to_arrow(self, rows: Sequence[Texts]) -> pa.Table:
+        """Converts stored rows to an Arrow table."""
+        return storing.to_arrow(self.table, {str(at): row for at, row in enumerate(rows)}).drop_columns(ROW_KEY)
+
+    def _expression_scope(self, text: str, step: StatementStep, local: dict[str, pa.Table]) -> QueryScope:
+        """Returns the scope for expressions over local rows, whose alias may be the table's name."""
+        if uses_whole_table(text, self.table.name):
+            return QueryScope(step, local)
+        return QueryScope(step, local, without=self.table.name)
+
+    async def _finish_statement(
+        self, reader: CachingRowReader, changes: list[RowChange], alias: str, returning: Expression
+    ) -> None:
+        step = reader.step
+        references = await constraints.stage_row_changes(reader, changes)
+        if self.children and any(one.action for one in references):
+            reader, references = await run_actions(reader, references, self.children)
+        step.references = [one for one in references if self._transaction.is_check_deferred(one)]
+        await constraints.check_foreign_keys(
+            reader, [one for one in references if not self._transaction.is_check_deferred(one)]
+        )
+        step.count = len(changes)
+        if returning:
+            rows = [row for _, old, new in changes if (row := old if new is None else new) is not None]
+            step.result = await self._compute_returning(rows, alias, returning, step)
+
+    async def _compute_returning(
+        self, rows: list[Texts], alias: str, returning: Expression, step: StatementStep
+    ) -> pa.Table:
+        output = None
+        with suppress(UnsupportedByPlan):
+            output = self._bound.compiled_clause(self.table, "RETURNING", partial(OutputList, returning.node), alias)
+            return output.result(self._bound.frame, [("", row) for row in rows])
+        typed, text = self._to_arrow(rows), str(returning)
+        source, column = (
+            f"{quote_identifier(GIVEN)} AS {quote_identifier(alias)}",
+            f"{quote_identifier(alias)}.{quote_identifier(typed.column_names[0])}",
+        )
+        scope = self._expression_scope(text, step, {GIVEN: typed})
+        found = await per_row.evaluate_per_row(self._select, "RETURNING", text, scope, source, column)
+        if found.num_rows != len(rows):
+            raise SqlError("0A000", "set-returning functions are not allowed in RETURNING")
+        if output is not None:
+            output.schema = found.schema
+        return found
+
+    async def _check_row_constraints(self, rows: list[Texts]) -> None:
+        """Enforces NOT NULL and CHECK constraints."""
+        table = self.table
+        constraints.check_not_null(table, rows)
+        if not (rows and table.checks):
+            return
+        for check in compress(table.checks, await self._failed_check_constraints(rows)):
+            message = f'new row for relation "{table.name}" violates check constraint "{check.name}"'
+            raise constraints.violation_error("23514", message, table.name, constraint=check.name)
+
+    async def _failed_check_constraints(self, rows: list[Texts]) -> list[bool]:
+        """For each check, whether it is false for a row."""
+        table, frame = self.table, self._bound.frame
+
+        def compile_check_constraints(compiler: Compiler) -> list[Compute]:
+            return [compiler.compile_condition(Expression.of_text(check.expression).node) for check in table.checks]
+
+        with suppress(UnsupportedByPlan):
+            checks = self._bound.compiled_clause(table, "CHECK", compile_check_constraints, table.name.lower())
+            return [
+                False in evaluate_rows(one, frame, [("", row) for row in rows], len(table.columns)) for one in checks
+            ]
+        failures = ", ".join(f"count(*) FILTER (NOT ({check.expression}))" for check in table.checks)
+        scope = QueryScope(None, {GIVEN: self._to_arrow(rows)}, without=table.name, is_definition=True)
+        found = await self._select(
+            f"SELECT {failures} FROM {quote_identifier(GIVEN)} AS {quote_identifier(table.name)}", scope
+        )
+        return [bool(count[0].as_py()) for count in found.columns]
+
+    async def default_values(self, column: Column, count: int) -> Texts:
+        """Computes `count` default values for a column, which are not yet normalized."""
+        if column.generated and count:
+            return [*map(str, await self._transaction.next_sequence_values(ColumnSequence(self.table, column), count))]
+        with suppress(UnsupportedByPlan):
+            compute = self._bound.compiled_clause(
+                self.table, ("DEFAULT", column.name), partial(_compile_default, column)
+            )
+            return [compute(self._bound.frame) for _ in range(count)]
+        query = f"SELECT ({column.default}) FROM range({count})"
+        found = await self._select(query, QueryScope(is_definition=True))
+        return assignment.round_plain_numerics(storing.column_values_as_text(found.column(0)), column)
+
+    # ---- INSERT ----
+
+    async def insert(self, insert: Insert, step: StatementStep) -> None:
+        places = self._column_positions(insert.columns or self._names)
+        if insert.query:
+            found = await self._select(insert.query, QueryScope(step))
+            if found.num_rows > ROWS_MAX:
+                raise SqlError(*TOO_LARGE)
+            _check_value_count(found.num_columns, len(places), bool(insert.columns))
+            by_column = zip(places, map(storing.column_values_as_text, found.columns), strict=False)
+            count, cells = found.num_rows, {place: dict(enumerate(texts)) for place, texts in by_column}
+        else:
+            _check_value_count(len(insert.values[0]), len(places), bool(insert.columns))
+            count, cells = len(insert.values), await self._evaluate_values(places, insert.values, step)
+        for column in (self.table.columns[place] for place in cells):
+            if column.generated == ALWAYS and not insert.overrides:
+                message = f'cannot insert a non-DEFAULT value into column "{column.name}"'
+                raise SqlError("428C9", message, "it is GENERATED ALWAYS: use OVERRIDING SYSTEM VALUE")
+        reader, arbiters = self._reader(step), self._on_conflict_indexes(insert)
+        rows = await self._build_new_rows(cells, count)
+        changes = await self._resolve_conflicts(reader, insert, arbiters, rows)
+        await self._finish_statement(reader, changes, insert.alias, insert.returning)
+
+    async def insert_values(self, names: list[str], values: list[Texts], _: None, step: StatementStep) -> None:
+        """Inserts a batch of COPY, whose values are given by column."""
+        by_column = zip(self._column_positions(names or self._names), values, strict=False)
+        rows = await self._build_new_rows({place: dict(enumerate(texts)) for place, texts in by_column}, len(values[0]))
+        await self._finish_statement(self._reader(step), [RowChange("", None, row) for row in rows], "", ABSENT)
+
+    async def _evaluate_values(self, places: list[int], values: list[list[Expression]], step: StatementStep) -> Cells:
+        cells, computed = Cells(), list[tuple[int, int, str]]()
+        columns = [self.table.columns[place] for place in places]
+        computes = self._bound.compiled_clause(self.table, "VALUES", partial(inserted_values, values, columns))
+        for number, row in enumerate(values):
+            for place, given, compute in zip(places, row, computes[number], strict=False):
+                if given is DEFAULT:
+                    continue
+                assignment.check_constant_assignable(given.node, self.table.columns[place])
+                try:
+                    cells.setdefault(place, {})[number] = compute(self._bound.frame)
+                except UnsupportedByPlan:
+                    computed.append((place, number, str(given)))
+        for some in (computed[at : at + CELLS_MAX] for at in range(0, len(computed), CELLS_MAX)):
+            expressions = ", ".join(f"({text})" for _, _, text in some)
+            found = await per_row.evaluate_per_row(self._select, "VALUES", expressions, QueryScope(step))
+            if found.shape != (1, len(some)):
+                raise SqlError("0A000", "each expression in VALUES must give exactly one value")
+            for (place, number, _), value in zip(some, found.columns, strict=True):
+                cells.setdefault(place, {})[number] = storing.column_values_as_text(value)[0]
+        return cells
+
+    async def _build_new_rows(self, cells: Cells, count: int) -> list[Texts]:
+        columns: list[Texts] = []
+        for place, column in enumerate(self.table.columns):
+            given = cells.get(place, {})
+            defaults = iter(await self.default_values(column, count - len(given)) if len(given) < count else ())
+            columns.append(
+                self._normalize_values(place, [given[at] if at in given else next(defaults) for at in range(count)])
+            )
+        rows = [list(row) for row in zip(*columns, strict=True)]
+        await self._check_row_constraints(rows)
+        return rows
+
+    def _on_conflict_indexes(self, insert: Insert) -> list[Index]:
+        """The indexes whose conflicts ON CONFLICT handles."""
+        unique = [index for index in self.table.indexes if index.is_unique and index.is_ready]
+        if insert.on_conflict is None:
+            return []
+        if insert.conflict_constraint:
+            found = [one for one in unique if one.name.lower() == insert.conflict_constraint]
+            if not found:
+                message = f'constraint "{insert.conflict_constraint}" for table "{self.table.name}" does not exist'
+                raise SqlError("42704", message)
+            return found
+        if not insert.conflict_columns:
+            if insert.on_conflict.assignments:
+                raise SqlError("42601", "ON CONFLICT DO UPDATE requires columns or the name of a constraint")
+            return unique
+        wanted = {*self._column_positions(insert.conflict_columns)}
+        if found := [one for one in unique if {*self.table.column_positions(one.columns)} == wanted]:
+            return found
+        raise SqlError("42P10", "there is no unique constraint matching the ON CONFLICT specification")
+
+    async def _resolve_conflicts(
+        self, reader: CachingRowReader, insert: Insert, arbiters: list[Index], rows: list[Texts]
+    ) -> list[RowChange]:
+        """Applies ON CONFLICT, and returns the changes in the order of the proposed rows."""
+        update, projections = insert.on_conflict, [key_builder(self.table, index) for index in arbiters]
+        if update is None:
+            return [RowChange("", None, row) for row in rows]
+        entries = [[entry for one in projections if (entry := one.key(row))] for row in rows]
+        await reader.load_rows_and_entries(entries=[entry for some in entries for entry in some])
+        changes, claimed, met = dict[int, RowChange](), set[str](), dict[str, int]()
+        for number, (row, own) in enumerate(zip(rows, entries, strict=True)):
+            holder = next((key for entry in own for key in reader.row_keys_in_index_entry(entry)), None)
+            if holder is None and claimed.isdisjoint(own):
+                claimed.update(own)
+                changes[number] = RowChange("", None, row)
+            elif update.assignments and (holder is None or holder in met):
+                raise SqlError("21000", "ON CONFLICT DO UPDATE command cannot affect row a second time")
+            elif update.assignments and holder is not None:
+                met[holder] = number
+        if met:
+            updates = await self._update_conflicting_rows(
+                reader, update, arbiters[0], {key: rows[at] for key, at in met.items()}
+            )
+            changes |= {met[change.key]: change for change in updates}
+        return [changes[number] for number in sorted(changes)]
+
+    async def _update_conflicting_rows(
+        self, reader: CachingRowReader, update: Update, index: Index, proposed: dict[str, Texts]
+    ) -> list[RowChange]:
+        await reader.load_rows_and_entries(rows=proposed)
+        entry_of = key_builder(self.table, index).key
+        old = {key: row for key in proposed if (row := reader.row(key)) and entry_of(row) == entry_of(proposed[key])}
+        if len(old) < len(proposed):
+            await reader.check_stale_reads()
+            raise SqlError("XX002", f'index "{index.name}" does not match its table', "run REINDEX TABLE")
+        with suppress(UnsupportedByPlan):
+            changed, values = self._compile_set_clause(update, True).apply(self._bound.frame, old, proposed)
+            return await self._apply_assignments(update, changed, values)
+        alias, key = quote_identifier(update.alias), quote_identifier(ROW_KEY)
+        picked = ", ".join(f"({one})" for one in update.assignments.values())
+        query = f"SELECT {alias}.{key}, {picked} FROM {quote_identifier(GIVEN)} AS {alias}"
+        query += f" JOIN {quote_identifier(PROPOSED)} AS {EXCLUDED}"
+        query += f" ON {alias}.{key} = {EXCLUDED}.{key} WHERE ({update.where or 'true'})"
+        local = {GIVEN: storing.to_arrow(self.table, old), PROPOSED: storing.to_arrow(self.table, proposed)}
+        found = await self._select(query, self._expression_scope(f"{picked} {update.where}", reader.step, local))
+        values = [*map(storing.column_values_as_text, found.columns[1:])]
+        return await self._apply_assignments(update, {key: old[key] for key in found.column(0).to_pylist()}, values)
+
+    # ---- UPDATE and DELETE ----
+
+    async def update(self, update: Update, step: StatementStep) -> None:
+        if update.sources and _has_bare_star(update.returning):
+            raise SqlError("0A000", "RETURNING cannot give the columns of other tables", f"write {update.alias}.*")
+        reader = self._reader(step)
+        for place, value in zip(self._column_positions(update.assignments), update.assignments.values(), strict=True):
+            assignment.check_constant_assignable(value.node, self.table.columns[place])
+        try:
+            old, values = await self._match_by_index(reader, update)
+        except UnsupportedByPlan:
+            old, values = await self._match_by_query(reader, update)
+        await self._finish_statement(
+            reader, await self._apply_assignments(update, old, values), update.alias, update.returning
+        )
+
+    async def truncate(self, sequences: list[str], step: StatementStep) -> None:
+        """Deletes all rows. References are checked at the commit, when the tables that refer to this one were emptied
+        too. By then both may have new rows with the old values, which RESTRICT does not forbid."""
+        reader, name = self._reader(step), self.table.name.lower()
+        old, _ = await self._match_by_query(reader, Update(name, name, {}))
+        references = await constraints.stage_row_changes(
+            reader, [RowChange(key, row, None) for key, row in old.items()]
+        )
+        step.references = [one._replace(restricts=False) for one in references]
+        step.sequences = dict.fromkeys(sequences, 0)
+        for key in sequences:
+            await reader.watch_table_definition(key)
+            step.commands.append((b"DEL", key.encode()))
+
+    async def delete_keys(self, reader: CachingRowReader, keys: list[str]) -> None:
+        await reader.load_rows_and_entries(rows=keys)
+        await self._finish_statement(
+            reader, [RowChange(key, row, None) for key in keys if (row := reader.row(key))], "", ABSENT
+        )
+
+    def _compile_set_clause(self, update: Update, is_upsert: bool) -> CompiledSetClause:
+        """Returns the compiled SET clause. Raises UnsupportedByPlan."""
+        self._column_positions(update.assignments)
+        return self._bound.compiled_clause(
+            self.table, "SET", partial(CompiledSetClause, update, is_upsert), update.alias, is_upsert
+        )
+
+    async def _match_by_index(self, reader: CachingRowReader, update: Update) -> tuple[dict[str, Texts], list[Texts]]:
+        """The matching rows, and their assigned values by column. Raises UnsupportedByPlan."""
+        if update.sources or reader.step.locks:
+            raise UnsupportedByPlan
+        search = self._bound.compiled_clause(self.table, "WHERE", partial(IndexSearch, update.where.node), update.alias)
+        assignments, frame = self._compile_set_clause(update, False), self._bound.frame
+        rows = await reader.rows_by_index(search, search.index_entry_keys(frame))
+        return assignments.apply(frame, search.filter_rows(frame, rows), {})
+
+    async def _stored_row_batches(self) -> AsyncIterator[dict[str, Texts]]:
+        """All rows as the transaction sees them, from the store."""
+        pending, size = self._transaction.uncommitted_rows(self.table), 0
+        batch = {key: row for key, row in pending.items() if row is not None}
+        async for found in self._scan(self.table.prefix):
+            keys = [key for key in map(bytes.decode, found) if key not in pending]
+            for at in range(0, len(keys), SCANNED_KEYS):
+                rows = await stored_rows(self._transaction.keys, self.table, keys[at : at + SCANNED_KEYS])
+                batch |= rows
+                size += sum(map(sys.getsizeof, chain(rows, *rows.values())))
+                if size >= SCANNED_BYTES:
+                    yield batch
+                    batch, size = {}, 0
+        yield batch
+
+    async def _query_matching_rows(self, update: Update, query: str, step: StatementStep) -> pa.Table:
+        """Runs the query for the matching rows. If the table is not in memory, the query filters batches from the
+        store. They are no snapshot, so the statement must depend on each row alone."""
+        try:
+            return await self._select(query, QueryScope(step, target=self.table))
+        except NotInMemory:
+            trees = [one.node for one in (update.where, *update.assignments.values()) if one]
+            if update.sources or self._transaction.is_isolated or not all(trees) or find_nodes(trees, "SubLink"):
+                raise
+        parts: list[pa.Table] = []
+        async for rows in self._stored_row_batches():
+            local = {TARGET: storing.to_arrow(self.table, rows)}
+            parts.append(await self._select(query, QueryScope(None, local, without=self.table.name, is_batch=True)))
+            if sum(part.num_rows for part in parts) > ROWS_MAX or sum(part.nbytes for part in parts) > ANSWER_BYTES_MAX:
+                raise SqlError(*TOO_LARGE)
+        return pa.concat_tables(parts)
+
+    async def _match_by_query(self, reader: CachingRowReader, update: Update) -> tuple[dict[str, Texts], list[Texts]]:
+        table, alias, text = self.table, quote_identifier(update.alias), f"{update.sources} {update.where}"
+        named = self._names if update.assignments or uses_whole_table(text, update.alias) else identifiers_in_text(text)
+        needed = [ROW_KEY, *(column.name for column in table.columns if column.name.lower() in named)]
+        picked = [
+            *(f"{alias}.{quote_identifier(name)}" for name in needed),
+            *(f"({one})" for one in update.assignments.values()),
+        ]
+        query = f"SELECT {', '.join(picked)} FROM {quote_identifier(TARGET)} AS {alias}"
+        query += f"{', ' * bool(update.sources)}{update.sources} WHERE ({update.where or 'true'})"
+        found = await self._query_matching_rows(update, query, reader.step)
+        if found.num_rows > ROWS_MAX:
+            raise SqlError(*TOO_LARGE)
+        if found.num_columns != len(picked):
+            raise SqlError("42601", "each assignment needs exactly one value")
+        firsts = {key: at for at, key in reversed([*enumerate(found.column(0).to_pylist())])}
+        found = found.take(pa.array(sorted(firsts.values()), pa.int64()))  # a row that a join repeats is changed once
+        keys = found.column(0).to_pylist()
+        await reader.load_rows_and_entries(rows=keys)
+        old = {key: row for key in keys if (row := reader.row(key))}
+        current = storing.to_arrow(table, old).select(needed)
+        for seen, stored in zip(found.columns, current.columns, strict=False):
+            if not _columns_equal(seen, stored):
+                raise StaleRead(table, keys)
+        return old, [*map(storing.column_values_as_text, found.columns[len(needed) :])]
+
+    async def _apply_assignments(self, update: Update, old: dict[str, Texts], values: list[Texts]) -> list[RowChange]:
+        """Returns the changes of an UPDATE or DELETE. `values` has the assigned values by column."""
+        if not update.assignments:
+            return [RowChange(key, row, None) for key, row in old.items()]
+        by_place: dict[int, Texts] = {}
+        for name, place, given in zip(
+            update.assignments, self._column_positions(update.assignments), values, strict=True
+        ):
+            column = self.table.columns[place]
+            if update.assignments[name] is DEFAULT:
+                given = await self.default_values(column, len(old))
+            elif column.generated == ALWAYS:
+                raise SqlError("428C9", f'column "{column.name}" can only be updated to DEFAULT')
+            by_place[place] = given
+        return await self.assign_values(old, by_place)
+
+    async def assign_values(self, old: dict[str, Texts], values: dict[int, Texts]) -> list[RowChange]:
+        """Assigns values, given by column position, to the rows, and checks the new rows."""
+        new = [[*row] for row in old.values()]
+        for place, given in values.items():
+            for row, text in zip(new, self._normalize_values(place, given), strict=True):
+                row[place] = text
+        await self._check_row_constraints(new)
+        return [RowChange(key, before, row) for (key, before), row in zip(old.items(), new, strict=True)]
+
+
+def _has_bare_star(returning: Expression) -> bool:
+    if returning.node == {}:  # only duckdb can parse it
+        items = parse_write_with_duckdb(parse(f"DELETE FROM t RETURNING {returning}"))["returning_list"]
+        return any(item["class"] == "STAR" and not item["relation_name"] for item in items)
+    values = (item["ResTarget"]["val"] for item in returning.node or ())
+    return any(value.get("ColumnRef", {}).get("fields") == [{"A_Star": {}}] for value in values)
+
+
+def _compile_default(column: Column, compiler: Compiler) -> Compute:
+    return compiler.compile_assignment(Expression.of_text(column.default or "NULL").node, column)
+
+
+def _columns_equal(seen: pa.ChunkedArray, stored: pa.ChunkedArray) -> bool:
+    """Whether a column that a query returned equals the one that was read from the store."""
+    in_utc = seen.cast(stored.type) if pa.types.is_timestamp(seen.type) else seen
+    return storing.column_values_as_text(in_utc) == storing.column_values_as_text(stored)
+
+
+def _check_value_count(values: int, columns: int, are_listed: bool) -> None:
+    if values > columns or (are_listed and values < columns):
+        raise SqlError("42601", f"INSERT has {values} values for {columns} columns")

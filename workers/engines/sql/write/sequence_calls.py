@@ -1,0 +1,97 @@
+"""A session's calls of nextval, currval, lastval, setval and pg_get_serial_sequence. Does I/O: it waits.
+
+Invariant: as in PostgreSQL, no rollback undoes a call.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+
+import pyarrow as pa
+
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse.scanner import quote_identifier
+from workers.engines.sql.parse.stored_expressions import relation_name
+from workers.engines.sql.schema.sequences import ColumnSequence, column_sequences, find_sequence
+from workers.engines.sql.schema.table import Table
+from workers.engines.sql.txn.fences import SchemaFenceCache, fence_key_in_same_vshard
+from workers.engines.sql.txn.transaction import Transaction
+from workers.engines.sql.wire import Visible
+
+
+@dataclass(frozen=True, slots=True)
+class SequenceFunctions:
+    """Runs the sequence functions of one session. Methods raise SqlError."""
+
+    transaction: Transaction
+    fences: SchemaFenceCache
+    visible: Callable[[frozenset[str] | None], Awaitable[Visible]]
+    writable: Callable[[str], Awaitable[Table]]  # raises unless the session may insert into the table
+
+    async def call(self, words: list[str], count: int) -> list[str | None]:
+        """Calls a sequence function `count` times. `words` has its name and its arguments."""
+        last_values = self.transaction.last_values
+        match words:
+            case ["nextval", name]:
+                values = await self.transaction.next_sequence_values(
+                    sequence := await self._find_writable_sequence(name), count
+                )
+                await self._check_sequence_unchanged(sequence)
+                return [*map(str, values)]
+            case ["setval", name, value, is_used] if value.removeprefix("-").isdecimal():
+                await self.transaction.set_sequence_value(
+                    sequence := await self._find_writable_sequence(name), int(value), is_used == "true"
+                )
+                await self._check_sequence_unchanged(sequence)
+                return [value] * count
+            case ["pg_get_serial_sequence", table, column]:
+                return [await self._column_sequence_name(relation_name(table), column)] * count
+            case ["currval", name]:
+                last = last_values.get((await self._find_sequence(name)).identity)
+            case ["lastval"]:
+                last = last_values.get("")
+            case _:
+                raise SqlError("42883", f"{words[0][:64]} does not take these arguments")
+        if last is None:
+            raise SqlError("55000", f"{words[0]} is not yet defined in this session")
+        return [str(last)] * count
+
+    async def sequences_as_tables(self, names: frozenset[str]) -> dict[str, pa.Table]:
+        """The one row of each sequence that has one of these names."""
+        found = {}
+        for one in column_sequences((await self.visible(None)).tables):
+            if one.name.lower() in names:
+                counter = await self.transaction.sequence_counter(one)
+                last = max(one.least, min(one.most, one.base + counter)) if counter else one.start
+                is_used = bool(counter) and (one.base + counter - last) * one.increment >= 0
+                last = last if is_used else one.start + counter
+                found[one.name] = pa.table({"last_value": [last], "log_cnt": [0], "is_called": [is_used]})
+        return found
+
+    async def _find_sequence(self, text: str) -> ColumnSequence:
+        name = relation_name(text)
+        for names in (frozenset([name.lower()]), None):  # a column's sequence is found only through its table
+            if found := find_sequence((await self.visible(names)).tables, name):
+                return found
+        raise SqlError("42P01", f'sequence "{name}" does not exist')
+
+    async def _find_writable_sequence(self, text: str) -> ColumnSequence:
+        await self.writable((found := await self._find_sequence(text)).table.name.lower())
+        return found
+
+    async def _check_sequence_unchanged(self, sequence: ColumnSequence) -> None:
+        """Raises TableRedefined if DDL may have moved the sequence's counter before the call."""
+        fence = fence_key_in_same_vshard(sequence.table, sequence.key).encode()
+        await self.fences.verify_definition_current(
+            sequence.table, fence, (await self.transaction.keys.watch_key_versions([fence]))[fence]
+        )
+
+    async def _column_sequence_name(self, name: str, column: str) -> str | None:
+        table = next((one for one in (await self.visible(None)).tables if one.name.lower() == name.lower()), None)
+        if table is None:
+            raise SqlError("42P01", f'relation "{name}" does not exist')
+        if column not in dict(table.column_names_and_types):
+            raise SqlError("42703", f'column "{column[:64]}" of relation "{name}" does not exist')
+        found = next((one.name for one in column_sequences([table]) if one.column.name == column), None)
+        return found and f"public.{found if found.isidentifier() and found.islower() else quote_identifier(found)}"

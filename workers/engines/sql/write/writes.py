@@ -1,0 +1,414 @@
+"""Runs INSERT, UPDATE and DELETE: a query or a plan computes the new rows, and commands store them. Does I/O: it
+waits.
+
+Invariant: only keys under the table's prefix are written. Each has a mark from before the query that read it, or was
+marked afterwards and then found to have the values that the query saw.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import NamedTuple, cast
+
+import pyarrow as pa
+
+from workers.engines.sql.errors import SqlError
+from workers.engines.sql.parse import postgres
+from workers.engines.sql.parse.dml import DEFAULT, EXCLUDED, Expression, Insert, Update
+from workers.engines.sql.parse.scanner import identifiers_in_text, quote_identifier, quote_literal, strip_quotes, tokens
+from workers.engines.sql.plan.by_index import CompiledSetClause, IndexSearch, inserted_values
+from workers.engines.sql.plan.expressions import KEY_COLUMN
+from workers.engines.sql.plan.plans import BoundPlan
+from workers.engines.sql.plan.values import UnsupportedByPlan
+from workers.engines.sql.run import prefix_rows
+from workers.engines.sql.schema.table import INTEGERS, KEY, Column, Command, Table
+from workers.engines.sql.txn.transaction import ROWS_MAX, TOO_LARGE, StaleRead, StatementStep, Transaction
+from workers.engines.sql.write import documents, storing
+from workers.engines.sql.write.constraints import violation_error
+from workers.engines.sql.write.documents import Value
+from workers.engines.sql.write.storing import Texts
+
+WANTED = "keys to read again".ljust(64, "_")  # an internal name, too long to be the name of a table
+KEYS_BYTES = 1 << 17  # the size of the keys that one query is restricted to
+
+
+class QueryScope(NamedTuple):
+    """What a query needs beside its text."""
+
+    step: StatementStep | None = None  # the step that records the query's reads, if any
+    local: Mapping[str, pa.Table] = {}  # tables that only this query sees
+    keys: Mapping[int, list[str]] = {}  # restricts tables, by number, to these keys
+    target: Table | None = None  # an owned table that it also sees as TARGET, with its rows' keys
+    without: str = ""  # a table name that the query uses only as an alias
+    is_definition: bool = False  # a default or a check, which has no parameters and uses PostgreSQL's semantics
+    is_batch: bool = False  # a batch of a store scan, which has its own time limit
+
+
+Matching = tuple[list[str], list[Texts]]  # keys; their rows' other needed columns, and then the assigned values
+Rows = dict[str, Texts | None]  # rows by key; None if the key is not a row
+Select = Callable[[str, QueryScope], Awaitable[pa.Table]]
+
+
+class PrefixTableWriter:
+    """Computes the step of one statement. It may be asked again after a conflict. Methods raise SqlError."""
+
+    def __init__(self, transaction: Transaction, table: Table, select: Select, bound: BoundPlan) -> None:
+        self.table, self._transaction, self._select = table, transaction, select
+        self._dialect, self._bound = bound.dialect, bound
+        self._names = [name.lower() for name, _ in table.column_names_and_types]
+
+    def _column_positions(self, names: Sequence[str]) -> list[int]:
+        """The numbers of columns; `key` has 0."""
+        if unknown := [name for name in names if name not in self._names]:
+            raise SqlError("42703", f'column "{unknown[0]}" of relation "{self.table.name}" does not exist')
+        return [self._names.index(name) for name in names]
+
+    def _check_row(self, key: str, row: Texts | None) -> None:
+        if not key.startswith(self.table.prefix):
+            message = f'the key "{key[:64]}" does not begin with the table\'s prefix "{self.table.prefix}"'
+            raise SqlError("23514", message)
+        if not self.table.may_contain_key(key):
+            raise SqlError("23514", "the key is reserved for the node's own use")
+        if row is not None and all(text is None for text in row):
+            raise SqlError("23502", f'the row "{key[:64]}" needs a value that is not NULL besides its key')
+
+    def _normalize_values(self, place: int, given: Texts) -> Texts:
+        return storing.normalize_values(given, self.table, self.table.columns[place - 1], self._dialect)
+
+    def _scope_for_keys(self, keys: list[str], step: StatementStep | None, local: Mapping[str, pa.Table]) -> QueryScope:
+        return QueryScope(step, local, {self.table.number: keys})
+
+    # ---- INSERT ----
+
+    async def insert(self, insert: Insert, step: StatementStep) -> None:
+        _refuse_returning(insert)
+        if insert.conflict_constraint or insert.conflict_columns not in ([], [KEY]):
+            raise SqlError("42P10", "only the column key is unique", "write ON CONFLICT (key)")
+        await self.insert_values(insert.columns, await self._inserted_values(insert, step), insert.on_conflict, step)
+
+    async def _inserted_values(self, insert: Insert, step: StatementStep) -> list[Texts]:
+        """The given values, by column."""
+        query = insert.query
+        if insert.values:
+            places = self._column_positions(insert.columns or self._names)
+            key_at = places.index(0) if 0 in places else -1
+            if len(insert.values[0]) <= len(places):
+                with suppress(UnsupportedByPlan):
+                    return self._planned_values(insert.values, places, key_at)
+            given = [
+                [self._inserted_value_sql(one, at == key_at) for at, one in enumerate(row)] for row in insert.values
+            ]
+            # Without the casts, '007' and 8 in one column would get a common type.
+            rows = (", ".join(f"CAST(({one}) AS VARCHAR)" for one in row) for row in given)
+            query = f"SELECT * FROM (VALUES ({'), ('.join(rows)})) AS given"
+        found = await self._select(query, QueryScope(step))
+        if found.num_rows > ROWS_MAX:
+            raise SqlError(*TOO_LARGE)
+        return list(map(storing.column_values_as_text, found.columns))
+
+    def _planned_values(self, rows: list[list[Expression]], places: list[int], key_at: int) -> list[Texts]:
+        columns, frame = [[KEY_COLUMN, *self.table.columns][place] for place in places], self._bound.frame
+        computes = self._bound.compiled_clause(self.table, "VALUES", partial(inserted_values, rows, columns))
+
+        def value(number: int, at: int) -> str | None:
+            if rows[number][at] is DEFAULT:
+                return self._random_key() if at == key_at else None
+            return cast(str | None, computes[number][at](frame))
+
+        return [[value(number, at) for number in range(len(rows))] for at in range(len(rows[0]))]
+
+    def _inserted_value_sql(self, given: Expression, is_key: bool) -> str:
+        """Returns the SQL for an inserted value. Only the key has a default."""
+        return str(given) if given is not DEFAULT else quote_literal(self._random_key() if is_key else None)
+
+    def _random_key(self) -> str:
+        return self.table.prefix + secrets.token_hex(16)
+
+    def _build_new_rows(self, places: list[int], values: list[Texts]) -> list[tuple[str, Texts]]:
+        """Whole rows with their keys."""
+        if len(places) != len(values):
+            raise SqlError("42601", f"INSERT has {len(values)} values for {len(places)} columns")
+        given, nulls = dict(zip(places, values, strict=True)), [None] * len(values[0])
+        keys = [key for key in given[0] if key is not None] if 0 in given else [self._random_key() for _ in nulls]
+        if len(keys) < len(nulls):
+            message = f'null value in column "{KEY}" of relation "{self.table.name}" violates not-null constraint'
+            raise violation_error(
+                "23502", message, self.table.name, column=KEY, detail="leave it out to get a random key"
+            )
+        columns = [self._normalize_values(at, given[at]) if at in given else nulls for at in range(1, len(self._names))]
+        rows = [(key, list(row)) for key, row in zip(keys, zip(*columns, strict=True), strict=True)]
+        for key, row in rows:
+            self._check_row(key, row)
+        return rows
+
+    async def insert_values(
+        self, names: list[str], values: list[Texts], on_conflict: Update | None, step: StatementStep
+    ) -> None:
+        """Inserts rows, whose values are given by column."""
+        table, places = self.table, self._column_positions(names or self._names[: len(values)])
+        rows = self._build_new_rows(places, values)
+        keys, excluded = [*dict.fromkeys(key for key, _ in rows)], dict[str, Texts]()
+        taken, read = await self._existing_keys(keys, step, bool(on_conflict and on_conflict.assignments))
+        step.columns.update(places)
+        for key, row in rows:
+            repeated = key in step.rows or key in excluded
+            if not repeated and key not in taken:
+                step.rows[key] = row
+                step.inserted.add(key)
+                cells = [(one, one.typed_path or one.path, text) for one, text in zip(table.columns, row, strict=True)]
+                step.commands += storing.build_write_commands(table, key, cells, is_new=True)
+            elif on_conflict is None:
+                message = f'duplicate key value violates unique constraint: "{key[:64]}" already exists'
+                raise violation_error("23505", message, table.name)
+            elif on_conflict.assignments and repeated:
+                raise SqlError("21000", "ON CONFLICT DO UPDATE command cannot affect row a second time")
+            else:
+                excluded[key] = row
+        if on_conflict is not None and on_conflict.assignments and excluded:
+            await self._upsert(step, on_conflict, excluded, read)
+
+    async def _existing_keys(self, keys: list[str], step: StatementStep, updates: bool) -> tuple[set[str], Rows]:
+        """Returns the keys that exist, which counts as a read. A small upsert gets their rows in the same round
+        trip."""
+        transaction, reads, read = self._transaction, list[Command](), Rows()
+        pending = transaction.uncommitted_rows(self.table)
+        with suppress(UnsupportedByPlan):
+            reads = prefix_rows.build_read_commands(self.table, keys) if updates and not transaction.is_isolated else []
+        found = await transaction.watch_and_read(step, keys, [*((b"EXISTS", key.encode()) for key in keys), *reads])
+        with suppress(UnsupportedByPlan):
+            read = prefix_rows.rows_from_replies(self.table, keys, found[len(keys) :]) if reads else {}
+        taken = [key for key, exists in zip(keys, found, strict=False) if pending.get(key, exists)]
+        for some in _key_batches(taken if transaction.is_isolated else []):
+            await self._select(
+                f"SELECT count(*) FROM {quote_identifier(self.table.name)}", self._scope_for_keys(some, step, {})
+            )
+        return {*taken}, read
+
+    async def _upsert(self, step: StatementStep, update: Update, excluded: dict[str, Texts], read: Rows) -> None:
+        same_key = f"{quote_identifier(update.alias)}.{KEY} = {EXCLUDED}.{KEY}"
+        where = Expression({}, lambda: f"{same_key} AND ({update.where or 'true'})")
+        joined = replace(update, sources=Expression({}, lambda: EXCLUDED), where=where)
+        before = len(step.rows)
+        if (matching := await self._matching_by_key(update, excluded, read, step)) is not None:
+            await self._change_rows(update, matching, step)
+        else:
+            whole = uses_whole_table(" ".join(map(str, [*update.assignments.values(), update.where])), self.table.name)
+            for keys in [[*excluded]] if whole else _key_batches([*excluded]):
+                local = {EXCLUDED: storing.to_arrow(self.table, {key: excluded[key] for key in keys})}
+                scope = QueryScope(step, local) if whole else self._scope_for_keys(keys, step, local)
+                await self._change_rows(joined, await self._match_by_query(joined, scope, step), step)
+        if not update.where and len(step.rows) - before < len(excluded):
+            await self._transaction.check_stale_reads(step)  # the row may just have been deleted
+            key = next(key for key in excluded if key not in step.rows)
+            raise SqlError("23505", f'the key "{key[:64]}" exists, but is not a row of "{self.table.name}"')
+
+    # ---- UPDATE and DELETE ----
+
+    async def update(self, update: Update, step: StatementStep) -> None:
+        _refuse_returning(update)
+        matching = await self._matching_by_key(update, {}, {}, step)
+        await self._change_rows(update, matching or await self._match_by_query(update, QueryScope(step), step), step)
+
+    def _assigned_column_positions(self, update: Update) -> list[int]:
+        places = self._column_positions(list(update.assignments))
+        if 0 in places:
+            raise SqlError("0A000", "the column key cannot be changed", "insert a new row, and delete the old one")
+        return places
+
+    async def _matching_by_key(
+        self, update: Update, excluded: dict[str, Texts], read: Rows, step: StatementStep
+    ) -> Matching | None:
+        """Finds the matching rows by a plan, or returns None if a query is needed, as in isolated transactions. `read`
+        has the rows that the step has already read."""
+        table, transaction = self.table, self._transaction
+        self._assigned_column_positions(update)
+        if transaction.is_isolated or step.locks or update.sources:
+            return None
+        with suppress(UnsupportedByPlan):
+            part, frame, is_upsert = self._bound.compiled_clause, self._bound.frame, bool(excluded)
+            search = None if is_upsert else part(table, "WHERE", partial(IndexSearch, update.where.node), update.alias)
+            assignments = part(table, "SET", partial(CompiledSetClause, update, is_upsert), update.alias, is_upsert)
+            keys, pending = (
+                search.index_entry_keys(frame) if search else [*excluded],
+                transaction.uncommitted_rows(table),
+            )
+            unread = [key for key in keys if key not in pending and key not in read]
+            replies = await transaction.watch_and_read(step, unread, prefix_rows.build_read_commands(table, unread))
+            read = read | prefix_rows.rows_from_replies(table, unread, replies)
+            rows = {key: row for key in keys if (row := pending[key] if key in pending else read[key]) is not None}
+            rows, new = assignments.apply(frame, search.filter_rows(frame, rows) if search else rows, excluded)
+            old = [[row[at] for row in rows.values()] for at in range(len(table.columns))]
+            return [*rows], old + new
+        return None
+
+    def _needed_columns(self, update: Update) -> list[str]:
+        """The columns of a matching row on which the write depends, the key first."""
+        text = f"{update.sources} {update.where}"
+        if update.assignments or uses_whole_table(text, update.alias):
+            return self._names
+        named = identifiers_in_text(text)
+        return [name for name in self._names if name == KEY or name in named]
+
+    async def _match_by_query(self, update: Update, scope: QueryScope, step: StatementStep) -> Matching:
+        """The matching rows, whose keys are then marked."""
+        alias, needed = quote_identifier(update.alias), self._needed_columns(update)
+        picked = [
+            *(f"{alias}.{quote_identifier(name)}" for name in needed),
+            *(f"({one})" for one in update.assignments.values()),
+        ]
+        query = f"SELECT {', '.join(picked)} FROM {quote_identifier(self.table.name)} AS {alias}"
+        query += f"{', ' * bool(update.sources)}{update.sources} WHERE ({update.where or 'true'})"
+        found = await self._select(query, scope)
+        if found.num_rows > ROWS_MAX:
+            raise SqlError(*TOO_LARGE)
+        if found.num_columns != len(picked):
+            raise SqlError("42601", "each assignment needs exactly one value")
+        if found.column(0).null_count:
+            hint = "use Redis commands for it, or add the condition key IS NOT NULL"
+            raise SqlError("22021", "a matching row has a key that is not valid UTF-8", hint)
+        keys, *columns = [found.column(0).to_pylist(), *map(storing.column_values_as_text, found.columns[1:])]
+        for key in keys:
+            self._check_row(key, None)
+        await self._watch_matched_rows(
+            step, needed, {row[0]: row for row in zip(keys, *columns[: len(needed) - 1], strict=True)}
+        )
+        return keys, columns
+
+    async def _watch_matched_rows(
+        self, step: StatementStep, names: list[str], seen: dict[str, tuple[str | None, ...]]
+    ) -> None:
+        """Watches the keys that a query found. Raises StaleRead if their rows have changed since."""
+        pending = self._transaction.uncommitted_rows(self.table)
+        keys = [key for key in seen if key not in pending and key.encode() not in step.taken]
+        await self._transaction.watch_and_read(step, keys)
+        query = f"SELECT {', '.join(map(quote_identifier, names))} FROM {quote_identifier(self.table.name)}"
+        query += f" SEMI JOIN {quote_identifier(WANTED)} USING ({KEY})"
+        for some in _key_batches(keys):
+            found = await self._select(query, self._scope_for_keys(some, None, {WANTED: pa.table({KEY: some})}))
+            if {*zip(*map(storing.column_values_as_text, found.columns), strict=True)} != {seen[key] for key in some}:
+                raise StaleRead(self.table, keys)
+
+    async def _change_rows(self, update: Update, matching: Matching, step: StatementStep) -> None:
+        places, (keys, columns) = self._assigned_column_positions(update), matching
+        if not places:
+            step.rows = dict.fromkeys(keys)
+            step.commands = [(b"DEL", key.encode()) for key in step.rows]
+            return
+        old, assigned = columns[: -len(places)], dict(zip(places, columns[-len(places) :], strict=True))
+        new, cells = [*old], [list[Value]() for _ in keys]
+        for place, given in assigned.items():
+            if not _is_column(update.assignments[self._names[place]], update.alias, self._names[place]):
+                new[place - 1] = await self._apply_assignments(place, keys, old[place - 1], given, cells)
+        step.columns.update(places)
+        await self._check_json_parent_paths(step, keys, cells)
+        exact = [place - 1 for place in places if _has_unique_text_form(self.table.columns[place - 1])]
+        step.maybe_unchanged.update(
+            key for at, key in enumerate(keys) if all(old[one][at] == new[one][at] for one in exact)
+        )
+        for key, values, *row in zip(keys, cells, *new, strict=True):
+            self._check_row(key, row)
+            if key not in step.rows:
+                step.rows[key] = row
+                step.commands += storing.build_write_commands(self.table, key, values, is_new=False)
+            elif step.rows[key] != row:
+                raise SqlError("21000", f'the row "{key[:64]}" matches several rows with different values')
+
+    async def _apply_assignments(
+        self, place: int, keys: list[str], old: Texts, given: Texts, cells: list[list[Value]]
+    ) -> Texts:
+        """Adds what is written to each row's cells, and returns the column's new values. A member of a document that
+        gets the value it has is left alone, since its text does not tell its JSON type."""
+        column, is_document = self.table.columns[place - 1], self.table.kind == "json"
+        self._check_path_overlaps(place, keys)
+        stays = [is_document and text is not None and text == before for text, before in zip(given, old, strict=True)]
+        is_text = column.type == "VARCHAR"  # unchanged text is not validated
+        texts = self._normalize_values(
+            place, [None if same and is_text else text for same, text in zip(stays, given, strict=True)]
+        )
+        for values, same, text, paths in zip(cells, stays, texts, await self._stored_paths(column, keys), strict=True):
+            values += [] if same else [(column, path, text) for path in paths]
+        return [before if same else text for same, before, text in zip(stays, old, texts, strict=True)]
+
+    async def _stored_paths(self, column: Column, keys: list[str]) -> list[list[str]]:
+        """Where each row keeps a column. One that has two spellings is written under those that the row uses."""
+        if not column.typed_path:
+            return [[column.path]] * len(keys)
+        both, pending = (column.typed_path, column.path), self._transaction.uncommitted_rows(self.table)
+        probes = [storing.path_exists_command(self.table, key, path) for key in keys for path in both]
+        replies = iter(await self._transaction.keys.call(probes))
+        used = [[path for path in both if next(replies)] for _ in keys]
+        return [
+            [*{column.typed_path, *paths}] if key in pending or not paths else paths
+            for key, paths in zip(keys, used, strict=True)
+        ]
+
+    def _check_path_overlaps(self, place: int, keys: list[str]) -> None:
+        """Refuses to write a column that overlaps another one which the transaction has written in the same
+        document."""
+        table, transaction = self.table, self._transaction
+        if table.kind != "json" or transaction.uncommitted_rows(table).keys().isdisjoint(keys):
+            return
+        column = table.columns[place - 1]
+        for at, other in enumerate(table.columns, 1):
+            if at != place and (table.number, at) in transaction.columns and documents.paths_overlap(column, other):
+                message = f'column "{column.name}" overlaps "{other.name}", which this transaction has written'
+                raise SqlError("0A000", message, "commit first")
+
+    async def _check_json_parent_paths(self, step: StatementStep, keys: list[str], cells: list[list[Value]]) -> None:
+        """Refuses a value whose PATH leads through something that it would replace."""
+        if self.table.kind != "json":
+            return
+        probes = {
+            (key, parent): column
+            for key, values in zip(keys, cells, strict=True)
+            for column, path, text in values
+            if text is not None and key not in self._transaction.inserted
+            for parent in documents.parent_paths(column, path)
+        }
+        replies = await self._transaction.keys.call([(b"JSON.TYPE", key.encode(), parent) for key, parent in probes])
+        for ((key, parent), column), types in zip(probes.items(), replies, strict=True):
+            if types and types[0] not in (b"object", b"null"):
+                message = f'column "{column.name}" cannot be written: {parent.decode()} of "{key[:64]}" is no object'
+                raise SqlError("22023", message, "change the document with JSON.SET first")
+
+
+def _refuse_returning(statement: Insert | Update) -> None:
+    if statement.returning:
+        raise SqlError("0A000", "RETURNING is not supported for a table over a prefix", "read the rows with SELECT")
+
+
+def _has_unique_text_form(column: Column) -> bool:
+    """Whether a value that is written with another text than it was read with always changes what is stored."""
+    return column.type in (*INTEGERS, "VARCHAR", "BOOLEAN", "DATE") and not column.is_json
+
+
+def _key_batches(keys: list[str]) -> Iterator[list[str]]:
+    first = size = 0
+    for at, key in enumerate(keys, 1):
+        size += len(key)
+        if size >= KEYS_BYTES or at == len(keys):
+            yield keys[first:at]
+            first, size = at, 0
+
+
+def _token_texts(text: str) -> list[str]:
+    return [one.text if one.kind == "string" else strip_quotes(one.text).lower() for one in tokens(text)]
+
+
+def _is_column(expression: Expression, alias: str, name: str) -> bool:
+    """Whether the expression is just this column. For duckdb, a word such as `user` is a column too."""
+    if "SQLValueFunction" in expression.node:
+        return str(expression).lower() == name
+    parts = [part.lower() for part in postgres.name_parts(expression.node.get("ColumnRef", {}).get("fields", ()))]
+    return parts in ([name], [alias, name])
+
+
+def uses_whole_table(text: str, table: str) -> bool:
+    """Whether expressions may use more of a table than single columns of the current row."""
+    words, name = [*_token_texts(text), "", ""], table.lower()
+    unqualifying = any(word == name and (words[at + 1] != "." or words[at + 2] == "*") for at, word in enumerate(words))
+    return unqualifying or not {"columns", "query_table"}.isdisjoint(words)
